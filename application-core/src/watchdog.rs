@@ -130,7 +130,7 @@ impl Liveness {
     }
 
     /// Selects the longer limit, for a task that waits for the broker or has long transactions.
-    pub fn allow_long_calls(&self) {
+    pub(crate) fn allow_long_calls(&self) {
         self.0.has_long_calls.store(true, Relaxed);
     }
 }

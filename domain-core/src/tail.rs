@@ -32,7 +32,7 @@ pub struct Poll {
 
 impl TailCursor {
     /// The number of gaps at which the reader waits for their writers instead of passing another.
-    pub const MAX_GAPS: usize = 100;
+    pub(crate) const MAX_GAPS: usize = 100;
 
     /// The next cursor, and how many of the poll's positions it has passed.
     pub fn advance(&self, poll: &Poll) -> (Self, usize) {

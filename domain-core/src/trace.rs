@@ -8,7 +8,7 @@ pub fn is_traceparent(text: &str) -> bool {
 }
 
 /// Whether the text is at most 512 printable ASCII characters.
-pub fn is_tracestate(text: &str) -> bool {
+pub(crate) fn is_tracestate(text: &str) -> bool {
     text.len() <= 512 && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
 

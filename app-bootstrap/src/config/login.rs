@@ -197,7 +197,7 @@ impl Login {
     }
 
     /// Whether brokers are verified with the operating system's CAs.
-    pub fn uses_system_cas(&self) -> bool {
+    pub(crate) fn uses_system_cas(&self) -> bool {
         self.kind != LoginKind::Plaintext
             && !self.values.secrets.contains_key(login_key(keys::KAFKA_CA))
     }

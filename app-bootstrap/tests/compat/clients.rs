@@ -17,7 +17,7 @@ const SCRIPT_PARTS: [&str; 2] = [
 
 /// Edits of the released suites, each for an entry of the changelog: the file, its released text
 /// and the replacement. Each must pass with both the released and the current library.
-const INTENDED_BREAKS: [(&str, &str, &str); 19] = [
+const INTENDED_BREAKS: [(&str, &str, &str); 20] = [
     // A receipt does not commit alone, as these tests' setup made it do.
     ("go/test/frameworks_test.go", "countersign.receive(", "countersign.receive_in_transaction("),
     (
@@ -34,6 +34,12 @@ const INTENDED_BREAKS: [(&str, &str, &str); 19] = [
         "python/test/test_transactions.py",
         "countersign.receive(",
         "countersign.receive_in_transaction(",
+    ),
+    // That check waits for the commit, and until then a migration cannot alter the receipts' table.
+    (
+        "python/test/test_receiver.py",
+        "EVENT)\n        connection.execute(script",
+        "EVENT)\n        connection.commit()\n        connection.execute(script",
     ),
     // An append locks its aggregate, so a hook that runs before the write keeps the order too.
     ("python/test/test_model_hooks.py", "[2 if keeps_order else 1]", "[2]"),

@@ -37,7 +37,7 @@ pub enum About {
 
 impl About {
     /// The check for database copies that precedes a relay's start.
-    pub const CONSUMER_GROUPS: Self = Self::Whole("consumer groups");
+    pub(crate) const CONSUMER_GROUPS: Self = Self::Whole("consumer groups");
     /// Rows that were inserted into an adopted table while it had no trigger.
     pub(crate) const MISSED_ROWS: Self = Self::Whole("missed rows");
     /// Events that enter the outbox later.

@@ -44,7 +44,7 @@ impl JobObserver for () {
 }
 
 /// Reports the first refusal in a series of a job's failures.
-pub struct FailureReporter<'a> {
+pub(crate) struct FailureReporter<'a> {
     job: &'static str,
     observer: &'a dyn JobObserver,
     reported: bool,
@@ -52,12 +52,12 @@ pub struct FailureReporter<'a> {
 
 impl<'a> FailureReporter<'a> {
     /// A reporter for the named job.
-    pub fn new(job: &'static str, observer: &'a dyn JobObserver) -> Self {
+    pub(crate) fn new(job: &'static str, observer: &'a dyn JobObserver) -> Self {
         Self { job, observer, reported: false }
     }
 
     /// Returns the value of a successful result.
-    pub fn check<T>(&mut self, result: Result<T, StoreError>) -> Option<T> {
+    pub(crate) fn check<T>(&mut self, result: Result<T, StoreError>) -> Option<T> {
         match &result {
             Ok(_) => self.reported = false,
             Err(StoreError::Refused { what: reason, .. }) if !self.reported => {

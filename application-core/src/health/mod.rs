@@ -147,7 +147,7 @@ impl HealthMonitor {
     }
 
     /// Records the store's count of failed events.
-    pub fn set_failed_events(&self, count: usize) {
+    pub(crate) fn set_failed_events(&self, count: usize) {
         self.state().set_failed_events(self.clock.now(), count);
     }
 
@@ -158,7 +158,7 @@ impl HealthMonitor {
 
     /// Records whether a managed connector is the publication authority.
     /// The relay then needs no Write ACL.
-    pub fn set_cdc_active(&self, active: bool) {
+    pub(crate) fn set_cdc_active(&self, active: bool) {
         self.state().set_cdc_active(active);
     }
 

@@ -221,7 +221,7 @@ impl HealthState {
     }
 
     /// Records the store's count of failed events.
-    pub fn set_failed_events(&mut self, now: MonotonicInstant, count: usize) {
+    pub(crate) fn set_failed_events(&mut self, now: MonotonicInstant, count: usize) {
         self.failed_in_store = count;
         self.failed_here.clear();
         self.failed_since = (count > 0).then(|| self.failed_since.unwrap_or(now));

@@ -18,7 +18,7 @@ mod scheduled;
 mod step_size;
 
 use crate::debezium::adopt::AdoptionQueue;
-pub use crate::health::jobs::{FailureReporter, JobObserver, Observation};
+pub use crate::health::jobs::{JobObserver, Observation};
 use crate::history::ports::erasure::ErasureStore;
 use crate::history::ports::reconciliation::ReconciliationStore;
 use crate::operator::ports::scheduled::Schedule;

@@ -73,15 +73,10 @@ impl Relay {
     /// waits for an unavailable store, so the caller should set a deadline. Dropping the future at
     /// any point loses nothing: the lease expires and another worker takes over.
     pub async fn run(&self, stop: impl Future<Output = ()> + Send) {
-        self.run_with(Polling::Fixed, stop).await;
+        self.run_watched(Polling::Fixed, &Liveness::default(), &Signal::default(), stop).await;
     }
 
-    /// Like [`Self::run`], with a choice of polling.
-    pub async fn run_with(&self, polling: Polling, stop: impl Future<Output = ()> + Send) {
-        self.run_watched(polling, &Liveness::default(), &Signal::default(), stop).await;
-    }
-
-    /// Like [`Self::run_with`], and stamps each finished call for a watchdog. With
+    /// Like [`Self::run`] with a choice of polling. Stamps each finished call for a watchdog. With
     /// [`Polling::Adaptive`], raising `appended` starts the next cycle early.
     pub async fn run_watched(
         &self,

@@ -156,7 +156,7 @@ impl Snapshot {
 
     /// The broker of a destination or, without one, the broker that all destinations share.
     /// It is Kafka if that is unknown.
-    pub fn broker_of(&self, destination: Option<&str>) -> BrokerKind {
+    pub(crate) fn broker_of(&self, destination: Option<&str>) -> BrokerKind {
         let mut brokers = self
             .deployment
             .inventory

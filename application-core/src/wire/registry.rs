@@ -142,7 +142,7 @@ pub enum DecodeError {
 impl RegistrySchema {
     /// Compares the texts of two schemas and of their references, regardless of JSON formatting and
     /// of the references' versions.
-    pub fn has_same_text(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_text(&self, other: &Self) -> bool {
         let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
         let texts = |schema: &Self| {
             let references = schema

@@ -34,7 +34,7 @@ pub use identity::{Authenticator, Issuer, KeySource, Tokens};
 pub use identity::{SignIn, SsoClient};
 pub use installation::Installation;
 pub use library_operator_api::CallError;
-pub use limits::{REQUESTS_PER_SECOND, SessionLimits};
+pub use limits::SessionLimits;
 pub use listener::OperatorServer;
 pub use operator::api::findings::{About, Finding, Findings};
 pub use request_scope::is_handling_request;

@@ -3,7 +3,7 @@
 /// The number of request slots. Further requests wait.
 pub(crate) const MAX_REQUESTS: usize = 256;
 /// The default rate limit of a principal, and of a WebSocket.
-pub const REQUESTS_PER_SECOND: u32 = 50;
+pub(crate) const REQUESTS_PER_SECOND: u32 = 50;
 
 /// The limits of one process's session routes.
 #[derive(Debug, Clone, Copy)]

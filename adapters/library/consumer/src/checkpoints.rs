@@ -63,7 +63,7 @@ impl Checkpoints {
         }
     }
 
-    pub fn has_conflict(&self) -> bool {
+    pub(crate) fn has_conflict(&self) -> bool {
         self.conflict.load(Ordering::Acquire)
     }
 

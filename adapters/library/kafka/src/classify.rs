@@ -67,7 +67,7 @@ pub fn names_record(code: Code) -> bool {
 ///
 /// librdkafka uses the same code for a rejected handshake and an interrupted one, so `message`
 /// decides. An unrecognized message counts as a rejection.
-pub fn provider_refusal(code: Code, message: &str) -> Option<Failure> {
+pub(crate) fn provider_refusal(code: Code, message: &str) -> Option<Failure> {
     const INTERRUPTED: [&str; 4] =
         ["unexpected eof", "Disconnected", "Local: Broker transport failure", "Local: Timed out"];
     // In TLS 1.3 a broker rejects a client certificate after the client's handshake, so the alert

@@ -34,7 +34,7 @@ mod topic;
 mod watched_consumer;
 
 pub use acl::AclError;
-pub use classify::{Phase, failure, names_record, provider_refusal};
+pub use classify::{Phase, failure, names_record};
 pub use client_watch::ClientWatch;
 pub use connection::{Connection, client_config, creation_failure};
 pub use connection_log::ConnectionLog;

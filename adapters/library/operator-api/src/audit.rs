@@ -3,45 +3,11 @@
 //! Invariant: a row is sent complete, so that the client can verify its seal.
 
 use crate::approvals::Approval;
-use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::hashing::Sha256Digest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa::openapi::schema::Schema;
-
-/// Filters the audit log. An absent filter matches every row.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct AuditQuery {
-    /// Only rows about this subject: an event id, ordering key, destination, bulk action id or `outbox`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(max_length = 200)]
-    pub subject: Option<String>,
-    /// Only actions by this principal.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(max_length = 200)]
-    pub operator: Option<String>,
-    /// The sort order. The default is oldest first.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(schema_with = sort_orders)]
-    pub first: Option<String>,
-    /// The `next_cursor` of the previous page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(pattern = "^[0-9]{1,18}$")]
-    pub cursor: Option<String>,
-    /// The maximum number of rows. The default is 100.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1, maximum = 1000)]
-    pub limit: Option<u32>,
-}
-
-fn sort_orders() -> Schema {
-    one_of(["oldest", "newest"])
-}
-
-query_parameters!(AuditQuery);
 
 /// A page of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

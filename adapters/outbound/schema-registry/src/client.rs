@@ -136,7 +136,7 @@ impl Registry {
     /// The id and rules of a schema under a subject.
     /// With `register`, an absent schema and its references are registered.
     #[doc(hidden)]
-    pub async fn id_and_rules(
+    pub(crate) async fn id_and_rules(
         &self,
         subject: &str,
         schema: &RegistrySchema,

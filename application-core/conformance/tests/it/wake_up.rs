@@ -105,7 +105,8 @@ fn is_idle_before_the_first_event_and_a_minute_after_the_last() {
     for polling in [Polling::Adaptive, Polling::Fixed] {
         let time = Arc::default();
         let (relay, store) = recorded_relay(&time);
-        let mut running = pin!(relay.run_with(polling, pending()));
+        let (liveness, never_raised) = Default::default();
+        let mut running = pin!(relay.run_watched(polling, &liveness, &never_raised, pending()));
 
         let mut reads = store.reads_of(running.as_mut());
         reads.dedup();

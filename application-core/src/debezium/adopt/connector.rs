@@ -22,7 +22,7 @@ impl Published {
     ///
     /// # Errors
     /// The connector has not finished its snapshot, whose remaining rows are not in the slot.
-    pub fn from_offset(offset: &Map<String, Value>) -> Result<Self, String> {
+    pub(crate) fn from_offset(offset: &Map<String, Value>) -> Result<Self, String> {
         let member = |name: &str| offset.get(name).unwrap_or(&Value::Null);
         if !matches!(member("snapshot"), Value::Null | Value::Bool(false))
             && member("snapshot") != "INCREMENTAL"

@@ -27,9 +27,10 @@ pub use planner::{CONTRACT_PREFIX, Draft, PlanError, Planner, Request, destinati
 pub use poller::{Pass, PolledRows, PollerTakeover};
 pub use revert::Revert;
 pub use settings::{Remark, Settings};
+pub(crate) use store::RELEASE_BATCH;
 pub use store::{
-    AdoptionQueue, COUNT_LIMIT, Capture, Lock, Quarantine, QuarantinedRow, RELEASE_BATCH, Slot,
-    Slots, State, Status, TableInspector, Undelivered,
+    AdoptionQueue, COUNT_LIMIT, Capture, Lock, Quarantine, QuarantinedRow, Slot, Slots, State,
+    Status, TableInspector, Undelivered,
 };
 pub use store::{Coverage, Filter, Repairs, Replication};
 pub use takeover::{Handover, Ports, Takeover};

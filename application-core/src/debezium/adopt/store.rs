@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 /// A release of fewer rows than this has emptied the queues, or appends are frozen.
-pub const RELEASE_BATCH: u32 = 60;
+pub(crate) const RELEASE_BATCH: u32 = 60;
 /// Counts of rows stop here.
 pub const COUNT_LIMIT: u32 = 100_000;
 

@@ -90,7 +90,7 @@ impl Cutover {
     }
 
     /// The first step that is not done.
-    pub fn next_step(&self) -> Option<&PlannedStep> {
+    pub(crate) fn next_step(&self) -> Option<&PlannedStep> {
         self.steps.get(self.done)
     }
 

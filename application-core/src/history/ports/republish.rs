@@ -122,7 +122,7 @@ impl RepublishFilter {
     }
 
     /// The inverse of [`facts`](Self::facts).
-    pub fn from_facts(text: &str) -> Option<Self> {
+    pub(crate) fn from_facts(text: &str) -> Option<Self> {
         let facts: Value = serde_json::from_str(text).ok()?;
         let facts = facts.get("republish")?;
         let time = |name: &str| facts[name].as_i64().map(DatabaseInstant::from_epoch_micros);

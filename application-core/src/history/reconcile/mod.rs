@@ -86,7 +86,7 @@ pub enum ReconcileError {
 }
 
 /// Looks for the expected events in their topics, and resends those that are missing.
-pub struct Reconcile<'a> {
+pub(crate) struct Reconcile<'a> {
     /// Reads the topics.
     pub reader: &'a dyn TopicReader,
     /// The events to look for.
@@ -98,7 +98,7 @@ impl Reconcile<'_> {
     ///
     /// # Errors
     /// The first [`ReconcileError`], after all topics were tried.
-    pub async fn compare(&self, rewind: bool) -> Result<(), ReconcileError> {
+    pub(crate) async fn compare(&self, rewind: bool) -> Result<(), ReconcileError> {
         let mut result = Ok(());
         for (topic, offsets) in self.expected.topics(rewind).await? {
             result = result.and(self.compare_topic(&topic, offsets).await);
@@ -111,7 +111,7 @@ impl Reconcile<'_> {
     ///
     /// # Errors
     /// [`ReconcileError`]. Nothing is resent unless the comparison was complete.
-    pub async fn repair(&self, context: &ActionContext) -> Result<Resent, ReconcileError> {
+    pub(crate) async fn repair(&self, context: &ActionContext) -> Result<Resent, ReconcileError> {
         self.compare(true).await?;
         let mut total = Resent::default();
         while !total.finished {

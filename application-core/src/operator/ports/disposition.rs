@@ -124,7 +124,7 @@ impl DispositionRequest {
 
     /// Whether this hands the relay an event that another authority was to publish. A store MUST
     /// reject that with [`Refusal::State`] unless the relay is the publication authority.
-    pub fn is_resend(&self, state: State) -> bool {
+    pub(crate) fn is_resend(&self, state: State) -> bool {
         (self.disposition, state) == (Disposition::Requeue, State::LegacyRecordedUnverified)
     }
 

@@ -50,7 +50,7 @@ impl Filter {
     }
 
     /// The inverse of [`facts`](Self::facts); `None` if the JSON is not a valid filter.
-    pub fn from_facts(facts: &str) -> Option<Self> {
+    pub(crate) fn from_facts(facts: &str) -> Option<Self> {
         let facts: Value = serde_json::from_str(facts).ok()?;
         let destination = |name: &str| LogicalDestinationId::parse(name).ok();
         Some(Self {

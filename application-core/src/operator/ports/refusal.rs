@@ -92,7 +92,7 @@ pub enum Refusal {
 impl Refusal {
     /// Whether the event has changed since it was read, as opposed to being unsuitable for the
     /// action.
-    pub fn is_conflict(&self) -> bool {
+    pub(crate) fn is_conflict(&self) -> bool {
         matches!(self, Self::NoEvent | Self::Changed(_) | Self::State(_) | Self::InFlight(_))
     }
 }

@@ -40,7 +40,7 @@ impl PostgresStore {
 
     /// Sets the rules of published contracts and destinations, and audits each change.
     #[doc(hidden)]
-    pub async fn publish_append_rules(&self, rules: &AppendRules) -> Result<(), StoreError> {
+    pub(crate) async fn publish_append_rules(&self, rules: &AppendRules) -> Result<(), StoreError> {
         let published = self.append_rules().await?;
         self.run(async |mut tx| {
             for (name, required) in &rules.requires_validation {

@@ -80,7 +80,7 @@ impl PostgresStore {
     /// # Errors
     /// [`StoreError::Refused`] for a change that is not allowed. Nothing is published then.
     #[doc(hidden)]
-    pub async fn publish_catalog(
+    pub(crate) async fn publish_catalog(
         &self,
         publication: &Publication,
         formats: &Formats,

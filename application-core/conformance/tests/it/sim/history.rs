@@ -257,7 +257,7 @@ impl History {
             Duration::from_secs(3_600)
         };
         let polling = [Polling::Fixed, Polling::Adaptive][usize::from(env.draw(2) == 1)];
-        relay.run_with(polling, env.sleep(life)).await;
+        relay.run_watched(polling, &Default::default(), &Default::default(), env.sleep(life)).await;
         self.env.count("orderly end");
         self.env.note(|| format!("{} has ended", relay.worker));
     }

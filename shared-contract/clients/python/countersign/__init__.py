@@ -13,17 +13,20 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from os import PathLike
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, Union
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, TypeVar, Union, cast
 from uuid import UUID
 
 from ._contracts import ContractMismatch, check_published, check_published_async, contract_text, contracts_directory
+from ._event import Event, InboxError, MalformedEvent
+from ._event_type import EventType
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
+from ._handlers import AsyncHandlers, Handlers, InvalidPayload, MissingHandler
 from ._hints import (
     NOT_JSON, OTHER_RULE, UNDECLARED_RULES, Hint, payload_hint, unknown_contract_hint, unknown_option_finding, with_note,
 )
-from ._inbox import Event, IdentityCollision, Inbox, InboxError, MalformedEvent, TooOld, is_permanent_failure
+from ._inbox import IdentityCollision, Inbox, TooOld, is_permanent_failure
 from ._lost_numbers import reject_lost_numbers
-from ._metadata import request_id, trace_context
+from ._metadata import inherited_options, request_id, trace_context
 from ._misuse import TransactionWarning
 from ._record_metadata import RecordMetadata
 from ._schema import Schema
@@ -33,9 +36,10 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 __all__ = [
-    "AlreadyInTransaction", "AsyncHandle", "ContractMismatch", "Event", "Handle", "Id", "IdentityCollision", "Inbox",
-    "InboxError", "MalformedEvent", "NewEvent", "Options", "Outbox", "Payload", "RecordMetadata", "Refused", "TooOld",
-    "TransactionAborted", "TransactionEnded", "TransactionWarning", "is_permanent_failure", "sqlstate",
+    "AlreadyInTransaction", "AsyncHandle", "AsyncHandlers", "ContractMismatch", "Event", "EventType", "Handle",
+    "Handlers", "Id", "IdentityCollision", "Inbox", "InboxError", "InvalidPayload", "MalformedEvent", "MissingHandler",
+    "NewEvent", "Options", "Outbox", "Payload", "RecordMetadata", "Refused", "TooOld", "TransactionAborted",
+    "TransactionEnded", "TransactionWarning", "is_permanent_failure", "sqlstate",
 ]
 
 # The parameters of `countersign.append`, in order.
@@ -67,6 +71,9 @@ class _Dataclass(Protocol):
 
 Payload = Mapping[str, Any] | str | _Model | _Dataclass
 
+# An event type fixes this to its model. With a contract name, it is any payload.
+_P = TypeVar("_P", bound=Payload)
+
 # The default of a payload, which follows the optional sequence.
 _REQUIRED: Any = object()
 
@@ -83,21 +90,23 @@ class Options(TypedDict, total=False):
     traceparent: str  # W3C Trace Context; defaults to the active OpenTelemetry span
     tracestate: str
     tenant_id: Id
+    caused_by: Event  # the received event whose correlation id and tenant are the defaults, and its id the causation id
 
 
 class NewEvent:
     """An event for `append_many`. It takes the arguments of `append`."""
 
     def __init__(
-        self, contract: str, aggregate_id: Id, sequence: int | None = None, payload: Payload = _REQUIRED,
-        **options: Unpack[Options],
+        self, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
+        payload: _P = _REQUIRED, **options: Unpack[Options],
     ) -> None:
-        _require_payload(payload)
-        self.contract = contract
+        if payload is _REQUIRED:
+            raise TypeError("the payload is missing: without a sequence, pass it by name, as payload=...")
+        self.contract = _name(contract)
         self.aggregate_id = aggregate_id
         self.sequence = sequence
-        self.payload = payload
-        self.options = options
+        self.payload: Payload = payload
+        self.options = _resolved(contract, options)
 
 
 class Refused(ValueError):
@@ -158,12 +167,14 @@ class Outbox:
         await check_published_async(connection, self._schemas)
 
     def append(
-        self, connection: Handle, contract: str, aggregate_id: Id, sequence: int | None = None,
-        payload: Payload = _REQUIRED, **options: Unpack[Options],
+        self, connection: Handle, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
+        payload: _P = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """Appends an event in the connection's transaction and returns its id.
 
         `connection` is Django's `connection`, a SQLAlchemy `Session` or `Connection`, or a psycopg 2 or 3 connection.
+
+        `contract` is an `EventType`, whose model the payload must have, or a contract's name.
 
         `sequence` is the aggregate's version; omit it and name the `payload` to leave the order to the outbox. The
         aggregate's other writers wait until this transaction ends.
@@ -174,16 +185,16 @@ class Outbox:
         the event, or one with its sequence and index, exists already.
         """
         return str(run(
-            connection, lambda: self._call(contract, aggregate_id, sequence, payload, **options),
+            connection, lambda: self._call(NewEvent(contract, aggregate_id, sequence, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
     async def append_async(
-        self, connection: AsyncHandle, contract: str, aggregate_id: Id, sequence: int | None = None,
-        payload: Payload = _REQUIRED, **options: Unpack[Options],
+        self, connection: AsyncHandle, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
+        payload: _P = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """`append` on a SQLAlchemy `AsyncSession` or `AsyncConnection`, or an asyncpg or psycopg 3 connection."""
         return str(await run_async(
-            connection, lambda: self._call(contract, aggregate_id, sequence, payload, **options),
+            connection, lambda: self._call(NewEvent(contract, aggregate_id, sequence, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
     def append_many(self, connection: Handle, events: Iterable[NewEvent]) -> list[str]:
@@ -202,15 +213,16 @@ class Outbox:
             connection, lambda: self._call_many(events, batch), lambda error: _refused_in(batch, error), appends=True))
 
     def schedule(
-        self, connection: Handle, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: Handle, deliver_at: datetime, contract: str | EventType[_P], aggregate_id: Id,
+        payload: _P, **options: Unpack[Options],
     ) -> str:
         """Stores an event that enters the outbox at `deliver_at`, or at once if that has passed, and returns its id.
 
         `deliver_at` must be timezone-aware. The handles, errors and options are those of `append`, without `event_index`.
         """
         return str(run(
-            connection, lambda: self._schedule_call(deliver_at, contract, aggregate_id, payload, options),
+            connection,
+            lambda: self._schedule_call(deliver_at, NewEvent(contract, aggregate_id, None, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
     def cancel_scheduled(self, connection: Handle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
@@ -218,12 +230,13 @@ class Outbox:
         return to_boolean(run(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
 
     async def schedule_async(
-        self, connection: AsyncHandle, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: AsyncHandle, deliver_at: datetime, contract: str | EventType[_P], aggregate_id: Id,
+        payload: _P, **options: Unpack[Options],
     ) -> str:
         """`schedule` on the handles of `append_async`."""
         return str(await run_async(
-            connection, lambda: self._schedule_call(deliver_at, contract, aggregate_id, payload, options),
+            connection,
+            lambda: self._schedule_call(deliver_at, NewEvent(contract, aggregate_id, None, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
     async def cancel_scheduled_async(self, connection: AsyncHandle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
@@ -231,15 +244,16 @@ class Outbox:
         return to_boolean(await run_async(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
 
     def schedule_by_key(
-        self, connection: Handle, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: Handle, key: Id, deliver_at: datetime, contract: str | EventType[_P],
+        aggregate_id: Id, payload: _P, **options: Unpack[Options],
     ) -> str:
         """Schedules an event in place of the one that is pending under the tenant's `key`, and returns its new id.
 
         The handles, errors and options are those of `schedule`, without `event_id`.
         """
         return str(run(
-            connection, lambda: self._keyed_call(key, deliver_at, contract, aggregate_id, payload, options),
+            connection,
+            lambda: self._keyed_call(key, deliver_at, NewEvent(contract, aggregate_id, None, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
     def cancel_by_key(self, connection: Handle, key: Id, *, tenant_id: Id | None = None) -> bool:
@@ -247,36 +261,31 @@ class Outbox:
         return to_boolean(run(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
 
     async def schedule_by_key_async(
-        self, connection: AsyncHandle, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: AsyncHandle, key: Id, deliver_at: datetime, contract: str | EventType[_P],
+        aggregate_id: Id, payload: _P, **options: Unpack[Options],
     ) -> str:
         """`schedule_by_key` on the handles of `append_async`."""
         return str(await run_async(
-            connection, lambda: self._keyed_call(key, deliver_at, contract, aggregate_id, payload, options),
+            connection,
+            lambda: self._keyed_call(key, deliver_at, NewEvent(contract, aggregate_id, None, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
     async def cancel_by_key_async(self, connection: AsyncHandle, key: Id, *, tenant_id: Id | None = None) -> bool:
         """`cancel_by_key` on the handles of `append_async`."""
         return to_boolean(await run_async(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
 
-    def _keyed_call(
-        self, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload, options: Options,
-    ) -> tuple[str, list[Any]]:
-        if options.get("event_id") is not None:
-            raise Refused(contract, ["event_id: not allowed for an event with a key"])
-        call = self._schedule_call(deliver_at, contract, aggregate_id, payload, options)
-        arguments = {"key": _text(key), **_by_name(_SCHEDULE_ARGUMENTS, call)}
+    def _keyed_call(self, key: Id, deliver_at: datetime, event: NewEvent) -> tuple[str, list[Any]]:
+        if event.options.get("event_id") is not None:
+            raise Refused(event.contract, ["event_id: not allowed for an event with a key"])
+        arguments = {"key": _text(key), **_by_name(_SCHEDULE_ARGUMENTS, self._schedule_call(deliver_at, event))}
         return _SCHEDULE_BY_KEY, [arguments[name] for name in _KEYED_ARGUMENTS]
 
-    def _schedule_call(
-        self, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload, options: Options,
-    ) -> tuple[str, list[Any]]:
+    def _schedule_call(self, deliver_at: datetime, event: NewEvent) -> tuple[str, list[Any]]:
         if not isinstance(deliver_at, datetime) or deliver_at.utcoffset() is None:
-            raise Refused(contract, ["deliver_at: must be a timezone-aware datetime"])
-        if options.get("event_index"):
-            raise Refused(contract, ["event_index: not allowed for a scheduled event"])
-        call = self._call(contract, aggregate_id, None, payload, **options)
-        arguments = {"deliver_at": deliver_at, **_by_name(_ARGUMENTS, call)}
+            raise Refused(event.contract, ["deliver_at: must be a timezone-aware datetime"])
+        if event.options.get("event_index"):
+            raise Refused(event.contract, ["event_index: not allowed for a scheduled event"])
+        arguments = {"deliver_at": deliver_at, **_by_name(_ARGUMENTS, self._call(event))}
         return _SCHEDULE, [arguments[name] for name in _SCHEDULE_ARGUMENTS]
 
     def _call_many(self, events: Iterable[NewEvent], batch: list[NewEvent]) -> tuple[str, list[Any]]:
@@ -285,7 +294,7 @@ class Outbox:
         members = []
         for index, event in enumerate(batch):
             try:
-                _, values = self._call(event.contract, event.aggregate_id, event.sequence, event.payload, **event.options)
+                _, values = self._call(event)
             except Refused as refused:
                 raise Refused(event.contract, refused.findings, index, refused.hint) from refused.__cause__
             members.append({name: value for name, value in zip(_ARGUMENTS, values) if value is not None})
@@ -297,15 +306,17 @@ class Outbox:
                 raise Refused(given["contract"], [f"{name}: must not contain a NUL character" for name in names], index)
         return "SELECT countersign.append_many(%s::text::json)", [text]
 
-    def _call(
+    def _call(self, event: NewEvent) -> tuple[str, list[Any]]:
+        """The append statement and its parameters. Raises `Refused`."""
+        return self._statement(event.contract, event.aggregate_id, event.sequence, event.payload, **event.options)
+
+    def _statement(
         self, contract: str, aggregate_id: Id,
         sequence: int | None, payload: Payload, *, version: int | None = None, event_index: int = 0,
         event_id: Id | None = None, occurred_at: datetime | None = None, correlation_id: Id | None = None,
         causation_id: Id | None = None, traceparent: str | None = None, tracestate: str | None = None,
         tenant_id: Id | None = None, **unknown: object,
     ) -> tuple[str, list[Any]]:
-        """The append statement and its parameters. Raises `Refused`."""
-        _require_payload(payload)
         if version is None:
             version = self._default_versions.get(contract, 1)
         if f"{contract}.v{version}" not in self._schemas:
@@ -342,9 +353,26 @@ def _by_name(names: tuple[str, ...], call: tuple[str, list[Any]]) -> dict[str, A
     return dict(zip(names, values, strict=True))
 
 
-def _require_payload(payload: Payload) -> None:
-    if payload is _REQUIRED:
-        raise TypeError("the payload is missing: without a sequence, pass it by name, as payload=...")
+def _name(contract: str | EventType[Any]) -> str:
+    return contract.contract if isinstance(contract, EventType) else contract
+
+
+def _resolved(contract: str | EventType[Any], options: Options) -> Options:
+    """The options, with an event type's version, and with the inherited ones in place of `caused_by`."""
+    given: dict[str, Any] = dict(options)
+    defaults: dict[str, Any] = {}
+
+    if isinstance(contract, EventType):
+        if given.get("version") not in (None, contract.version):
+            raise Refused(contract.contract, [f"version: the event type has version {contract.version}; omit the option"])
+        defaults["version"] = contract.version
+
+    if (cause := given.pop("caused_by", None)) is not None:
+        if not isinstance(cause, Event):
+            raise Refused(_name(contract), ["caused_by: must be a received Event; pass an id as causation_id"])
+        defaults |= inherited_options(cause)
+
+    return cast(Options, given | {name: value for name, value in defaults.items() if given.get(name) is None})
 
 
 def _text(value: Id | None) -> Id | None:
@@ -390,8 +418,10 @@ def _plain(value: object) -> object:
 _to_json = json.JSONEncoder(default=_plain, ensure_ascii=False, separators=(",", ":")).encode
 
 
-def _told(error: BaseException, contract: str) -> Exception | None:
-    return Refused(contract, detail(error).split("\n"), hint=server_hint(error)) if sqlstate(error) == "CS001" else None
+def _told(error: BaseException, contract: str | EventType[Any]) -> Exception | None:
+    if sqlstate(error) != "CS001":
+        return None
+    return Refused(_name(contract), detail(error).split("\n"), hint=server_hint(error))
 
 
 def _refused_in(batch: list[NewEvent], error: BaseException) -> Exception | None:

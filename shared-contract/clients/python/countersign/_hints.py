@@ -56,6 +56,11 @@ def setup_hint(state: str | None, statement: str) -> str | None:
     return None
 
 
+def field_name(name: object) -> str:
+    """The name of a payload's member for an error message, or `*` if it may be data."""
+    return str(name) if re.fullmatch(r"[A-Za-z_]+\d?", str(name)) else "*"
+
+
 def unknown_option_finding(name: str, known: Collection[str]) -> str:
     """The finding for an option that is not among the `known` ones."""
     meant = get_close_matches(name.lower(), known, 1, 0.75)

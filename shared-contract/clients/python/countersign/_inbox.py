@@ -1,16 +1,14 @@
 """Deduplicates received events in the consumer's own transaction."""
 
-import json
 import re
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
-from typing import Any, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import timedelta
+from typing import Any, TypeVar
 
+from ._event import Event, InboxError, MalformedEvent
 from ._fence import fenced
 from ._guard import pin_session, run_guarded, run_guarded_async
-from ._hints import body_hint, with_note
+from ._handlers import AsyncHandlers, Handlers, HandlerSet
 from ._returned_work import finish, finish_async
 from ._transactions import AsyncHandle, Handle, detail, is_statement_error, run, run_async, sqlstate, to_boolean
 
@@ -19,14 +17,6 @@ _Async = TypeVar("_Async", bound=AsyncHandle)
 
 _RECEIVE = (
     "SELECT countersign.receive_in_transaction(%s::text, %s::text, %s::bytea, %s::text, %s::timestamptz, %s::interval)")
-
-
-class InboxError(ValueError):
-    """The event cannot be applied, and retrying will not help. Set it aside for an operator."""
-
-
-class MalformedEvent(InboxError):
-    """The record or request body is not an event in a known wire format."""
 
 
 class IdentityCollision(InboxError):
@@ -56,82 +46,6 @@ def is_permanent_failure(error: BaseException) -> bool:
     return "cannot contain NUL (0x00)" in str(error)
 
 
-class KafkaMessage(Protocol):
-    """The methods of `confluent_kafka.Message` that `Event.from_kafka` calls."""
-
-    def value(self) -> Any: ...
-    def headers(self) -> Any: ...
-    def timestamp(self) -> tuple[int, int]: ...
-
-
-class KafkaRecord(Protocol):
-    """The fields of aiokafka's and kafka-python's `ConsumerRecord` that `Event.from_kafka` reads."""
-
-    @property
-    def value(self) -> Any: ...
-    @property
-    def headers(self) -> Any: ...
-    @property
-    def timestamp(self) -> int | None: ...
-
-
-@dataclass(frozen=True)
-class Event:
-    """A received event. Construct one yourself for a source other than a webhook or Kafka."""
-
-    id: str
-    content: bytes = field(repr=False)  # the bytes as received; a duplicate has the same
-    tenant_id: str | None = field(default=None, repr=False)
-    written_at: datetime | None = None  # the record's timestamp; without it, `TooOld` is never raised
-    contract: str | None = None
-    version: int | None = None
-    aggregate_id: str | None = None
-    payload: Any = field(default=None, repr=False)  # parsed JSON, or None for a tombstone record
-    # Each of these is None if the record lacks it or has it in another syntax.
-    correlation_id: str | None = field(default=None, repr=False, compare=False)
-    causation_id: str | None = field(default=None, repr=False, compare=False)
-    occurred_at: datetime | None = field(default=None, repr=False, compare=False)
-    sequence: int | None = field(default=None, repr=False, compare=False)  # the aggregate's version
-    event_index: int | None = field(default=None, repr=False, compare=False)  # orders events that share a sequence
-
-    @classmethod
-    def from_webhook(cls, body: bytes | str) -> "Event":
-        """Parses the raw body of a webhook request. Verify its signature first.
-
-        Raises `MalformedEvent`, or `TypeError` for a body that is already parsed.
-        """
-        content = _raw(body, "the raw request body", "read it before any JSON parsing")
-        try:
-            with _parsing("the request body is not an event envelope"):
-                return _from_envelope(content, None)
-        except MalformedEvent as error:
-            with_note(error, body_hint(content))
-            raise
-
-    @classmethod
-    def from_kafka(cls, message: KafkaMessage | KafkaRecord) -> "Event":
-        """Parses a record in any wire format, or one from Debezium's outbox router.
-
-        Raises `MalformedEvent`, or `TypeError` unless it is a record of confluent-kafka, aiokafka or kafka-python with
-        its original value.
-        """
-        value, headers, millis = _unpack(message)
-
-        with _parsing("the record needs a JSON value and an event id in a known wire format"):
-            written_at = datetime.fromtimestamp(millis / 1000, timezone.utc) if millis > 0 else None
-            if headers.get("content-type", "").startswith("application/cloudevents+json"):
-                document = json.loads(value)
-                return _from_fields(document, _ATTRIBUTES, value, written_at, document.get("data"))
-
-            if "ce_id" in headers:
-                names = tuple(f"ce_{name}" for name in _ATTRIBUTES)
-            elif "id" in headers and ("aggregate-id" in headers or "contract-id" not in headers):
-                names = _HEADERS
-            else:
-                return _from_envelope(value, written_at)
-            return _from_fields(headers, names, value, written_at, json.loads(value) if value else None)
-
-
 class Inbox:
     """The events that one consumer has applied. It is thread-safe, and purges receipts older than `retention`."""
 
@@ -139,13 +53,21 @@ class Inbox:
         self._consumer = consumer
         self._retention = retention
 
-    def handle(self, connection: _Sync, event: Event, handler: Callable[[_Sync, Event], object]) -> bool:
+    def handle(
+        self, connection: _Sync, event: Event, handler: Callable[[_Sync, Event], object] | Handlers[_Sync],
+    ) -> bool:
         """Begins a transaction, records the event, calls the handler unless it is a duplicate, and commits.
 
-        Acknowledge the event only after this returns: True if it was applied now, and False for a duplicate.
-        Raises the handler's own error, an `InboxError`, `AlreadyInTransaction`, `TransactionEnded` or
-        `TransactionAborted`.
+        `handler` is one function for every event, or a mapping from event types and contract names to functions.
+
+        Acknowledge the event only after this returns: True if it was applied now, and False for a duplicate or for a
+        Kafka record whose contract is not in the mapping. Raises the handler's own error, an `InboxError`,
+        `MissingHandler`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
         """
+        if isinstance(handler, Mapping):
+            handler = HandlerSet(handler)
+            if handler.ignores(event):
+                return False
         connection = pin_session(connection)
 
         def apply() -> bool:
@@ -156,9 +78,14 @@ class Inbox:
         return run_guarded(connection, apply)
 
     async def handle_async(
-        self, connection: _Async, event: Event, handler: Callable[[_Async, Event], Awaitable[object]],
+        self, connection: _Async, event: Event,
+        handler: Callable[[_Async, Event], Awaitable[object]] | AsyncHandlers[_Async],
     ) -> bool:
         """`handle` on a SQLAlchemy `AsyncSession` or `AsyncConnection`, or an asyncpg or psycopg 3 connection."""
+        if isinstance(handler, Mapping):
+            handler = HandlerSet(handler)
+            if handler.ignores(event):
+                return False
         connection = pin_session(connection)
 
         async def apply() -> bool:
@@ -189,89 +116,6 @@ class Inbox:
             _RECEIVE,
             [self._consumer, event.id, event.content, event.tenant_id, event.written_at, self._retention],
         )
-
-
-_HEADERS = ("id", "tenant-id", "contract-id", "payload-version", "aggregate-id",
-            "correlation-id", "causation-id", "occurred-at", "aggregate-sequence", "event-index")
-_ATTRIBUTES = ("id", "tenantid", "contractid", "payloadversion", "subject",
-               "correlationid", "causationid", "time", "aggregatesequence", "eventindex")
-_MEMBERS = ("eventId", "tenantId", "contractId", "payloadVersion", "aggregateId",
-            "correlationId", "causationId", "occurredAt", "sequence", "eventIndex")
-_RFC_3339 = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?(?:Z|([+-]\d\d:\d\d))", re.IGNORECASE)
-
-
-def _unpack(message: Any) -> tuple[bytes, dict[str, str], int]:
-    """A record's value, headers and timestamp in milliseconds. Only the caller's mistakes make it fail."""
-    if not all(hasattr(message, name) for name in ("value", "headers", "timestamp")):
-        raise TypeError(
-            f"expected one record of confluent-kafka, aiokafka or kafka-python, not {type(message).__name__}")
-
-    value, pairs, millis = message.value, message.headers, message.timestamp
-    if callable(value):
-        # confluent-kafka also reports errors as messages, with the error's text as their value.
-        if hasattr(message, "error") and type(message.error()).__name__ == "KafkaError":
-            raise TypeError("expected a record, not a consumer error; check message.error() first")
-        value, pairs, millis = value(), pairs(), millis()[1]
-
-    headers = {
-        name: _raw(text, "header values", "pass the record unchanged").decode(errors="replace")
-        for name, text in dict(pairs or ()).items() if text is not None}
-    content = b"" if value is None else _raw(value, "the record's original value", "remove the value deserializer")
-    return content, headers, int(millis or 0)
-
-
-def _raw(value: object, subject: str, fix: str) -> bytes:
-    if isinstance(value, str):
-        return value.encode(errors="surrogateescape")
-    if isinstance(value, bytes | bytearray | memoryview):
-        return bytes(value)
-    raise TypeError(f"expected {subject} as bytes or str, not {type(value).__name__}; {fix}")
-
-
-def _from_envelope(content: bytes, written_at: datetime | None) -> Event:
-    envelope = json.loads(content)
-    aggregate = envelope["aggregate"]
-    members = {**envelope, "aggregateId": aggregate["id"], "sequence": aggregate.get("sequence"),
-               "eventIndex": aggregate.get("eventIndex")}
-    return _from_fields(members, _MEMBERS, content, written_at, envelope["payload"])
-
-
-def _from_fields(
-    fields: Mapping[str, Any], names: tuple[str, ...], content: bytes, written_at: datetime | None, payload: object,
-) -> Event:
-    event_id, tenant_id, contract, version, aggregate_id = map(fields.get, names[:5])
-    correlation_id, causation_id, occurred_at, sequence, event_index = map(fields.get, names[5:])
-    if not isinstance(event_id, str) or not isinstance(tenant_id, str | None):
-        raise TypeError("ids must be strings")
-    if isinstance(contract, dict | list) or isinstance(aggregate_id, dict | list):
-        raise TypeError("the contract and the aggregate id must be scalars")
-    version = None if version is None else int(version)
-    return Event(
-        event_id, content, tenant_id, written_at, contract, version, aggregate_id, payload,
-        _string(correlation_id), _string(causation_id), _time(occurred_at), _count(sequence), _count(event_index))
-
-
-def _string(value: object) -> str | None:
-    return value if isinstance(value, str) else None
-
-
-def _count(value: object) -> int | None:
-    return int(value) if isinstance(value, str | int) and re.fullmatch("[0-9]{1,18}", str(value)) else None
-
-
-def _time(value: object) -> datetime | None:
-    if parts := _RFC_3339.fullmatch(_string(value) or ""):
-        with suppress(ValueError):  # Python 3.10 reads neither Z nor every length of fraction
-            return datetime.fromisoformat(f"{parts[1]}.{parts[2] or '':0<6.6}{parts[3] or '+00:00'}")
-    return None
-
-
-@contextmanager
-def _parsing(problem: str) -> Iterator[None]:
-    try:
-        yield
-    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
-        raise MalformedEvent(problem) from None  # the parser's error may hold the payload
 
 
 def _translate(error: BaseException, event: Event) -> Exception | None:

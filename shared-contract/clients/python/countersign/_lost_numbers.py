@@ -1,9 +1,10 @@
 """Finds NaN and the infinities in a Pydantic model, which by default writes them as null."""
 
 import json
-import re
 from math import isfinite
 from typing import Any
+
+from ._hints import field_name
 
 
 def reject_lost_numbers(model: Any, text: str) -> None:
@@ -15,9 +16,8 @@ def reject_lost_numbers(model: Any, text: str) -> None:
     dumped = model.__pydantic_serializer__.to_python(model, by_alias=True, warnings=False)
     for name, value, counterpart in _members(dumped, written) or [("root", dumped, written)]:
         if _has_lost_number(value, counterpart):
-            field = name if re.fullmatch(r"[A-Za-z_]+\d?", str(name)) else "*"  # other names may be data
             raise ValueError(
-                f"{type(model).__name__}.{field} has NaN or an infinity, which JSON cannot represent;"
+                f"{type(model).__name__}.{field_name(name)} has NaN or an infinity, which JSON cannot represent;"
                 " check its calculation, or pass None")
 
 

@@ -17,15 +17,16 @@ from uuid import uuid4
 from . import (
     _ARGUMENTS,
     _KEYED_ARGUMENTS,
+    _P,
     _REQUIRED,
     _SCHEDULE_ARGUMENTS,
     AsyncHandle,
+    EventType,
     Handle,
     Id,
     NewEvent,
     Options,
     Outbox,
-    Payload,
     _by_name,
     _pydantic_json,
     _text,
@@ -69,17 +70,17 @@ class RecordingOutbox(Outbox):
         """Does nothing."""
 
     def append(
-        self, connection: object, contract: str, aggregate_id: Id, sequence: int | None = None,
-        payload: Payload = _REQUIRED, **options: Unpack[Options],
+        self, connection: object, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
+        payload: _P = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """Records the event and returns its id. Raises `Refused`."""
         self._check_handle(connection)
-        text = _by_name(_ARGUMENTS, self._call(contract, aggregate_id, sequence, payload, **options))["payload"]
-        return self._record(NewEvent(contract, aggregate_id, sequence, payload, **options), text)
+        event = NewEvent(contract, aggregate_id, sequence, payload, **options)
+        return self._record(event, _by_name(_ARGUMENTS, self._call(event))["payload"])
 
     async def append_async(
-        self, connection: object, contract: str, aggregate_id: Id, sequence: int | None = None,
-        payload: Payload = _REQUIRED, **options: Unpack[Options],
+        self, connection: object, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
+        payload: _P = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """The same as `append`."""
         return self.append(connection, contract, aggregate_id, sequence, payload, **options)
@@ -96,18 +97,18 @@ class RecordingOutbox(Outbox):
         return self.append_many(connection, events)
 
     def schedule(
-        self, connection: object, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: object, deliver_at: datetime, contract: str | EventType[_P], aggregate_id: Id,
+        payload: _P, **options: Unpack[Options],
     ) -> str:
         """Records the event with its `deliver_at` and returns its id. Raises `Refused`."""
         self._check_handle(connection)
-        call = self._schedule_call(deliver_at, contract, aggregate_id, payload, options)
-        text = _by_name(_SCHEDULE_ARGUMENTS, call)["payload"]
-        return self._record(NewEvent(contract, aggregate_id, None, payload, **options), text, deliver_at)
+        event = NewEvent(contract, aggregate_id, None, payload, **options)
+        text = _by_name(_SCHEDULE_ARGUMENTS, self._schedule_call(deliver_at, event))["payload"]
+        return self._record(event, text, deliver_at)
 
     async def schedule_async(
-        self, connection: object, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: object, deliver_at: datetime, contract: str | EventType[_P], aggregate_id: Id,
+        payload: _P, **options: Unpack[Options],
     ) -> str:
         """The same as `schedule`."""
         return self.schedule(connection, deliver_at, contract, aggregate_id, payload, **options)
@@ -122,19 +123,19 @@ class RecordingOutbox(Outbox):
         return self.cancel_scheduled(connection, event_id, tenant_id=tenant_id)
 
     def schedule_by_key(
-        self, connection: object, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: object, key: Id, deliver_at: datetime, contract: str | EventType[_P],
+        aggregate_id: Id, payload: _P, **options: Unpack[Options],
     ) -> str:
         """Records the event in place of the tenant's event with this `key`, and returns its id. Raises `Refused`."""
         self._check_handle(connection)
-        call = self._keyed_call(key, deliver_at, contract, aggregate_id, payload, options)
-        text = _by_name(_KEYED_ARGUMENTS, call)["payload"]
-        self._remove(options.get("tenant_id"), lambda event: event.key == str(key))
-        return self._record(NewEvent(contract, aggregate_id, None, payload, **options), text, deliver_at, str(key))
+        event = NewEvent(contract, aggregate_id, None, payload, **options)
+        text = _by_name(_KEYED_ARGUMENTS, self._keyed_call(key, deliver_at, event))["payload"]
+        self._remove(event.options.get("tenant_id"), lambda earlier: earlier.key == str(key))
+        return self._record(event, text, deliver_at, str(key))
 
     async def schedule_by_key_async(
-        self, connection: object, key: Id, deliver_at: datetime, contract: str, aggregate_id: Id, payload: Payload,
-        **options: Unpack[Options],
+        self, connection: object, key: Id, deliver_at: datetime, contract: str | EventType[_P],
+        aggregate_id: Id, payload: _P, **options: Unpack[Options],
     ) -> str:
         """The same as `schedule_by_key`."""
         return self.schedule_by_key(connection, key, deliver_at, contract, aggregate_id, payload, **options)

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import subprocess
+from dataclasses import dataclass
 from decimal import Decimal
 
 from fastapi import FastAPI, HTTPException, Request
@@ -11,7 +12,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
 from standardwebhooks import Webhook, WebhookVerificationError
 
-from countersign import Event, Inbox, NewEvent, is_permanent_failure
+from countersign import Event, EventType, Inbox, NewEvent, is_permanent_failure
 from countersign.testing import prepare_database_async, signed_webhook
 
 from frameworks import sqlalchemy_url
@@ -19,11 +20,19 @@ from frameworks import sqlalchemy_url
 SECRET = "whsec_" + "A" * 32
 
 
+@dataclass
+class OrderPlaced:
+    total: Decimal
+
+
+ORDER_PLACED = EventType("shop.order.placed", OrderPlaced)
+
+
 def create_app(engine: AsyncEngine) -> FastAPI:
     app, inbox = FastAPI(), Inbox("billing")
 
-    async def bill(session: AsyncSession, event: Event) -> None:
-        values = {"order": event.aggregate_id, "total": event.payload["total"]}
+    async def bill(session: AsyncSession, event: Event[OrderPlaced]) -> None:
+        values = {"order": event.aggregate_id, "total": event.payload.total}
         await session.execute(text("INSERT INTO bills VALUES (:order, :total)"), values)
 
     @app.post("/events", status_code=204)
@@ -32,7 +41,7 @@ def create_app(engine: AsyncEngine) -> FastAPI:
         try:
             Webhook(SECRET).verify(body, dict(request.headers))
             async with AsyncSession(engine) as session:
-                await inbox.handle_async(session, Event.from_webhook(body), bill)
+                await inbox.handle_async(session, Event.from_webhook(body), {ORDER_PLACED: bill})
         except WebhookVerificationError:
             raise HTTPException(401) from None
         except Exception as error:
@@ -63,6 +72,8 @@ def test_bills_the_largest_event_once(empty_url: str) -> None:
         assert [await post(body, headers), await post(body, headers)] == [204, 204]
         assert await post(body.replace(b"19.90", b"0.01"), headers) == 401
         assert await post(*signed_webhook(SECRET, event)) == 422  # a second event for the same order
+        assert await post(*signed_webhook(SECRET, NewEvent("shop.order.placed", "order-2", payload={}))) == 422
+        assert await post(*signed_webhook(SECRET, NewEvent("shop.order.paid", "order-2", payload={}))) == 500
         async with engine.connect() as connection:
             assert (await connection.execute(text("TABLE bills"))).all() == [("order-1", Decimal("19.90"))]
         await engine.dispose()

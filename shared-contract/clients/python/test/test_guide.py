@@ -6,6 +6,8 @@ import re
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 from textwrap import indent
 from typing import Any
@@ -20,7 +22,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from countersign import NewEvent, Outbox
+from countersign import EventType, NewEvent, Outbox
 from countersign.testing import prepare_database, recording
 
 import frameworks
@@ -143,6 +145,20 @@ def test_own_deserializer(url: str, query: Callable[..., list[Any]], after_selec
     assert (acknowledged, query("SELECT total FROM orders")) == ((0, []) if after_select else (2, [42]))
 
 
+def test_event_type(url: str, outbox: Outbox, query: Callable[..., list[Any]]) -> None:
+    @dataclass
+    class OrderPlaced:
+        customer: str
+        total: Decimal
+        lines: list[dict[str, Any]]
+
+    ORDER_PLACED = EventType("shop.order.placed", OrderPlaced, version=1)
+
+    with psycopg.connect(url) as connection:
+        outbox.append(connection, ORDER_PLACED, "order-1", payload=OrderPlaced("Ada", Decimal("19.90"), []))
+    assert query(EVENT_TOTALS) == ["19.90"]
+
+
 def test_append_many(url: str, outbox: Outbox, query: Callable[..., list[Any]]) -> None:
     with psycopg.connect(url) as connection:
         ids = outbox.append_many(connection, [
@@ -177,7 +193,7 @@ def test_every_snippet_is_short_and_comes_from_a_test() -> None:
     sources = "".join(file.read_text("utf-8") for file in Path(__file__).parent.glob("*.py"))
     page = (SHARED.parent / "docs/guides/python.md").read_text("utf-8")
     snippets = re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
-    assert len(snippets) == 16
+    assert len(snippets) == 18
     for snippet in snippets:
         assert len(snippet.splitlines()) <= (25 if re.search(r"process\(|@app", snippet) else 10), snippet
         assert any(indent(snippet, " " * depth) in sources for depth in (0, 4, 8)), snippet

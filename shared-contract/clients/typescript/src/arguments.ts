@@ -1,5 +1,9 @@
 /** The arguments of an append that follow the aggregate id. */
 
+import { type EventType, isEventType } from "./event-type.js";
+import type { ReceivedEvent } from "./inbox.js";
+import { inheritedOptions } from "./metadata.js";
+
 /** Optional event metadata. */
 export interface Options {
   /** The contract version. Defaults to 1, or to the newest if the outbox was created with `newestVersion`. */
@@ -17,22 +21,43 @@ export interface Options {
   traceparent?: string;
   tracestate?: string;
   tenantId?: string;
+  /** The received event whose correlation id and tenant are the defaults, and whose id is the default causation id. */
+  causedBy?: ReceivedEvent;
 }
 
 export const OPTIONS: readonly (keyof Options)[] = [
   "version", "eventIndex", "eventId", "occurredAt", "correlationId", "causationId", "traceparent", "tracestate", "tenantId",
+  "causedBy",
 ];
 
 export type Sequence = number | bigint | string | null;
 
-type WithSequence = [sequence: Sequence, payload: object | string, options?: Options];
+type WithSequence<Payload> = [sequence: Sequence, payload: Payload, options?: Options];
 
-export type AppendArguments = [payload: object | string, options?: Options] | WithSequence;
+export type AppendArguments<Payload> = [payload: Payload, options?: Options] | WithSequence<Payload>;
 
 /** Adds a null sequence if the arguments begin with the payload. */
-export function withSequence(rest: AppendArguments): WithSequence {
+export function withSequence<Payload>(rest: AppendArguments<Payload>): WithSequence<Payload> {
   const [first, second, third] = rest;
   // A sequence can be a string too, because drivers read a bigint column as one.
   const isPayload = typeof first === "string" ? second === undefined || /^\s*[{["]/.test(first) : typeof first === "object" && first !== null;
-  return (isPayload && third === undefined ? [null, first, second] : rest) as WithSequence;
+  return (isPayload && third === undefined ? [null, first, second] : rest) as WithSequence<Payload>;
+}
+
+/** The options, with an event type's version, and with the inherited ones in place of `causedBy`. */
+export function resolveOptions(contract: string | EventType, { causedBy, ...given }: Options): Options {
+  const defaults = { ...(isEventType(contract) && { version: contract.version }), ...(causedBy && inheritedOptions(causedBy)) };
+  const missing = Object.entries(defaults).filter(([name]) => (given[name as keyof typeof given] ?? null) === null);
+  return { ...given, ...Object.fromEntries(missing) };
+}
+
+/** The finding for options that `resolveOptions` cannot resolve. */
+export function optionsFinding(contract: string | EventType, { version, causedBy }: Options): string | undefined {
+  if (isEventType(contract) && (version ?? contract.version) !== contract.version) {
+    return `version: the event type has version ${contract.version}; omit the option`;
+  }
+  if ((causedBy ?? null) !== null && typeof causedBy?.id !== "string") {
+    return "causedBy: must be a received event; pass an id as causationId";
+  }
+  return undefined;
 }

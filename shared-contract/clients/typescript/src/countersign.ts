@@ -8,7 +8,8 @@ import { join } from "node:path";
 import { types } from "node:util";
 import { checkPublished, contractFiles, contractsDirectory, contractText } from "./contracts.js";
 import { recognizeAcrossCopies } from "./copies.js";
-import { type AppendArguments, OPTIONS, type Options, type Sequence, withSequence } from "./arguments.js";
+import { type AppendArguments, OPTIONS, type Options, optionsFinding, resolveOptions, type Sequence, withSequence } from "./arguments.js";
+import { contractName, type EventType, type NoInfer } from "./event-type.js";
 import { addToStack, NOT_JSON, OTHER_RULE, payloadHint, unknownContractHint, unknownOptionFinding, withHint } from "./hints.js";
 import { requestId, traceContext } from "./metadata.js";
 import { writePayload } from "./payload-writer.js";
@@ -17,8 +18,11 @@ import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, 
 
 export type { Options } from "./arguments.js";
 export { ContractMismatch, ContractsNotFound } from "./contracts.js";
+export { EventType, type StandardSchema } from "./event-type.js";
 export type { TransactionOf } from "./guard.js";
 export * from "./handler-errors.js";
+export { type Handler, type Handlers, on, type Route, type TypedEvent } from "./handlers.js";
+export * from "./inbox-errors.js";
 export * from "./inbox.js";
 export * from "./record-metadata.js";
 export { type Handle, sqlstate } from "./transactions.js";
@@ -61,6 +65,16 @@ export interface NewEvent extends Options {
   sequence?: Sequence;
   payload: object | string;
 }
+
+/** A `NewEvent` with an event type in place of the contract's name. */
+export interface NewTypedEvent<Payload = unknown> extends Omit<NewEvent, "contract" | "payload"> {
+  contract: EventType<Payload, unknown>;
+  payload: NoInfer<Payload>;
+}
+
+/** The events of a batch. Each payload is checked against its own event type. */
+export type NewEvents<Payloads extends readonly unknown[]> =
+  readonly [...{ [Index in keyof Payloads]: NewEvent | NewTypedEvent<Payloads[Index]> }];
 
 /** The event failed validation. `findings` lists up to 20 offending fields and rules, without payload values. */
 export class Refused extends Error {
@@ -128,6 +142,8 @@ export class Outbox {
   /**
    * Appends an event in the handle's transaction and returns its id.
    *
+   * `contract` is an `EventType`, whose schema's input the payload must be, or a contract's name.
+   *
    * `sequence` is the aggregate's version, as it comes from the database; omit it or pass `null` to leave the order to
    * the outbox. The aggregate's other writers wait until this transaction ends. A `payload` that is a string is taken
    * as JSON, as it is. In an object, a `bigint` is an integer, and a value that JSON would lose, such as a `Map`, is rejected.
@@ -135,11 +151,13 @@ export class Outbox {
    * Throws `Refused`, or the database's error: `sqlstate(error)` is CS002 while appends are frozen, and 23505 when the
    * event, or one with its sequence and index, exists already.
    */
-  append(handle: Handle, contract: string, aggregateId: string, ...rest: AppendArguments): Promise<string>;
+  append<Payload = object | string>(
+    handle: Handle, contract: string | EventType<Payload, unknown>, aggregateId: string, ...rest: AppendArguments<NoInfer<Payload>>
+  ): Promise<string>;
   append(
     handle: Handle, contract: string, aggregateId: string, sequence: Sequence, payload: object | string, options?: Options,
   ): Promise<string>;
-  async append(handle: Handle, contract: string, aggregateId: string, ...rest: AppendArguments): Promise<string> {
+  async append(handle: Handle, contract: string | EventType, aggregateId: string, ...rest: AppendArguments<unknown>): Promise<string> {
     const [sequence, payload, options] = withSequence(rest);
     if (typeof (options ?? {}) !== "object") {
       return store(handle, APPEND, contract, { findings: "options: must be an object; a sequence goes before the payload" });
@@ -152,12 +170,12 @@ export class Outbox {
    *
    * The handles and errors are those of `append`.
    */
-  async schedule(
+  async schedule<Payload = object | string>(
     handle: Handle,
     deliverAt: Date,
-    contract: string,
+    contract: string | EventType<Payload, unknown>,
     aggregateId: string,
-    payload: object | string,
+    payload: NoInfer<Payload>,
     options: Omit<Options, "eventIndex"> = {},
   ): Promise<string> {
     return store(handle, SCHEDULE, contract, this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {}));
@@ -173,13 +191,13 @@ export class Outbox {
    *
    * The handles and errors are those of `schedule`.
    */
-  async scheduleByKey(
+  async scheduleByKey<Payload = object | string>(
     handle: Handle,
     key: string,
     deliverAt: Date,
-    contract: string,
+    contract: string | EventType<Payload, unknown>,
     aggregateId: string,
-    payload: object | string,
+    payload: NoInfer<Payload>,
     options: Omit<Options, "eventIndex" | "eventId"> = {},
   ): Promise<string> {
     let call = this.#scheduleCall(deliverAt, contract, aggregateId, payload, options ?? {});
@@ -201,7 +219,9 @@ export class Outbox {
    *
    * It stores and rejects what `append` would. If one event is rejected, none is stored, and `Refused` has its index.
    */
-  async appendMany(handle: Handle, events: readonly NewEvent[]): Promise<string[]> {
+  appendMany<Payloads extends readonly unknown[]>(handle: Handle, events: NewEvents<Payloads>): Promise<string[]>;
+  appendMany(handle: Handle, events: readonly NewEvent[]): Promise<string[]>;
+  async appendMany(handle: Handle, events: readonly (NewEvent | NewTypedEvent)[]): Promise<string[]> {
     const transaction = transactionOf(handle);
     const calls = events.map(({ contract, aggregateId, sequence = null, payload, ...options }) =>
       this.#call(contract, aggregateId, sequence, payload, options));
@@ -225,7 +245,9 @@ export class Outbox {
   }
 
   /** The arguments of `SCHEDULE`, or why the event is invalid. */
-  #scheduleCall(deliverAt: Date, contract: string, aggregateId: string, payload: object | string, options: Options): unknown[] | Rejection {
+  #scheduleCall(
+    deliverAt: Date, contract: string | EventType, aggregateId: string, payload: unknown, options: Options,
+  ): unknown[] | Rejection {
     if (!types.isDate(deliverAt) || Number.isNaN(deliverAt.getTime())) {
       return { findings: "deliver_at: must be a valid Date" };
     }
@@ -237,11 +259,16 @@ export class Outbox {
   }
 
   /** The arguments of the append, or why the event is invalid. */
-  #call(
+  #call(contract: string | EventType, aggregateId: string, sequence: Sequence, payload: unknown, options: Options): unknown[] | Rejection {
+    const findings = optionsFinding(contract, options);
+    return findings ? { findings } : this.#validate(contractName(contract), aggregateId, sequence, payload, resolveOptions(contract, options));
+  }
+
+  #validate(
     contract: string,
     aggregateId: string,
     sequence: Sequence,
-    payload: object | string,
+    payload: unknown,
     {
       version = this.#defaultVersions.get(contract) ?? 1, eventIndex = 0, eventId, occurredAt, correlationId,
       causationId, traceparent, tracestate, tenantId, ...unknown
@@ -295,7 +322,7 @@ export class Outbox {
 }
 
 /** Runs a statement that stores one event. If `call` is a rejection, keeps the transaction from committing. */
-async function store(handle: Handle, statement: Call, contract: string, call: unknown[] | Rejection): Promise<string> {
+async function store(handle: Handle, statement: Call, contract: string | EventType, call: unknown[] | Rejection): Promise<string> {
   const transaction = transactionOf(handle);
   try {
     if (Array.isArray(call)) {
@@ -309,8 +336,8 @@ async function store(handle: Handle, statement: Call, contract: string, call: un
   throw refusal(contract, call);
 }
 
-function refusal(contract: string, { findings, hint }: Rejection, index?: number): Refused {
-  return new Refused(contract, findings.split("\n"), index, hint);
+function refusal(contract: string | EventType, { findings, hint }: Rejection, index?: number): Refused {
+  return new Refused(contractName(contract), findings.split("\n"), index, hint);
 }
 
 /** A key that PostgreSQL would not receive unchanged becomes the empty one, which it rejects. */

@@ -2,38 +2,13 @@
 
 import { types } from "node:util";
 import { ambientTransactions } from "./ambient.js";
-import { recognizeAcrossCopies } from "./copies.js";
 import { connectionErrors, runGuarded, type TransactionOf } from "./guard.js";
+import { type Handler, type Handlers, HandlerSet } from "./handlers.js";
 import { bodyHint, withHint } from "./hints.js";
+import { IdentityCollision, InboxError, MalformedEvent, TooOld } from "./inbox-errors.js";
 import { memberText, parseExact } from "./json.js";
 import { runHandler } from "./returned-work.js";
 import { type Call, diagnostics, evaluate, type Handle, invoke, toBoolean, type Transaction, transactionOf } from "./transactions.js";
-
-/** The event cannot be applied, and retrying will not help. Set it aside for an operator. */
-export class InboxError extends Error {
-  static { recognizeAcrossCopies(this, "InboxError"); }
-}
-
-/** The record or request body is not an event in a known wire format. */
-export class MalformedEvent extends InboxError {
-  static { recognizeAcrossCopies(this, "MalformedEvent"); }
-
-  override readonly name = "MalformedEvent";
-}
-
-/** The event id was already received with different content. */
-export class IdentityCollision extends InboxError {
-  static { recognizeAcrossCopies(this, "IdentityCollision"); }
-
-  override readonly name = "IdentityCollision";
-}
-
-/** The event is older than the inbox's retention, so it may already have been applied. */
-export class TooOld extends InboxError {
-  static { recognizeAcrossCopies(this, "TooOld"); }
-
-  override readonly name = "TooOld";
-}
 
 /**
  * Whether an error from parsing or handling an event means that the event can never be applied, and should be dead-lettered.
@@ -69,6 +44,8 @@ export interface ReceivedEvent {
   sequence?: number;
   /** Orders events that share a sequence. */
   eventIndex?: number;
+  /** A set of handlers ignores such an event if it has no handler for the contract. */
+  isFromKafka?: boolean;
 }
 
 type HeaderValue = Uint8Array | string;
@@ -101,20 +78,29 @@ export class Inbox {
   /**
    * Begins a transaction, records the event, calls the handler unless the event is a duplicate, and commits.
    *
-   * `database` is a pool or client of pg, or a framework's root object. Acknowledge the event only after the promise
-   * resolves: to true if the event was applied now, and to false for a duplicate. It rejects with the handler's own error,
-   * an `InboxError`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
+   * `database` is a pool or client of pg, or a framework's root object. `handler` is one function for every event, or a
+   * set of them such as `[on(OrderPlaced, bill)]`.
+   *
+   * Acknowledge the event only after the promise resolves: to true if the event was applied now, and to false for a
+   * duplicate or for a Kafka record whose contract is not in the set. It rejects with the handler's own error, an
+   * `InboxError`, `MissingHandler`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
    *
    * Promises and queries in the handler's result are awaited before the commit. A write that still needs `execute()` is a `TypeError`.
    * With typeorm-transactional or nestjs-cls, `@Transactional()` services join the transaction.
    */
   async handle<Database extends object>(
-    database: Database, event: ReceivedEvent, handler: (tx: TransactionOf<Database>) => unknown,
+    database: Database, event: ReceivedEvent, handler: Handler<TransactionOf<Database>> | Handlers<TransactionOf<Database>>,
   ): Promise<boolean> {
+    const handlers = typeof handler === "function" ? handler : new HandlerSet(handler);
+    if (handlers instanceof HandlerSet && handlers.ignores(event)) {
+      return false;
+    }
+
     const apply = async (tx: Handle): Promise<boolean> => {
       const isNew = await this.receive(tx, event);
       if (isNew) {
-        await runHandler(tx, handler as (tx: Handle) => unknown);
+        const bound = handlers instanceof HandlerSet ? await handlers.bind(event) : (tx: TransactionOf<Database>) => handlers(tx, event);
+        await runHandler(tx, bound as (tx: Handle) => unknown);
       }
       return isNew;
     };
@@ -191,7 +177,7 @@ export function fromKafka(message: KafkaMessage): ReceivedEvent {
   const millis = Number(message.timestamp);
   const event = parsing("the record needs a JSON value and an event id in a known wire format", () =>
     fromRecord(headers, Buffer.from(message.value ?? [])));
-  return { ...event, writtenAt: millis > 0 ? new Date(millis) : undefined };
+  return { ...event, writtenAt: millis > 0 ? new Date(millis) : undefined, isFromKafka: true };
 }
 
 type Fields = Record<string, unknown>;

@@ -1,4 +1,7 @@
-/** Prepares the metadata that comes from the application's request. */
+/** Prepares the metadata that comes from the application's request, or from the event that it is handling. */
+
+import { createHash } from "node:crypto";
+import type { ReceivedEvent } from "./inbox.js";
 
 /** The part of OpenTelemetry's `SpanContext` that the W3C headers carry. */
 interface SpanContext {
@@ -26,6 +29,23 @@ export function traceContext(traceparent: unknown, tracestate: unknown): [string
 /** Replaces the characters that PostgreSQL cannot receive. The database then normalizes or rejects the id. */
 export function requestId(id: unknown): unknown {
   return typeof id === "string" ? id.replaceAll(/[\0\p{Surrogate}]/gu, "\uFFFD") : id;
+}
+
+/** The options of an event that `cause` has caused. A tenant is never normalized, which would make it another. */
+export function inheritedOptions(cause: ReceivedEvent): { correlationId: string; causationId: string; tenantId?: string } {
+  const ids = { correlationId: normalized(cause.correlationId || cause.id), causationId: normalized(cause.id) };
+  return cause.tenantId ? { ...ids, tenantId: cause.tenantId } : ids;
+}
+
+/** Does what `countersign.normalize_request_id` does, which a strict outbox does not call. */
+function normalized(given: string): string {
+  const id = requestId(given) as string;
+  if (/^[A-Za-z0-9][\w.:-]{0,127}$/.test(id)) {
+    return id;
+  }
+
+  const prefix = id.replaceAll(/[^\w.:-]/gu, "_").slice(0, 64);
+  return `${prefix}-${createHash("sha256").update(id).digest("hex").slice(0, 16)}`.replace(/^[._:-]+/, "");
 }
 
 function activeSpan(): [traceparent?: string, tracestate?: string] {

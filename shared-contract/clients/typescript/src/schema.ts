@@ -126,7 +126,8 @@ function finding({ instancePath, keyword, params, schema }: ErrorObject, source:
   return `${place(names, source)}: ${keyword}${shown}`;
 }
 
-function place(names: string[], source: string): string {
+/** The path of a finding. `source` is the text of the schema, if there is one. */
+export function place(names: string[], source = ""): string {
   return ["payload", ...names.map((name) => step(name, source))].join("/");
 }
 

@@ -3,9 +3,10 @@
 import { createHmac, randomUUID } from "node:crypto";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
-import { type AppendArguments, type Sequence, withSequence } from "./arguments.js";
+import { type AppendArguments, resolveOptions, type Sequence, withSequence } from "./arguments.js";
 import { contractsDirectory, contractText } from "./contracts.js";
-import { type NewEvent, type Options, Outbox } from "./countersign.js";
+import { type NewEvent, type NewEvents, type NewTypedEvent, type Options, Outbox } from "./countersign.js";
+import { contractName, type EventType, type NoInfer } from "./event-type.js";
 import { parseExact } from "./json.js";
 import { writePayload } from "./payload-writer.js";
 import { evaluate, type Handle, REFUSE, transactionOf } from "./transactions.js";
@@ -39,30 +40,34 @@ export class RecordingOutbox extends Outbox {
   }
 
   /** Records the event and returns its id. Throws `Refused`. */
-  override append(handle: unknown, contract: string, aggregateId: string, ...rest: AppendArguments): Promise<string>;
+  override append<Payload = object | string>(
+    handle: unknown, contract: string | EventType<Payload, unknown>, aggregateId: string, ...rest: AppendArguments<NoInfer<Payload>>
+  ): Promise<string>;
   override append(
     handle: unknown, contract: string, aggregateId: string, sequence: Sequence, payload: object | string, options?: Options,
   ): Promise<string>;
-  override append(_handle: unknown, contract: string, aggregateId: string, ...rest: AppendArguments): Promise<string> {
+  override append(_handle: unknown, contract: string | EventType, aggregateId: string, ...rest: AppendArguments<unknown>): Promise<string> {
     const [sequence, payload, options] = withSequence(rest);
     const handle = answering((values) => this.#record({ ...options, contract, aggregateId, sequence, payload }, values[2]!));
-    return super.append(handle, contract, aggregateId, sequence, payload, options);
+    return super.append<unknown>(handle, contract, aggregateId, sequence, payload, options);
   }
 
   /** Records all the events and returns their ids, or throws `Refused` and records none. */
-  override appendMany(_handle: unknown, events: readonly NewEvent[]): Promise<string[]> {
+  override appendMany<Payloads extends readonly unknown[]>(handle: unknown, events: NewEvents<Payloads>): Promise<string[]>;
+  override appendMany(handle: unknown, events: readonly NewEvent[]): Promise<string[]>;
+  override appendMany(_handle: unknown, events: readonly (NewEvent | NewTypedEvent)[]): Promise<string[]> {
     const handle = answering(([batch]) =>
       (JSON.parse(batch!) as { payload: string }[]).map(({ payload }, index) => this.#record(events[index]!, payload)).join());
     return super.appendMany(handle, events);
   }
 
   /** Records the event with its `deliverAt` and returns its id. Throws `Refused`. */
-  override schedule(
+  override schedule<Payload = object | string>(
     _handle: unknown,
     deliverAt: Date,
-    contract: string,
+    contract: string | EventType<Payload, unknown>,
     aggregateId: string,
-    payload: object | string,
+    payload: NoInfer<Payload>,
     options?: Omit<Options, "eventIndex">,
   ): Promise<string> {
     const handle = answering((values) => this.#record({ ...options, contract, aggregateId, payload }, values[3]!, { deliverAt }));
@@ -75,17 +80,17 @@ export class RecordingOutbox extends Outbox {
   }
 
   /** Records the event in place of the one with the same tenant and `key`, and returns its id. Throws `Refused`. */
-  override scheduleByKey(
+  override scheduleByKey<Payload = object | string>(
     _handle: unknown,
     key: string,
     deliverAt: Date,
-    contract: string,
+    contract: string | EventType<Payload, unknown>,
     aggregateId: string,
-    payload: object | string,
+    payload: NoInfer<Payload>,
     options?: Omit<Options, "eventIndex" | "eventId">,
   ): Promise<string> {
     const handle = answering((values) => {
-      this.#remove(options?.tenantId, (event) => event.key === key);
+      this.#remove(resolveOptions(contract, options ?? {}).tenantId, (event) => event.key === key);
       return this.#record({ ...options, contract, aggregateId, payload }, values[4]!, { deliverAt, key });
     });
     return super.scheduleByKey(handle, key, deliverAt, contract, aggregateId, payload, options);
@@ -101,10 +106,11 @@ export class RecordingOutbox extends Outbox {
     return index >= 0 && this.events.splice(index, 1).length > 0;
   }
 
-  #record(event: NewEvent, sent: string, timing: Pick<RecordedEvent, "deliverAt" | "key"> = {}): string {
-    const { contract, aggregateId, sequence = null, payload, ...options } = { ...event, payload: parseExact(sent) };
+  #record(event: Omit<NewTypedEvent, "contract"> & { contract: string | EventType }, sent: string, timing: Pick<RecordedEvent, "deliverAt" | "key"> = {}): string {
+    const { contract, aggregateId, sequence = null, payload, ...given } = { ...event, payload: parseExact(sent) };
+    const options = resolveOptions(contract, given);
     const id = options.eventId ?? randomUUID();
-    this.events.push({ id, contract, aggregateId, sequence, payload, options, ...timing });
+    this.events.push({ id, contract: contractName(contract), aggregateId, sequence, payload, options, ...timing });
     return id;
   }
 }
@@ -131,7 +137,9 @@ function readContracts(directory: string): Record<string, string> {
  *
  * `secret` is the subscription's. Post the result twice to test a redelivery.
  */
-export function signedWebhook(secret: string, event: NewEvent): { method: "POST"; headers: Record<string, string>; body: string } {
+export function signedWebhook<Payload>(
+  secret: string, event: NewEvent | NewTypedEvent<Payload>,
+): { method: "POST"; headers: Record<string, string>; body: string } {
   const key = Buffer.from(/^(?:whsec_)?([A-Za-z0-9+/]*=*)$/.exec(secret)?.[1] ?? "", "base64");
   if (key.length < 24 || key.length > 64) {
     throw new RangeError("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_");
@@ -142,11 +150,12 @@ export function signedWebhook(secret: string, event: NewEvent): { method: "POST"
     throw new TypeError(`a value of the payload ${loss.problem}`);
   }
 
-  const { eventId = randomUUID(), causationId, tenantId, traceparent, tracestate } = event;
+  const { eventId = randomUUID(), version, correlationId, causationId, tenantId, traceparent, tracestate } =
+    resolveOptions(event.contract, event);
   const head = JSON.stringify({
-    envelopeVersion: 1, eventId, contractId: event.contract, payloadVersion: event.version ?? 1, logicalDestination: "test",
+    envelopeVersion: 1, eventId, contractId: contractName(event.contract), payloadVersion: version ?? 1, logicalDestination: "test",
     aggregate: { type: "test", id: event.aggregateId, sequence: Number(event.sequence ?? 1), eventIndex: event.eventIndex ?? 0 },
-    occurredAt: event.occurredAt ?? new Date(), correlationId: event.correlationId ?? eventId, causationId, tenantId,
+    occurredAt: event.occurredAt ?? new Date(), correlationId: correlationId ?? eventId, causationId, tenantId,
     contentType: "application/json",
   });
 

@@ -15,7 +15,8 @@ import kafkajs, { type KafkaMessage } from "kafkajs";
 import type pg from "pg";
 import postgres from "postgres";
 import { Webhook, WebhookVerificationError } from "standardwebhooks";
-import { fromKafka, fromWebhook, Inbox, isPermanentFailure, MalformedEvent, Outbox, type ReceivedEvent, sqlstate } from "../src/countersign.js";
+import { z } from "zod";
+import { EventType, fromKafka, fromWebhook, type Handlers, Inbox, isPermanentFailure, MalformedEvent, on, Outbox, sqlstate } from "../src/countersign.js";
 import { signedWebhook } from "../src/testing.js";
 import { emptyDatabase, shopDatabase, temporaryDirectory, waitUntil } from "./database.js";
 import { guidePool } from "./frameworks.js";
@@ -27,14 +28,13 @@ const kafka = new kafkajs.Kafka({ brokers: [BROKER], logLevel: kafkajs.logLevel.
 const contractOf = (format: string): string => `shop.${format.split("-").at(-1)}.placed`;
 
 /** The Express recipe. */
-function receiver(pool: pg.Pool, bill: (client: pg.PoolClient, event: ReceivedEvent) => unknown): express.Express {
+function receiver(pool: pg.Pool, handlers: Handlers<pg.PoolClient>): express.Express {
   const [app, inbox] = [express(), new Inbox("billing")];
   app.post("/events", express.raw({ type: "*/*", limit: "2mb" }), async (request, response) => {
     try {
       const body = request.body as Buffer;
       new Webhook(SECRET).verify(body, request.headers as Record<string, string>);
-      const event = fromWebhook(body);
-      await inbox.handle(pool, event, (client) => bill(client, event));
+      await inbox.handle(pool, fromWebhook(body), handlers);
       response.sendStatus(204);
     } catch (error) {
       console.warn(`cannot apply ${request.get("webhook-id")}: ${sqlstate(error) ?? String(error)}`);
@@ -47,11 +47,12 @@ function receiver(pool: pg.Pool, bill: (client: pg.PoolClient, event: ReceivedEv
 /** Starts the recipe with a handler that also reads through the pool, and returns its port. */
 async function listen(cleanups: (() => unknown)[], url: string, beforeRead?: () => Promise<void>): Promise<number> {
   const pool = guidePool(url);
-  const server = receiver(pool, async (client, event) => {
+  const OrderPlaced = new EventType("shop.order.placed", z.object({ customer: z.string() }));
+  const server = receiver(pool, [on(OrderPlaced, async (client, event) => {
     await beforeRead?.();
     await pool.query("SELECT 1");
     await client.query("INSERT INTO bills VALUES ($1)", [event.aggregateId]);
-  }).listen(0, "127.0.0.1");
+  })]).listen(0, "127.0.0.1");
   cleanups.push(() => pool.end(), () => server.close());
   await once(server, "listening");
   return (server.address() as AddressInfo).port;

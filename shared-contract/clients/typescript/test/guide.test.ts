@@ -5,9 +5,11 @@ import { execFileSync } from "node:child_process";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test, type TestContext } from "node:test";
+import pg from "pg";
 import postgres from "postgres";
-import { Outbox } from "../src/countersign.js";
-import { prepareDatabase, RecordingOutbox } from "../src/testing.js";
+import { z } from "zod";
+import { EventType, fromWebhook, type Handlers, Inbox, on, Outbox } from "../src/countersign.js";
+import { prepareDatabase, RecordingOutbox, signedWebhook } from "../src/testing.js";
 import { CLIENT, ROOT, shopDatabase, temporaryDirectory } from "./database.js";
 
 function enterNewProject(t: TestContext): void {
@@ -36,7 +38,26 @@ test("the examples work after init", async (t) => {
       { contract: "shop.order.placed", aggregateId, payload: placed })));
     assert.equal(ids.length, 2);
   });
-  assert.deepEqual(await column("SELECT payload_version FROM countersign.outbox_event"), [1, 1, 1]);
+
+  const OrderPlaced = new EventType("shop.order.placed", z.object({
+    customer: z.string(),
+    total: z.string(),
+    lines: z.array(z.object({ sku: z.string(), quantity: z.number() })),
+  }), { version: 1 });
+
+  await sql.begin((tx) => outbox.append(tx, OrderPlaced, "order-1", placed));
+  assert.deepEqual(await column("SELECT payload_version FROM countersign.outbox_event"), [1, 1, 1, 1]);
+
+  const handlers: Handlers<pg.PoolClient> = [
+    on(OrderPlaced, async (client, event) => {
+      await client.query("INSERT INTO bills VALUES ($1, $2)", [event.aggregateId, event.payload.total]);
+    }),
+  ];
+  const pool = new pg.Pool({ connectionString: url });
+  const { body } = signedWebhook("A".repeat(32), { contract: OrderPlaced, aggregateId: "order-1", payload: placed });
+  await column("CREATE TABLE bills (id text, total numeric)");
+  await new Inbox("billing").handle(pool, fromWebhook(body), handlers).finally(() => pool.end());
+  assert.deepEqual(await column("SELECT total FROM bills"), ["19.90"]);
 
   const recording = new RecordingOutbox("messaging/contracts");
   await recording.append(null, "shop.order.placed", "order-1", placed);
@@ -49,7 +70,7 @@ test("each snippet in the guide is short and comes from a test", () => {
   const tests = unindented(files.filter((file) => file.endsWith(".ts")).map((file) => readFileSync(file, "utf8")).join("\n"));
   // The first block only imports.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 12);
+  assert.equal(snippets.length, 14);
   for (const snippet of snippets) {
     const limit = /processRecord\(|app\.post/.test(snippet) ? 30 : 10; // the consumer recipes are longer
     assert.ok(snippet.split("\n").length <= limit && tests.includes(unindented(snippet)), snippet);

@@ -1,0 +1,117 @@
+/** Chooses an event's handler by its contract and version, and parses the payload for it. */
+
+import { MAX_FINDINGS } from "./bounds.js";
+import { contractName, type EventType, isEventType, type NoInfer } from "./event-type.js";
+import { InvalidPayload, MissingHandler } from "./inbox-errors.js";
+import type { ReceivedEvent } from "./inbox.js";
+import { place } from "./schema.js";
+
+/** A received event whose payload is the output of its event type's schema. */
+export interface TypedEvent<Payload> extends ReceivedEvent {
+  payload: Payload;
+}
+
+/** Applies an event in the transaction `tx`. */
+export type Handler<Tx, Event = ReceivedEvent> = (tx: Tx, event: Event) => unknown;
+
+/** A handler and the events that it takes. `on` creates one. */
+export interface Route<Tx> {
+  readonly events: string | EventType;
+  readonly handler: Handler<Tx, never>;
+}
+
+/** A list of the results of `on`, or an object with a handler for each contract name. */
+export type Handlers<Tx> = readonly Route<Tx>[] | Readonly<Record<string, Handler<Tx>>>;
+
+/** Handles one version of a contract, with its payload parsed by the event type's schema. */
+export function on<Tx, Payload>(type: EventType<unknown, Payload>, handler: Handler<Tx, TypedEvent<NoInfer<Payload>>>): Route<Tx>;
+/** Handles the versions of a contract that have no handler of their own. The payload is parsed JSON. */
+export function on<Tx>(contract: string, handler: Handler<Tx>): Route<Tx>;
+export function on<Tx>(events: string | EventType, handler: Handler<Tx, never>): Route<Tx> {
+  return { events, handler };
+}
+
+/** A checked set of handlers. */
+export class HandlerSet<Tx> {
+  /** By contract, and then by version. The handler of a contract name has no version. */
+  readonly #routes = new Map<string, Map<number | undefined, Route<Tx>>>();
+
+  constructor(handlers: Handlers<Tx>) {
+    const routes = isList(handlers) ? handlers : Object.entries(handlers ?? {}).map(([name, handler]) => on(name, handler));
+    if (routes.length === 0) {
+      throw new TypeError("the set of handlers is empty; pass a list such as [on(OrderPlaced, bill)]");
+    }
+    routes.forEach((route) => this.#add(route));
+  }
+
+  /** A topic also has other consumers' contracts, whereas a subscription delivers only those that it lists. */
+  ignores({ isFromKafka, contract }: ReceivedEvent): boolean {
+    return Boolean(isFromKafka && contract && !this.#routes.has(contract));
+  }
+
+  /**
+   * The event's handler, with the parsed event as its second argument. Throws `MissingHandler` or `InvalidPayload`.
+   *
+   * It does not call the handler, because awaiting a returned query builder here could run it a second time.
+   */
+  async bind(event: ReceivedEvent): Promise<(tx: Tx) => unknown> {
+    const { events, handler } = this.#find(event);
+    const isTombstone = (event.payload ?? null) === null;
+    const parsed = typeof events === "string" || isTombstone ? event : { ...event, payload: await parse(events, event) };
+    return (tx) => handler(tx, parsed as never);
+  }
+
+  #add(route: Route<Tx>): void {
+    const { events, handler } = route;
+    // An event type that is used as an object's key becomes "[object Object]".
+    if (!isEventType(events) && (typeof events !== "string" || events.startsWith("[object "))) {
+      throw new TypeError("a handler needs an event type or a contract name; pass a list such as [on(OrderPlaced, bill)]");
+    }
+
+    const contract = contractName(events);
+    if (typeof handler !== "function") {
+      throw new TypeError(`the handler of ${contract} is not a function; pass it without calling it`);
+    }
+
+    const version = isEventType(events) ? events.version : undefined;
+    const versions = this.#routes.get(contract) ?? new Map<number | undefined, Route<Tx>>();
+    if (versions.has(version)) {
+      throw new TypeError(`there are two handlers for ${version ? `version ${version} of ` : ""}${contract}; remove one`);
+    }
+    this.#routes.set(contract, versions.set(version, route));
+  }
+
+  #find({ id, contract, version }: ReceivedEvent): Route<Tx> {
+    if (!contract) {
+      throw new MissingHandler(`event ${JSON.stringify(id)} names no contract; pass one handler instead of a set`);
+    }
+
+    const versions = this.#routes.get(contract);
+    if (!versions) {
+      throw new MissingHandler(`no handler for the contract ${contract}; add one, or remove the contract from the subscription`);
+    }
+
+    const route = versions.get(version) ?? versions.get(undefined);
+    if (!route) {
+      throw new MissingHandler(`no handler for version ${version} of ${contract}; deploy one`);
+    }
+    return route;
+  }
+}
+
+function isList<Tx>(handlers: Handlers<Tx>): handlers is readonly Route<Tx>[] {
+  return Array.isArray(handlers);
+}
+
+async function parse({ contract, version, schema }: EventType, event: ReceivedEvent): Promise<unknown> {
+  const result = await schema["~standard"].validate(event.payload);
+  if (!result.issues) {
+    return result.value;
+  }
+
+  // An issue's message can quote the value.
+  const places = result.issues.slice(0, MAX_FINDINGS).map(({ path = [] }) =>
+    place(Array.from(path, (step) => String(typeof step === "object" ? step.key : step))));
+  throw new InvalidPayload(`event ${JSON.stringify(event.id)} of ${contract} v${version} does not fit its event type's schema at`
+    + ` ${[...new Set(places)].join(", ")}; correct the schema or the producer, and retry the event`);
+}

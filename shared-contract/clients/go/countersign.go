@@ -283,6 +283,10 @@ func (o *Outbox) arguments(ctx context.Context, event OutgoingEvent) pgx.NamedAr
 
 // judge writes the payload, once, and holds it against the schema.
 func (o *Outbox) judge(event pgx.NamedArgs, payload any) rejection {
+	if finding, ok := event[versionConflict].(string); ok {
+		return rejection{findings: []string{finding}}
+	}
+
 	contract := fmt.Sprint(event["contract"])
 	stem := fmt.Sprintf("%s.v%d", contract, event["version"])
 	schema, known := o.schemas[stem]

@@ -29,6 +29,8 @@ type Event struct {
 	Sequence int64
 	// Orders events that share a sequence.
 	EventIndex int
+	// A set of handlers ignores such an event if it has no handler for the contract.
+	IsFromKafka bool
 }
 
 // String leaves out the payload and the tenant, so that an event can be logged.
@@ -90,7 +92,7 @@ func EventFromKafka[H KafkaHeader](value []byte, headers []H, timestamp time.Tim
 			"%w: the record needs a JSON value and an event id in a known wire format", ErrMalformedEvent)
 	}
 
-	event.Content = value
+	event.Content, event.IsFromKafka = value, true
 	if timestamp.UnixMilli() > 0 {
 		event.WrittenAt = timestamp
 	}

@@ -40,6 +40,18 @@ type PgxDB interface {
 	BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
 }
 
+// ownTx is a transaction that the inbox can commit and roll back.
+type ownTx interface {
+	SQLTx
+	driver.Tx
+}
+
+// gormDB is a *gorm.DB.
+type gormDB[DB any] interface {
+	WithContext(context.Context) DB
+	Transaction(func(DB) error, ...*sql.TxOptions) error
+}
+
 // Handle begins a transaction, records the event, calls the handler unless the event is a duplicate, and commits.
 // It returns true if the event was applied now. Acknowledge the event only if the error is nil.
 //
@@ -79,10 +91,9 @@ func (i Inbox) HandleSQL(ctx context.Context, db *sql.DB, event Event, handler f
 
 // HandleTx is [Inbox.Handle] for a transaction that begin returns, such as ent's or bun's, or a *sql.Tx with your own
 // options. It must be a new transaction, and not a savepoint. ent's needs the feature flag sql/execquery.
-func HandleTx[Tx interface {
-	SQLTx
-	driver.Tx
-}](ctx context.Context, inbox Inbox, begin func(context.Context) (Tx, error), event Event, handler func(Tx) error) (bool, error) {
+func HandleTx[Tx ownTx](
+	ctx context.Context, inbox Inbox, begin func(context.Context) (Tx, error), event Event, handler func(Tx) error,
+) (bool, error) {
 	tx, err := begin(ctx)
 	if err != nil {
 		return false, cannotBegin(err)
@@ -110,10 +121,7 @@ func HandleTx[Tx interface {
 }
 
 // HandleGORM is [Inbox.Handle] for a *gorm.DB. It is a function because a method cannot have type parameters.
-func HandleGORM[DB interface {
-	WithContext(context.Context) DB
-	Transaction(func(DB) error, ...*sql.TxOptions) error
-}](ctx context.Context, inbox Inbox, db DB, event Event, handler func(DB) error) (bool, error) {
+func HandleGORM[DB gormDB[DB]](ctx context.Context, inbox Inbox, db DB, event Event, handler func(DB) error) (bool, error) {
 	// GORM makes the same test to choose a savepoint instead of a transaction.
 	if _, nested := GORM(db).(driver.Tx); nested {
 		return false, ErrAlreadyInTransaction

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"os"
@@ -60,6 +61,37 @@ func placeWithPgx(db *pgx.Conn, outbox *countersign.Outbox, id string, total int
 	})
 }
 
+type Line struct {
+	SKU      string `json:"sku"`
+	Quantity int    `json:"quantity"`
+}
+
+type OrderPlaced struct {
+	Customer string `json:"customer"`
+	Total    string `json:"total"`
+	Lines    []Line `json:"lines"`
+}
+
+var orderPlaced = countersign.EventType[OrderPlaced]{Contract: "shop.order.placed", Version: 1}
+
+func placeTyped(tx pgx.Tx, outbox *countersign.Outbox) error {
+	placed := OrderPlaced{Customer: "Ada", Total: "19.90", Lines: []Line{{SKU: "tea", Quantity: 2}}}
+	_, err := orderPlaced.Append(ctx, outbox, tx, "order-3", 1, placed)
+	return err
+}
+
+func bill(ctx context.Context, tx *sql.Tx, event countersign.TypedEvent[OrderPlaced]) error {
+	_, err := tx.ExecContext(ctx, "INSERT INTO bills VALUES ($1, $2)", event.AggregateID, event.Payload.Total)
+	return err
+}
+
+func applyTyped(db *sql.DB, event countersign.Event) error {
+	inbox := countersign.Inbox{Consumer: "billing"}
+	handlers := countersign.Handlers[*sql.Tx]{countersign.On(orderPlaced, bill)}
+	_, err := inbox.DispatchSQL(ctx, db, event, handlers)
+	return err
+}
+
 func TestGuideExamples(t *testing.T) {
 	d := newDatabase(t, "destinations.shop.topic = 'shop'")
 	succeed(t, d.command("countersign", "init", "sample"))
@@ -85,6 +117,13 @@ func TestGuideExamples(t *testing.T) {
 		countersign.NewEvent("shop.order.placed", "order-1", 1, placed),
 		countersign.NewEvent("shop.order.placed", "order-2", 1, placed, countersign.TenantID("acme")))
 	equal(t, []any{len(ids), err, tx.Commit(ctx)}, "[2 <nil> <nil>]")
+
+	var envelope []byte
+	check(pgx.BeginFunc(ctx, connection, func(tx pgx.Tx) error { return placeTyped(tx, outbox) }))
+	check(d.QueryRow("SELECT envelope_bytes FROM countersign.outbox_event ORDER BY position DESC").Scan(&envelope))
+	must(d.Exec("CREATE TABLE bills (id text, total numeric)"))
+	check(applyTyped(d.DB, must(countersign.EventFromWebhook(envelope))))
+	equal(t, d.column("SELECT id || ':' || total FROM bills"), "{order-3:19.90}")
 
 	recording, err := countersign.LoadRecording(os.DirFS("messaging/contracts"))
 	outbox = recording.Outbox // give this to the code under test
@@ -133,7 +172,7 @@ func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 		string(must(os.ReadFile("metadata_test.go"))))
 	guide := string(must(os.ReadFile("../../../../docs/guides/go.md")))
 	examples := regexp.MustCompile("(?s)```go\n(.*?)\n```").FindAllStringSubmatch(guide, -1)
-	equal(t, len(examples), "13")
+	equal(t, len(examples), "17")
 	for _, example := range examples {
 		limit := 15
 		if strings.Contains(example[1], "process") { // The Kafka recipe is longer.

@@ -1,0 +1,132 @@
+package countersign
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+var (
+	// ErrInvalidPayload means that the payload does not fit its event type. It also matches [ErrMalformedEvent].
+	ErrInvalidPayload = fmt.Errorf("%w: its payload is invalid", ErrMalformedEvent)
+	// ErrMissingHandler means that no handler takes the event's contract or version. Retry the event, because a deploy
+	// can add the handler.
+	ErrMissingHandler = errors.New("no handler")
+	// ErrInvalidHandlers means that a set of handlers is empty, or has an incomplete or a duplicate entry.
+	ErrInvalidHandlers = errors.New("invalid set of handlers")
+)
+
+// anyVersion is the version of a route for a contract name.
+const anyVersion = 0
+
+// TypedEvent is a received event with its payload decoded. Event.Payload still has the JSON.
+type TypedEvent[Payload any] struct {
+	Event
+	// The zero value for a tombstone record.
+	Payload Payload
+}
+
+// Handlers is a set of handlers for [Inbox.Dispatch] and its variants. Tx is the type of their transaction.
+type Handlers[Tx any] []Route[Tx]
+
+// Route is a handler and the events that it takes. Create it with [On] or [OnContract].
+type Route[Tx any] struct {
+	contract string
+	version  int
+	handle   func(context.Context, Tx, Event) error
+}
+
+// On handles one version of a contract, with its payload decoded by encoding/json.
+func On[Tx, Payload any](eventType EventType[Payload], handler func(context.Context, Tx, TypedEvent[Payload]) error) Route[Tx] {
+	route := Route[Tx]{contract: eventType.Contract, version: eventType.version()}
+	if handler != nil {
+		route.handle = func(ctx context.Context, tx Tx, event Event) error {
+			typed, err := decode[Payload](event)
+			if err != nil {
+				return err
+			}
+			return handler(ctx, tx, typed)
+		}
+	}
+	return route
+}
+
+// OnContract handles the versions of a contract that have no handler of their own.
+func OnContract[Tx any](contract string, handler func(context.Context, Tx, Event) error) Route[Tx] {
+	return Route[Tx]{contract, anyVersion, handler}
+}
+
+func (h Handlers[Tx]) check() error {
+	if len(h) == 0 {
+		return fmt.Errorf("%w: it is empty; add a handler for each event type", ErrInvalidHandlers)
+	}
+
+	for index, route := range h {
+		if route.contract == "" || route.version < 0 || route.handle == nil {
+			return fmt.Errorf("%w: entry %d needs a contract name, a positive version and a function", ErrInvalidHandlers, index)
+		}
+		if first := h.index(route.contract, route.version); first != index {
+			return fmt.Errorf("%w: entries %d and %d take the same events of %s; remove one", ErrInvalidHandlers, first, index, route.contract)
+		}
+	}
+	return nil
+}
+
+// ignores reports whether the event is for another consumer. A topic has such events, whereas a subscription delivers
+// only the contracts that it lists.
+func (h Handlers[Tx]) ignores(event Event) bool {
+	return event.IsFromKafka && event.Contract != "" && !h.hasContract(event.Contract)
+}
+
+// apply calls the event's handler.
+func (h Handlers[Tx]) apply(ctx context.Context, tx Tx, event Event) error {
+	for _, version := range []int{event.Version, anyVersion} {
+		if index := h.index(event.Contract, version); index >= 0 {
+			return h[index].handle(ctx, tx, event)
+		}
+	}
+
+	switch {
+	case event.Contract == "":
+		return fmt.Errorf("%w: event %q names no contract; call Handle with one handler instead", ErrMissingHandler, event.ID)
+	case h.hasContract(event.Contract):
+		return fmt.Errorf("%w for version %d of %s; deploy one", ErrMissingHandler, event.Version, event.Contract)
+	}
+	return fmt.Errorf("%w for the contract %s; add one, or remove the contract from the subscription", ErrMissingHandler, event.Contract)
+}
+
+func (h Handlers[Tx]) index(contract string, version int) int {
+	return slices.IndexFunc(h, func(route Route[Tx]) bool { return route.contract == contract && route.version == version })
+}
+
+func (h Handlers[Tx]) hasContract(contract string) bool {
+	return slices.ContainsFunc(h, func(route Route[Tx]) bool { return route.contract == contract })
+}
+
+func decode[Payload any](event Event) (TypedEvent[Payload], error) {
+	typed := TypedEvent[Payload]{Event: event}
+	if len(event.Payload) == 0 || string(event.Payload) == "null" {
+		return typed, nil
+	}
+
+	if err := json.Unmarshal(event.Payload, &typed.Payload); err != nil {
+		return typed, fmt.Errorf("%w: %v does not fit %v: %s; correct the type or the producer, and retry the event",
+			ErrInvalidPayload, event, reflect.TypeFor[Payload](), decodingFinding(err))
+	}
+	return typed, nil
+}
+
+// decodingFinding leaves out the error's own text, which may quote the payload.
+func decodingFinding(err error) string {
+	var mismatch *json.UnmarshalTypeError
+	if !errors.As(err, &mismatch) {
+		return fmt.Sprintf("payload: cannot be unmarshaled (%T)", err)
+	}
+
+	path := strings.FieldsFunc(mismatch.Field, func(r rune) bool { return r == '.' })
+	return fmt.Sprintf("payload%s: expected %v", new(schema).pointer(path), mismatch.Type)
+}

@@ -69,18 +69,25 @@ final class Contract {
 
     /** The finding for a payload whose serializer failed. The error's message may quote values. */
     String serializationFinding(Exception error) {
-        StringBuilder place = new StringBuilder("payload");
+        String place = "payload";
         Throwable thrown = error;
         if (error instanceof JacksonException jackson) {
-            // The path into a cycle of references has hundreds of steps.
-            for (var reference : jackson.getPath().stream().limit(16).toList()) {
-                String name = reference.getPropertyName();
-                place.append('/').append(name == null ? String.valueOf(reference.getIndex()) : step(name));
-            }
+            place = place(jackson, source);
             thrown = Objects.requireNonNullElse(error.getCause(), error);
         }
         return place + ": " + Unwritable.failureIn(error).map(Throwable::getMessage)
                 .orElse("cannot be serialized (" + thrown.getClass().getName() + ")");
+    }
+
+    /** Where in the payload Jackson failed. {@code source} is the text of the schema, or empty. */
+    static String place(JacksonException error, String source) {
+        StringBuilder place = new StringBuilder("payload");
+        // The path into a cycle of references has hundreds of steps.
+        for (var reference : error.getPath().stream().limit(16).toList()) {
+            String name = reference.getPropertyName();
+            place.append('/').append(name == null ? String.valueOf(reference.getIndex()) : step(name, source));
+        }
+        return place.toString();
     }
 
     /** Pointer, rule and bound. The validator's own messages may quote values. */
@@ -89,7 +96,7 @@ final class Contract {
         JsonNode bound = error.getSchemaNode();
         return switch (error.getKeyword()) {
             case "required", "dependentRequired", "additionalProperties", "unevaluatedProperties" ->
-                    place + "/" + step(error.getArguments()[0].toString()) + ": " + error.getKeyword();
+                    place + "/" + step(error.getArguments()[0].toString(), source) + ": " + error.getKeyword();
             case "type" -> place + ": type " + (bound.isArray()
                     ? bound.valueStream().map(JsonNode::asString).collect(Collectors.joining(" or "))
                     : bound.asString());
@@ -101,13 +108,13 @@ final class Contract {
     private String place(NodePath location) {
         StringBuilder place = new StringBuilder("payload");
         for (int i = 0; location != null && i < location.getNameCount(); i++) {
-            place.append('/').append(step(location.getName(i)));
+            place.append('/').append(step(location.getName(i), source));
         }
         return place.toString();
     }
 
     /** One step of a JSON Pointer. Map keys can be payload data, so all but identifiers and declared names are *. */
-    private String step(String name) {
+    private static String step(String name, String source) {
         boolean identifier = name.matches("[\\w$/-]{0,64}") && name.replaceAll("\\D", "").length() <= 6;
         return identifier || source.contains('"' + name + '"') ? name.replace("~", "~0").replace("/", "~1") : "*";
     }

@@ -79,6 +79,16 @@ public final class Inbox {
         }
     }
 
+    /**
+     * {@link #handle(Connection, Event, Handler)} with a set of handlers.
+     *
+     * @return also false for a Kafka record whose contract is not in the set
+     * @throws MissingHandlerException if the set has no handler for any other event
+     */
+    public boolean handle(Connection connection, ReceivedEvent event, Handlers handlers) throws SQLException {
+        return !handlers.ignores(event) && handle(connection, event.event(), open -> handlers.apply(open, event));
+    }
+
     private static boolean isInTransaction(Connection connection) throws SQLException {
         if (!connection.isWrapperFor(BaseConnection.class)) {
             return false; // receive rejects it

@@ -9,11 +9,21 @@ public abstract sealed class InboxException extends RuntimeException {
     }
 
     /** The record or request body is not an event in a known wire format. */
-    public static final class MalformedEvent extends InboxException {
+    public static sealed class MalformedEvent extends InboxException {
         private static final long serialVersionUID = 1;
 
         MalformedEvent(String message) {
             super(message);
+        }
+    }
+
+    /** The payload does not fit the model of its event type. */
+    public static final class InvalidPayload extends MalformedEvent {
+        private static final long serialVersionUID = 1;
+
+        InvalidPayload(Event event, Class<?> model, String finding) {
+            super("event " + event.id() + " of " + event.contract() + " v" + event.version() + " does not fit "
+                    + model.getSimpleName() + ": " + finding + "; correct the model or the producer, and retry the event");
         }
     }
 

@@ -6,12 +6,14 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
+import java.util.function.Predicate;
 import java.util.stream.Stream;
 import tools.jackson.core.JsonGenerator;
 import tools.jackson.databind.BeanDescription;
 import tools.jackson.databind.SerializationConfig;
 import tools.jackson.databind.SerializationContext;
 import tools.jackson.databind.ValueSerializer;
+import tools.jackson.databind.cfg.MapperConfig;
 import tools.jackson.databind.introspect.Annotated;
 import tools.jackson.databind.introspect.BeanPropertyDefinition;
 
@@ -23,6 +25,7 @@ final class Jackson2 {
     private static final String NODE = "com.fasterxml.jackson.databind.JsonNode";
     private static final String ANNOTATIONS = "com.fasterxml.jackson.databind.annotation";
     private static final Set<String> FOR_READING = Set.of("JsonDeserialize", "JsonPOJOBuilder", "JsonValueInstantiator");
+    private static final Set<String> FOR_WRITING = Set.of("JsonSerialize", "JsonAppend");
     private static final String REMEDY = "import the annotations from tools.jackson.databind.annotation, or pass your"
             + " Jackson 2 mapper's writeValueAsString to Outbox.serializer";
 
@@ -54,13 +57,27 @@ final class Jackson2 {
     }
 
     private static Optional<Unwritable> ignoredIn(SerializationConfig config, Class<?> type, Stream<Annotated> elements) {
-        List<String> ignored = elements
-                .flatMap(element -> element.annotations().filter(one -> affectsWriting(one) && !hasCounterpart(element, one)))
-                .filter(one -> settings(one).anyMatch(setting -> !setting.isImplied(config, type)))
-                .map(one -> "@" + one.annotationType().getSimpleName()).distinct().sorted().toList();
-
+        List<String> ignored = ignoredNames(config, type, elements, Jackson2::affectsWriting);
         return ignored.isEmpty() ? Optional.empty() : Optional.of(
                 new Unwritable(type, "has Jackson 2 annotations that Jackson 3 ignores: " + String.join(", ", ignored), REMEDY));
+    }
+
+    /** The names of the annotations on the elements that Jackson 2 would apply when it reads the class. */
+    static List<String> ignoredInReading(MapperConfig<?> config, BeanDescription bean, Stream<Annotated> elements) {
+        return ignoredNames(config, bean.getBeanClass(), elements.filter(Objects::nonNull), Jackson2::affectsReading);
+    }
+
+    private static List<String> ignoredNames(
+            MapperConfig<?> config, Class<?> type, Stream<Annotated> elements, Predicate<Annotation> applies) {
+        return elements
+                .flatMap(element -> element.annotations().filter(one -> applies.test(one) && !hasCounterpart(element, one)))
+                .filter(one -> settings(one).anyMatch(setting -> !setting.isImplied(config, type)))
+                .map(one -> "@" + one.annotationType().getSimpleName()).distinct().sorted().toList();
+    }
+
+    private static boolean affectsReading(Annotation annotation) {
+        Class<?> type = annotation.annotationType();
+        return type.getPackageName().equals(ANNOTATIONS) && !FOR_WRITING.contains(type.getSimpleName());
     }
 
     private static boolean affectsWriting(Annotation annotation) {
@@ -76,7 +93,7 @@ final class Jackson2 {
     /** A member of an annotation that does not have its default value. */
     private record Setting(String name, Object value) {
         /** Whether it only names the class itself, or the naming strategy that the mapper has anyway. */
-        boolean isImplied(SerializationConfig config, Class<?> type) {
+        boolean isImplied(MapperConfig<?> config, Class<?> type) {
             Object strategy = config.getPropertyNamingStrategy();
             return name.equals("as") && value == type || strategy != null && value instanceof Class<?> named
                     && named.getName().startsWith("com.fasterxml.") && named.getSimpleName().equals(strategy.getClass().getSimpleName());

@@ -40,7 +40,8 @@ final class Json {
         };
     }
 
-    private static String hash(String text) {
+    /** The SHA-256 of the text in UTF-8, in hexadecimal. */
+    static String hash(String text) {
         return hash(text.getBytes(UTF_8));
     }
 

@@ -8,6 +8,8 @@ import jakarta.transaction.Synchronization;
 import jakarta.transaction.SystemException;
 import jakarta.transaction.Transaction;
 import jakarta.transaction.TransactionManager;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.util.Objects;
 import javax.sql.DataSource;
 
@@ -71,6 +73,22 @@ public final class JtaInbox {
             }
             throw error;
         }
+    }
+
+    /**
+     * {@link #handle(Event, Handler)} with a set of handlers, each of which also gets the transaction's connection.
+     *
+     * @return also false for a Kafka record whose contract is not in the set
+     * @throws MissingHandlerException if the set has no handler for any other event
+     */
+    public boolean handle(ReceivedEvent event, Handlers handlers) {
+        return !handlers.ignores(event) && handle(event.event(), () -> {
+            try (Connection connection = jta.dataSource().getConnection()) {
+                handlers.apply(connection, event);
+            } catch (SQLException error) {
+                throw new JtaException(error);
+            }
+        });
     }
 
     /** Follows the transaction through its commit, which runs more of the application's code. */

@@ -56,6 +56,16 @@ public final class JtaOutbox {
         return run(connection -> outbox.append(connection, contract, aggregateId, sequence, payload));
     }
 
+    /** Appends an event of a type, leaves its order to the outbox, and returns its id. */
+    public <T> String append(EventType<T> type, String aggregateId, T payload) {
+        return run(connection -> outbox.append(connection, type, aggregateId, payload));
+    }
+
+    /** Appends an event of a type, whose {@code sequence} is the aggregate's version, and returns its id. */
+    public <T> String append(EventType<T> type, String aggregateId, long sequence, T payload) {
+        return run(connection -> outbox.append(connection, type, aggregateId, sequence, payload));
+    }
+
     /** An event for {@link #appendMany}, with this outbox's metadata. The outbox numbers it. */
     public NewEvent event(String contract, String aggregateId, Object payload) {
         return outbox.event(contract, aggregateId, payload);
@@ -64,6 +74,16 @@ public final class JtaOutbox {
     /** An event for {@link #appendMany}, with this outbox's metadata. */
     public NewEvent event(String contract, String aggregateId, long sequence, Object payload) {
         return outbox.event(contract, aggregateId, sequence, payload);
+    }
+
+    /** An event of a type for {@link #appendMany}. The outbox numbers it. */
+    public <T> NewEvent event(EventType<T> type, String aggregateId, T payload) {
+        return outbox.event(type, aggregateId, payload);
+    }
+
+    /** An event of a type for {@link #appendMany}. */
+    public <T> NewEvent event(EventType<T> type, String aggregateId, long sequence, T payload) {
+        return outbox.event(type, aggregateId, sequence, payload);
     }
 
     /** Appends events in order, in one round trip, and returns their ids. */
@@ -76,6 +96,11 @@ public final class JtaOutbox {
         return run(connection -> outbox.schedule(connection, deliverAt, contract, aggregateId, payload));
     }
 
+    /** Schedules an event of a type, and returns its id. */
+    public <T> String schedule(Instant deliverAt, EventType<T> type, String aggregateId, T payload) {
+        return run(connection -> outbox.schedule(connection, deliverAt, type, aggregateId, payload));
+    }
+
     /** Cancels a scheduled event. Returns false if it is unknown or has entered the outbox. */
     public boolean cancelScheduled(String eventId) {
         return run(connection -> outbox.cancelScheduled(connection, eventId));
@@ -84,6 +109,11 @@ public final class JtaOutbox {
     /** Schedules an event in place of the one that is pending under {@code key}, and returns its new id. */
     public String scheduleByKey(String key, Instant deliverAt, String contract, String aggregateId, Object payload) {
         return run(connection -> outbox.scheduleByKey(connection, key, deliverAt, contract, aggregateId, payload));
+    }
+
+    /** Schedules an event of a type by key, and returns its new id. */
+    public <T> String scheduleByKey(String key, Instant deliverAt, EventType<T> type, String aggregateId, T payload) {
+        return run(connection -> outbox.scheduleByKey(connection, key, deliverAt, type, aggregateId, payload));
     }
 
     /** Cancels the event that is pending under {@code key}. Returns false if there is none. */

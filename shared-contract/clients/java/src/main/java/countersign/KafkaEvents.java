@@ -31,7 +31,7 @@ public final class KafkaEvents {
             }
         }
         Instant writtenAt = record.timestamp() > 0 ? Instant.ofEpochMilli(record.timestamp()) : null;
-        return Event.fromRecord(bytes(record.value()), headers, writtenAt);
+        return Event.fromRecord(bytes(record.value()), headers, writtenAt).fromKafka();
     }
 
     private static byte[] bytes(Object value) {

@@ -15,6 +15,7 @@ import java.util.stream.Stream;
 import java.util.stream.StreamSupport;
 import tools.jackson.databind.BeanDescription;
 import tools.jackson.databind.SerializationConfig;
+import tools.jackson.databind.cfg.MapperConfig;
 import tools.jackson.databind.introspect.Annotated;
 import tools.jackson.databind.introspect.BeanPropertyDefinition;
 
@@ -96,11 +97,11 @@ final class LostProperties {
         return name.matches("is\\P{Ll}.*") ? Stream.of(name) : Stream.empty();
     }
 
-    private static boolean isKotlin(Class<?> type) {
+    static boolean isKotlin(Class<?> type) {
         return hasAnnotation(type, "kotlin.Metadata");
     }
 
-    private static boolean hasKotlinModule(SerializationConfig config) {
+    static boolean hasKotlinModule(MapperConfig<?> config) {
         return config.getAnnotationIntrospector().allIntrospectors().stream()
                 .anyMatch(introspector -> introspector.getClass().getName().startsWith("tools.jackson.module.kotlin."));
     }

@@ -48,9 +48,10 @@ public final class Outbox {
     private static final List<String> ARGUMENTS = List.of("contract", "aggregate_id", "payload", "sequence",
             "event_index", "version", "event_id", "occurred_at", "correlation_id", "causation_id", "traceparent",
             "tracestate", "tenant_id", "schema_sha256");
-    private static final Pattern UNSENDABLE = Pattern.compile("[\\x00\\p{Cs}]");
     private static final Pattern REJECTED_INDEX = Pattern.compile("the event at index (\\d+)");
 
+    /** The key in {@code said} of the options that {@link #causedBy} supplies. */
+    private static final String INHERITED = "inherited";
     private static final String ENDING = ".schema.json";
     static final Pattern STEM = Pattern.compile("(.+)\\.v(\\d{1,9})");
 
@@ -111,7 +112,7 @@ public final class Outbox {
         return new Outbox(contracts, contract -> serializer, said, recorded);
     }
 
-    /** The contract version. Defaults to 1. */
+    /** The contract version. Defaults to 1. An {@link EventType} has its own, which takes precedence. */
     public Outbox version(int version) {
         return say("version", version);
     }
@@ -150,17 +151,41 @@ public final class Outbox {
 
     /** Groups the events of one workflow. Defaults to the event ID. */
     public Outbox correlationId(String id) {
-        return say("correlation_id", requestId(id));
+        return say("correlation_id", RequestIds.sendable(id));
     }
 
     /** Identifies the event or command that caused this event. */
     public Outbox causationId(String id) {
-        return say("causation_id", requestId(id));
+        return say("causation_id", RequestIds.sendable(id));
     }
 
-    /** Replaces the characters that PostgreSQL cannot receive. The database then normalizes or rejects the id. */
-    private static String requestId(String id) {
-        return id == null ? null : UNSENDABLE.matcher(id).replaceAll("\uFFFD");
+    /**
+     * Inherits the correlation id and the tenant of a received event, and takes its id as the causation id. The other
+     * methods take precedence, in any order. An inherited id is normalized if it is invalid. A tenant is not, because
+     * that would make it another tenant.
+     */
+    public Outbox causedBy(ReceivedEvent cause) {
+        String id = cause.event().id();
+        String correlationId = cause.correlationId() == null || cause.correlationId().isEmpty() ? id : cause.correlationId();
+        Map<String, Object> ids = new HashMap<>(Map.of(
+                "correlation_id", RequestIds.normalized(correlationId), "causation_id", RequestIds.normalized(id)));
+
+        String tenantId = cause.event().tenantId();
+        if (tenantId != null && !tenantId.isEmpty()) {
+            ids.put("tenant_id", tenantId);
+        }
+        return say(INHERITED, ids);
+    }
+
+    /** {@link #causedBy(ReceivedEvent)} for a handler's event. */
+    public Outbox causedBy(TypedEvent<?> cause) {
+        return causedBy(cause.received());
+    }
+
+    /** The option's explicit value, or else its inherited one. */
+    private Object option(String name) {
+        Object explicit = said.get(name);
+        return explicit == null && said.get(INHERITED) instanceof Map<?, ?> inherited ? inherited.get(name) : explicit;
     }
 
     /** The W3C Trace Context header of this name. Defaults to the active OpenTelemetry span. */
@@ -254,6 +279,28 @@ public final class Outbox {
         return append(dataSource, contract, aggregateId, Long.valueOf(sequence), payload);
     }
 
+    /** Appends an event of a type in the connection's transaction. */
+    public <T> String append(Connection connection, EventType<T> type, String aggregateId,
+            T payload) throws SQLException {
+        return version(type.version()).append(connection, type.contract(), aggregateId, payload);
+    }
+
+    /** Appends an event of a type in the connection's transaction, with its aggregate's version. */
+    public <T> String append(Connection connection, EventType<T> type, String aggregateId, long sequence,
+            T payload) throws SQLException {
+        return version(type.version()).append(connection, type.contract(), aggregateId, sequence, payload);
+    }
+
+    /** Appends an event of a type in the current Spring transaction. */
+    public <T> String append(DataSource dataSource, EventType<T> type, String aggregateId, T payload) {
+        return version(type.version()).append(dataSource, type.contract(), aggregateId, payload);
+    }
+
+    /** Appends an event of a type in the current Spring transaction, with its aggregate's version. */
+    public <T> String append(DataSource dataSource, EventType<T> type, String aggregateId, long sequence, T payload) {
+        return version(type.version()).append(dataSource, type.contract(), aggregateId, sequence, payload);
+    }
+
     private String append(DataSource dataSource, String contract, String aggregateId, Long sequence, Object payload) {
         Transactions.Work<String> work = connection -> append(connection, contract, aggregateId, sequence, payload);
         return recorded == null ? Transactions.runInSpring(dataSource, work) : Spring.unchecked(null, work);
@@ -295,13 +342,25 @@ public final class Outbox {
         return say("deliver_at", deliverAt).append(dataSource, contract, aggregateId, payload);
     }
 
+    /** Schedules an event of a type in the connection's transaction. */
+    public <T> String schedule(Connection connection, Instant deliverAt, EventType<T> type, String aggregateId,
+            T payload) throws SQLException {
+        return version(type.version()).schedule(connection, deliverAt, type.contract(), aggregateId, payload);
+    }
+
+    /** Schedules an event of a type in the current Spring transaction. */
+    public <T> String schedule(DataSource dataSource, Instant deliverAt, EventType<T> type, String aggregateId,
+            T payload) {
+        return version(type.version()).schedule(dataSource, deliverAt, type.contract(), aggregateId, payload);
+    }
+
     /** Cancels a scheduled event of this outbox's tenant. Returns false if it is unknown or has entered the outbox. */
     public boolean cancelScheduled(Connection connection, String eventId) throws SQLException {
         if (recorded != null) {
             return removeRecorded(event -> event.id().equals(eventId));
         }
         return Transactions.run(connection, "cancelScheduled", open -> Transactions.toBoolean(Transactions.query(
-                open, "SELECT countersign.cancel_scheduled(?, ?)::text", eventId, said.get("tenant_id"))));
+                open, "SELECT countersign.cancel_scheduled(?, ?)::text", eventId, option("tenant_id"))));
     }
 
     /** Cancels a scheduled event in the current Spring transaction, with Spring's unchecked exceptions. */
@@ -325,13 +384,25 @@ public final class Outbox {
         return say("key", scheduleKey(key)).schedule(dataSource, deliverAt, contract, aggregateId, payload);
     }
 
+    /** Schedules an event of a type by key in the connection's transaction. */
+    public <T> String scheduleByKey(Connection connection, String key, Instant deliverAt, EventType<T> type,
+            String aggregateId, T payload) throws SQLException {
+        return version(type.version()).scheduleByKey(connection, key, deliverAt, type.contract(), aggregateId, payload);
+    }
+
+    /** Schedules an event of a type by key in the current Spring transaction. */
+    public <T> String scheduleByKey(DataSource dataSource, String key, Instant deliverAt, EventType<T> type,
+            String aggregateId, T payload) {
+        return version(type.version()).scheduleByKey(dataSource, key, deliverAt, type.contract(), aggregateId, payload);
+    }
+
     /** Cancels the event that is pending under {@code key} for this outbox's tenant. Returns false if there is none. */
     public boolean cancelByKey(Connection connection, String key) throws SQLException {
         if (recorded != null) {
             return removeRecorded(event -> scheduleKey(key).equals(event.key()));
         }
         return Transactions.run(connection, "cancelByKey", open -> Transactions.toBoolean(Transactions.query(
-                open, "SELECT countersign.cancel_by_key(?, ?)::text", scheduleKey(key), said.get("tenant_id"))));
+                open, "SELECT countersign.cancel_by_key(?, ?)::text", scheduleKey(key), option("tenant_id"))));
     }
 
     /** Cancels an event by key in the current Spring transaction, with Spring's unchecked exceptions. */
@@ -342,12 +413,12 @@ public final class Outbox {
 
     /** A key that PostgreSQL would not receive unchanged becomes the empty one, which it rejects. */
     private static String scheduleKey(String key) {
-        return key == null || UNSENDABLE.matcher(key).find() ? "" : key;
+        return key == null || RequestIds.UNSENDABLE.matcher(key).find() ? "" : key;
     }
 
     private boolean removeRecorded(Predicate<RecordingOutbox.RecordedEvent> matches) {
         return recorded.removeIf(event -> event.deliverAt() != null && matches.test(event)
-                && Objects.equals(event.options().get("tenant_id"), said.get("tenant_id")));
+                && Objects.equals(event.options().get("tenant_id"), option("tenant_id")));
     }
 
     /** Turns an append into a schedule, if there is a delivery time. */
@@ -377,6 +448,16 @@ public final class Outbox {
     /** An event for {@link #appendMany}, with this outbox's metadata. */
     public NewEvent event(String contract, String aggregateId, long sequence, Object payload) {
         return new NewEvent(this, contract, aggregateId, sequence, payload);
+    }
+
+    /** An event of a type for {@link #appendMany}. The outbox numbers it. */
+    public <T> NewEvent event(EventType<T> type, String aggregateId, T payload) {
+        return version(type.version()).event(type.contract(), aggregateId, payload);
+    }
+
+    /** An event of a type for {@link #appendMany}. */
+    public <T> NewEvent event(EventType<T> type, String aggregateId, long sequence, T payload) {
+        return version(type.version()).event(type.contract(), aggregateId, sequence, payload);
     }
 
     /**
@@ -453,6 +534,8 @@ public final class Outbox {
         }
 
         Map<String, Object> options = new HashMap<>(said);
+        options.remove(INHERITED);
+        List.of("correlation_id", "causation_id", "tenant_id").forEach(name -> options.put(name, option(name)));
         options.put("version", call.values[ARGUMENTS.indexOf("version")]);
         options.values().removeIf(value -> value == null);
         String id = options.getOrDefault("event_id", UUID.randomUUID()).toString();
@@ -507,8 +590,8 @@ public final class Outbox {
 
         var trace = TraceContext.of((String) said.get("traceparent"), (String) said.get("tracestate"));
         return Call.of(APPEND, name, aggregateId, text, sequence, said.get("event_index"), versionOf(name),
-                said.get("event_id"), said.get("occurred_at"), said.get("correlation_id"), said.get("causation_id"),
-                trace.parent(), trace.state(), said.get("tenant_id"), contract.sha256);
+                said.get("event_id"), said.get("occurred_at"), option("correlation_id"), option("causation_id"),
+                trace.parent(), trace.state(), option("tenant_id"), contract.sha256);
     }
 
     private static Map<String, Contract> read(Path folder) throws IOException {

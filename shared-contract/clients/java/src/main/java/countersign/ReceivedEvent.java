@@ -3,9 +3,11 @@ package countersign;
 import java.time.Instant;
 import java.time.OffsetDateTime;
 import java.time.format.DateTimeParseException;
+import java.util.Collections;
 import java.util.List;
 import java.util.Objects;
 import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.MissingNode;
 
 /**
  * An {@link Event} with its request ids, time and sequence. Each of those is null if the record lacks it or has it in
@@ -13,6 +15,8 @@ import tools.jackson.databind.JsonNode;
  */
 public final class ReceivedEvent {
     private final Event event;
+    private final List<JsonNode> context;
+    private final boolean isFromKafka;
     private final String correlationId;
     private final String causationId;
     private final Instant occurredAt;
@@ -21,7 +25,13 @@ public final class ReceivedEvent {
 
     /** {@code context} has the values of the other fields, in their order. */
     ReceivedEvent(Event event, List<JsonNode> context) {
+        this(event, context, false);
+    }
+
+    private ReceivedEvent(Event event, List<JsonNode> context, boolean isFromKafka) {
         this.event = event;
+        this.context = context;
+        this.isFromKafka = isFromKafka;
         correlationId = string(context.get(0));
         causationId = string(context.get(1));
         occurredAt = time(string(context.get(2)));
@@ -45,7 +55,26 @@ public final class ReceivedEvent {
         }
     }
 
-    /** The id, contract and payload. Pass it to the inbox. */
+    /** An event that you have constructed yourself. It has no other fields. */
+    public static ReceivedEvent of(Event event) {
+        return new ReceivedEvent(Objects.requireNonNull(event, "event"), Collections.nCopies(5, MissingNode.getInstance()));
+    }
+
+    /** A copy that the inbox accepts however old it is. */
+    public ReceivedEvent withoutTimestamp() {
+        return new ReceivedEvent(event.withoutTimestamp(), context, isFromKafka);
+    }
+
+    /** A copy that a set of handlers ignores if it has no handler for the contract. */
+    ReceivedEvent fromKafka() {
+        return new ReceivedEvent(event, context, true);
+    }
+
+    boolean isFromKafka() {
+        return isFromKafka;
+    }
+
+    /** The id, contract and payload. Pass it to the inbox with a single handler. */
     public Event event() {
         return event;
     }

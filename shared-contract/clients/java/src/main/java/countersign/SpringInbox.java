@@ -74,6 +74,21 @@ public final class SpringInbox {
         }
     }
 
+    /**
+     * {@link #handle(Event, Handler)} with a set of handlers, each of which also gets the transaction's connection.
+     *
+     * @return also false for a Kafka record whose contract is not in the set
+     * @throws MissingHandlerException if the set has no handler for any other event
+     */
+    public boolean handle(ReceivedEvent event, Handlers handlers) {
+        Transactions.Work<Void> work = connection -> {
+            handlers.apply(connection, event);
+            return null;
+        };
+        return !handlers.ignores(event)
+                && handle(event.event(), () -> Spring.unchecked(holderOf(transactionDataSource()).getConnection(), work));
+    }
+
     private <E extends Exception> boolean apply(TransactionStatus status, Event event, Handler<E> handler) throws E {
         if (!status.isNewTransaction()) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
@@ -100,6 +115,10 @@ public final class SpringInbox {
         return bound.sources().get(bound.managed().get(0));
     }
 
+    private static ConnectionHolder holderOf(DataSource dataSource) {
+        return (ConnectionHolder) TransactionSynchronizationManager.getResource(dataSource);
+    }
+
     private void rollBack(TransactionStatus status, Throwable cause) {
         try {
             if (!status.isCompleted()) {
@@ -124,7 +143,7 @@ public final class SpringInbox {
         }
 
         private ConnectionHolder holder() {
-            return (ConnectionHolder) TransactionSynchronizationManager.getResource(dataSource);
+            return holderOf(dataSource);
         }
 
         void open() {

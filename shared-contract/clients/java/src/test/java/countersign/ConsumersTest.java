@@ -1,5 +1,6 @@
 package countersign;
 
+import static countersign.GuideTest.ORDER_PLACED;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
@@ -8,7 +9,6 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.standardwebhooks.Webhook;
 import com.sun.net.httpserver.HttpServer;
-import java.math.BigDecimal;
 import java.net.InetSocketAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -89,12 +89,11 @@ class ConsumersTest {
     private record Request(byte[] body, Map<String, List<String>> headers) {}
 
     private void handleWebhook(byte[] body, Map<String, List<String>> headers) throws Exception {
+        Handlers handlers = new Handlers().on(ORDER_PLACED, (connection, event) ->
+                jdbc.update("INSERT INTO bills VALUES (?)", event.payload().total()));
+
         new Webhook(SECRET).verify(new String(body, UTF_8), headers);
-        Event event = Event.fromWebhook(body);
-        inbox.handle(event, () -> {
-            BigDecimal total = new BigDecimal(event.payload().get("total").asString());
-            jdbc.update("INSERT INTO bills VALUES (?)", total);
-        });
+        inbox.handle(ReceivedEvent.fromWebhook(body), handlers);
     }
 
     private void apply(Event event) {

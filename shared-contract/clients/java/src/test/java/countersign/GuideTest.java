@@ -51,6 +51,8 @@ class GuideTest {
         }
     }
 
+    static final EventType<Placed> ORDER_PLACED = new EventType<>("shop.order.placed", Placed.class, 1);
+
     record OrderPlaced(String id, Placed placed) {}
 
     @Entity(name = "GuideOrder")
@@ -178,18 +180,21 @@ class GuideTest {
     @Test
     void receivesWithoutSpring() throws Exception {
         try (Connection connection = dataSource.getConnection()) {
-            placeWithJdbc(connection, "received");
+            connection.setAutoCommit(false);
+            outbox.append(connection, ORDER_PLACED, "order-1", placed);
+            connection.commit();
         }
-        Event event = Event.fromWebhook(jdbc.queryForObject("SELECT envelope_bytes FROM countersign.outbox_event", byte[].class));
+        var received = ReceivedEvent.fromWebhook(jdbc.queryForObject("SELECT envelope_bytes FROM countersign.outbox_event", byte[].class));
         Inbox inbox = new Inbox("billing");
         for (int delivery = 0; delivery < 2; delivery++) {
+            Handlers handlers = new Handlers().on(ORDER_PLACED, (transaction, event) -> {
+                try (var insert = transaction.prepareStatement("INSERT INTO bills VALUES (?)")) {
+                    insert.setBigDecimal(1, event.payload().total());
+                    insert.executeUpdate();
+                }
+            });
             try (Connection connection = dataSource.getConnection()) {
-                inbox.handle(connection, event, transaction -> {
-                    try (var insert = transaction.prepareStatement("INSERT INTO bills VALUES (?)")) {
-                        insert.setBigDecimal(1, new BigDecimal(event.payload().get("total").asString()));
-                        insert.executeUpdate();
-                    }
-                });
+                inbox.handle(connection, received, handlers);
             }
         }
         assertEquals(List.of("19.90"), jdbc.queryForList("TABLE bills", String.class));

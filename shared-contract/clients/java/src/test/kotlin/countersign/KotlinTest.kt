@@ -99,6 +99,19 @@ class KotlinTest(@TempDir directory: Path) {
     }
 
     @Test
+    fun typedHandlersNeedTheKotlinModule() {
+        val type = EventType("shop.order.placed", Gift::class.java)
+        val received = ReceivedEvent.fromWebhook(TestWebhook(type.contract, "a", """{"isGift":true}""").body())
+        val inbox = SpringInbox(Inbox("billing"), JdbcTransactionManager(database.pool))
+        val gifts = mutableListOf<Gift>()
+        fun handle(handlers: Handlers) = inbox.handle(received, handlers.on(type) { _, event -> gifts.add(event.payload) })
+
+        assertEquals(true, "Kotlin module" in assertThrows<IllegalArgumentException> { handle(Handlers()) }.message!!)
+        handle(Handlers(jacksonObjectMapper()))
+        assertEquals(listOf(Gift(true)), gifts)
+    }
+
+    @Test
     fun handleRollsBackAfterACheckedException() {
         val inbox = SpringInbox(Inbox("billing"), JdbcTransactionManager(database.pool))
         assertThrows<IOException> { inbox.handle<Exception>(event) { throw IOException() } }

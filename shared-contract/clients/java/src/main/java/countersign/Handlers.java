@@ -1,0 +1,105 @@
+package countersign;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Objects;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
+
+/**
+ * A set of handlers by event type or contract name, for {@link Inbox}, {@link SpringInbox} and {@link JtaInbox}. It is
+ * immutable and thread-safe, so {@code on} returns a copy: {@code new Handlers().on(PLACED, this::bill).on(…)}.
+ */
+public final class Handlers {
+    private final PayloadReader reader;
+    private final Map<Key, Route<?>> routes;
+
+    /** Applies an event in the transaction of the given connection. */
+    @FunctionalInterface
+    public interface Handler<T> {
+        /** Returns to commit, or throws to roll back. */
+        void apply(Connection connection, TypedEvent<T> event) throws SQLException;
+    }
+
+    /** The version is null for the handler of a contract name. */
+    private record Key(String contract, Integer version) {}
+
+    private record Route<T>(Class<T> model, Handler<T> handler) {
+        void apply(Connection connection, ReceivedEvent event, PayloadReader reader) throws SQLException {
+            handler.apply(connection, new TypedEvent<>(event, reader.read(event.event(), model)));
+        }
+    }
+
+    /** An empty set, which parses payloads with Jackson's default settings, except that it never truncates a fraction. */
+    public Handlers() {
+        this(PayloadReader.DEFAULT, Map.of());
+    }
+
+    /** An empty set, which parses payloads with {@code json}. */
+    public Handlers(ObjectMapper json) {
+        this(new PayloadReader(json), Map.of());
+    }
+
+    private Handlers(PayloadReader reader, Map<Key, Route<?>> routes) {
+        this.reader = reader;
+        this.routes = routes;
+    }
+
+    /** Adds the handler for one version of a contract. */
+    public <T> Handlers on(EventType<T> type, Handler<T> handler) {
+        return with(new Key(type.contract(), type.version()), new Route<>(type.model(), handler));
+    }
+
+    /** Adds the handler for the versions of a contract that have no handler of their own. */
+    public Handlers on(String contract, Handler<JsonNode> handler) {
+        return with(new Key(Objects.requireNonNull(contract, "contract"), null), new Route<>(JsonNode.class, handler));
+    }
+
+    private Handlers with(Key key, Route<?> route) {
+        Objects.requireNonNull(route.handler, "handler");
+        Map<Key, Route<?>> more = new HashMap<>(routes);
+        if (more.put(key, route) != null) {
+            String version = key.version == null ? "" : "version " + key.version + " of ";
+            throw new IllegalArgumentException("there are two handlers for " + version + key.contract + "; remove one");
+        }
+        return new Handlers(reader, more);
+    }
+
+    /** A topic also has other consumers' contracts, whereas a subscription delivers only those that it lists. */
+    boolean ignores(ReceivedEvent event) {
+        if (routes.isEmpty()) {
+            throw new IllegalArgumentException("the set of handlers is empty; keep the result of `on`, which returns a copy");
+        }
+        return event.isFromKafka() && namesContract(event.event()) && !hasContract(event.event().contract());
+    }
+
+    /** Calls the event's handler. */
+    void apply(Connection connection, ReceivedEvent event) throws SQLException {
+        find(event.event()).apply(connection, event, reader);
+    }
+
+    private Route<?> find(Event event) {
+        if (!namesContract(event)) {
+            throw new MissingHandlerException("event " + event.id() + " names no contract; pass one handler instead of a set");
+        }
+
+        String contract = event.contract();
+        Route<?> route = routes.getOrDefault(new Key(contract, event.version()), routes.get(new Key(contract, null)));
+        if (route == null) {
+            throw new MissingHandlerException(hasContract(contract)
+                    ? "no handler for version " + event.version() + " of " + contract + "; deploy one"
+                    : "no handler for the contract " + contract + "; add one, or remove the contract from the subscription");
+        }
+        return route;
+    }
+
+    private boolean hasContract(String contract) {
+        return routes.keySet().stream().anyMatch(key -> key.contract.equals(contract));
+    }
+
+    private static boolean namesContract(Event event) {
+        return event.contract() != null && !event.contract().isEmpty();
+    }
+}

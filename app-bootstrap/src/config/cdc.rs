@@ -3,7 +3,7 @@
 
 use super::values::Validation;
 use super::values::Values;
-use super::{Profile, Secret, keys};
+use super::{Secret, keys};
 use application_core::debezium::cdc::{EXTRA_PROPERTIES, Settings, is_extra_property};
 use application_core::debezium::ports::cdc::Policy;
 use application_core::debezium::ports::connect::ConnectorConfig;
@@ -48,41 +48,6 @@ impl Cdc {
             allows_other_slots: values.get(keys::CDC_OTHER_SLOTS) == "allow",
             maximum_lag: values.get(keys::CDC_MAXIMUM_LAG),
             maximum_retained_wal: values.get(keys::CDC_MAXIMUM_RETAINED_WAL),
-        }
-    }
-}
-
-impl Profile {
-    /// The URL and credentials of Kafka Connect, if the profile has a `[cdc]` table.
-    pub(crate) fn connect_endpoint(&self) -> Option<(&str, Option<Secret>)> {
-        Some((self.cdc.connect_url.as_deref()?, self.cdc.connect_auth.clone()))
-    }
-
-    /// The CDC settings, with `cdc.properties` as it is now.
-    pub(crate) fn cdc_settings(&self) -> Settings {
-        let cdc = &self.cdc;
-        let source = match cdc.properties.as_ref().map(Secret::read) {
-            Some(Ok(text)) => properties(text.expose_secret()),
-            Some(Err(error)) => Err(error.to_string()),
-            None => Err("missing; it tells Debezium how to reach the database".to_owned()),
-        };
-
-        Settings {
-            prefix: cdc.name.clone(),
-            source: source.map_err(|problem| format!("{}: {problem}", keys::CDC_PROPERTIES)),
-            heartbeat_topic: cdc.heartbeat_topic.clone(),
-            shadow_topic: cdc.shadow_topic.clone(),
-            record_bytes: self
-                .destinations
-                .iter()
-                .map(|destination| destination.record_bytes)
-                .max()
-                .unwrap_or_default(),
-            policy: cdc.policy,
-            allow_other_slots: cdc.allows_other_slots,
-            production: self.environment == super::Environment::Production,
-            maximum_lag: cdc.maximum_lag,
-            maximum_retained_wal: cdc.maximum_retained_wal,
         }
     }
 }
@@ -136,6 +101,35 @@ fn properties(text: &str) -> Result<ConnectorConfig, String> {
         )),
     };
     lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(property).collect()
+}
+
+impl Cdc {
+    /// The URL and credentials of Kafka Connect, if the profile has a `[cdc]` table.
+    pub(crate) fn connect_endpoint(&self) -> Option<(&str, Option<Secret>)> {
+        Some((self.connect_url.as_deref()?, self.connect_auth.clone()))
+    }
+
+    /// The CDC settings, with `cdc.properties` as it is now.
+    pub(super) fn settings(&self, record_bytes: u32, is_production: bool) -> Settings {
+        let source = match self.properties.as_ref().map(Secret::read) {
+            Some(Ok(text)) => properties(text.expose_secret()),
+            Some(Err(error)) => Err(error.to_string()),
+            None => Err("missing; it tells Debezium how to reach the database".to_owned()),
+        };
+
+        Settings {
+            prefix: self.name.clone(),
+            source: source.map_err(|problem| format!("{}: {problem}", keys::CDC_PROPERTIES)),
+            heartbeat_topic: self.heartbeat_topic.clone(),
+            shadow_topic: self.shadow_topic.clone(),
+            record_bytes,
+            policy: self.policy,
+            allow_other_slots: self.allows_other_slots,
+            production: is_production,
+            maximum_lag: self.maximum_lag,
+            maximum_retained_wal: self.maximum_retained_wal,
+        }
+    }
 }
 
 #[cfg(test)]

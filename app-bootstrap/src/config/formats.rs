@@ -1,11 +1,10 @@
 //! The settings that shape each destination's records.
 
+use super::keys;
 use super::values::Validation;
 use super::values::Values;
-use super::{Profile, keys};
 use application_core::catalog::registry::SubjectStrategy;
-use application_core::history::reconcile::Setting;
-use application_core::wire::{DestinationFormat, DestinationOptions, Format, HeaderSet, KeySource};
+use application_core::wire::{Format, HeaderSet, KeySource};
 use domain_core::lane::Partitioner;
 use std::collections::BTreeMap;
 
@@ -36,53 +35,6 @@ impl Records {
                 _ => SubjectStrategy::Topic,
             },
         }
-    }
-}
-
-impl Profile {
-    /// The format and key that `contracts publish` sets for a destination.
-    pub fn destination_format(&self, destination: &str) -> DestinationFormat {
-        let records = self.records(destination);
-        DestinationFormat {
-            format: records.and_then(|records| records.format).unwrap_or_default(),
-            key: records.and_then(|records| records.key).unwrap_or_default(),
-        }
-    }
-
-    /// The other settings that `contracts publish` stores, by destination.
-    pub(crate) fn destination_options(&self) -> BTreeMap<String, DestinationOptions> {
-        let entry = |destination: &super::Destination| {
-            let options = DestinationOptions {
-                partitioner: destination.records.partitioner.unwrap_or_default(),
-                headers: destination.records.headers.clone(),
-                normalizes_request_ids: self.normalizes_request_ids,
-                ..DestinationOptions::default()
-            };
-            (destination.id.to_string(), options)
-        };
-        self.destinations.iter().map(entry).collect()
-    }
-
-    pub(crate) fn partitioner(&self, destination: &str) -> Partitioner {
-        self.records(destination).and_then(|records| records.partitioner).unwrap_or_default()
-    }
-
-    /// Whether the profile states a destination's setting, instead of leaving it at its default.
-    pub(crate) fn sets(&self, destination: &str, setting: Setting) -> bool {
-        self.records(destination).is_some_and(|records| match setting {
-            Setting::Format => records.format.is_some(),
-            Setting::Key => records.key.is_some(),
-            Setting::Partitioner => records.partitioner.is_some(),
-        })
-    }
-
-    /// Whether a destination may have a compacted topic and tombstone contracts.
-    pub fn allows_compaction(&self, destination: &str) -> bool {
-        self.destination(destination).is_some_and(|destination| destination.allows_compaction)
-    }
-
-    fn records(&self, destination: &str) -> Option<&Records> {
-        Some(&self.destination(destination)?.records)
     }
 }
 

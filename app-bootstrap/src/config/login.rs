@@ -5,7 +5,7 @@
 
 use super::schema::{OptionalKey, ValueType};
 use super::values::{Validation, Values};
-use super::{Profile, Secret, Setting, Subscription, Value, keys};
+use super::{Secret, Setting, Value, keys};
 use domain_core::hashing::Sha256Digest;
 use outbound_messaging_kafka::{ClientCredentials, LoginError, MskIam, Tls};
 use std::collections::BTreeMap;
@@ -173,7 +173,7 @@ impl Login {
     }
 
     /// This login with the values of a narrower table, if there is one.
-    fn overridden_by(self, narrower: Option<LoginTable>) -> Self {
+    pub(super) fn overridden_by(self, narrower: Option<LoginTable>) -> Self {
         let Some(narrower) = narrower else {
             return self;
         };
@@ -218,23 +218,6 @@ impl Login {
             .secrets
             .iter()
             .map(|(key, (full, secret))| (key.as_str(), full.as_str(), secret))
-    }
-}
-
-impl Profile {
-    /// The login that produces events.
-    pub fn relay_login(&self) -> Login {
-        self.kafka.login.clone()
-    }
-
-    /// The login that consumes for a subscription; the relay's by default.
-    pub fn subscription_login(&self, subscription: &Subscription) -> Login {
-        self.relay_login().overridden_by(subscription.login.clone())
-    }
-
-    /// The login that produces a subscription's dead letters; the subscription's by default.
-    pub fn dead_letter_login(&self, subscription: &Subscription) -> Login {
-        self.subscription_login(subscription).overridden_by(subscription.dead_letter_login.clone())
     }
 }
 

@@ -11,6 +11,7 @@ mod broker;
 mod catalog;
 mod cdc;
 mod certificates;
+mod derived;
 mod formats;
 mod index;
 mod jetstream;

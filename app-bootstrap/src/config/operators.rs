@@ -4,12 +4,11 @@
 
 use super::Secret;
 use super::keys;
-use super::profile::{Environment, Profile};
 use super::values::{Validation, Values};
 use application_core::operator::{Reach, Role};
 use domain_core::identity::{LogicalDestinationId, TenantId, TenantScope};
 use domain_core::permission::Permission;
-use inbound_operator_http::{Authenticator, Installation, Issuer, KeySource, SignIn, SsoClient};
+use inbound_operator_http::{Authenticator, Issuer, KeySource, SignIn, SsoClient};
 use std::net::SocketAddr;
 use std::path::Path;
 use url::Url;
@@ -27,12 +26,12 @@ pub struct Operators {
 #[derive(Debug, Clone)]
 pub(crate) struct SignInSettings {
     /// `operators.keys` as it was written.
-    token_keys: Option<String>,
+    pub(super) token_keys: Option<String>,
     name_claim: Option<String>,
     person_claim: Option<String>,
     token_header: Option<String>,
     /// The deployment's name, which the console shows.
-    environment_name: Option<String>,
+    pub(super) environment_name: Option<String>,
     sso: Option<Sso>,
 }
 
@@ -228,40 +227,6 @@ fn check_sso(validation: &mut Validation<'_>) {
     }
 }
 
-impl Profile {
-    /// Rejects a URL that would be read as a file name.
-    /// Loading accepts it, so that a relay with such a profile still starts.
-    pub(crate) fn check_token_keys(&self) -> anyhow::Result<()> {
-        let source = self.sign_in.token_keys.as_deref().unwrap_or_default();
-        anyhow::ensure!(
-            source.starts_with("https://") || !source.contains("://"),
-            "{}: operators.keys: must be a file or an https:// URL; if the provider has no TLS, save its keys in a file",
-            self.file.display()
-        );
-        Ok(())
-    }
-
-    /// The deployment's name as operators see it.
-    /// Staging needs a production profile too, so that has no default name.
-    pub(crate) fn installation(&self) -> Installation {
-        let default = (self.environment == Environment::Development).then_some("development");
-        let name = self.sign_in.environment_name.as_deref().or(default);
-        Installation::new(name, self.broker().name())
-    }
-
-    /// Verifies operators' tokens. `None` without an issuer.
-    pub(crate) fn authenticator(&self) -> Option<Authenticator> {
-        let issuer = self.operators.as_ref()?.issuer.clone()?;
-        let sign_in = SignIn {
-            name_claim: self.sign_in.name_claim.clone(),
-            token_header: self.sign_in.token_header.clone(),
-            sso: self.sign_in.sso.clone().map(Sso::into_client),
-        };
-        let person_claim = self.sign_in.person_claim.as_deref();
-        Some(Authenticator::with_sign_in(issuer, sign_in).with_person_claim(person_claim))
-    }
-}
-
 fn role(values: Values<'_>, name: &str) -> Role {
     let permissions = values.get(keys::ROLE_PERMISSIONS.of(name)).iter();
     Role {
@@ -275,5 +240,17 @@ fn role(values: Values<'_>, name: &str) -> Role {
             let ids = names.iter().filter_map(|name| TenantId::parse(name.as_str()).ok());
             Reach::Only(ids.map(|id| TenantScope::of(&id)).collect())
         }),
+    }
+}
+
+impl SignInSettings {
+    pub(super) fn authenticator(&self, issuer: Issuer) -> Authenticator {
+        let sign_in = SignIn {
+            name_claim: self.name_claim.clone(),
+            token_header: self.token_header.clone(),
+            sso: self.sso.clone().map(Sso::into_client),
+        };
+        let person_claim = self.person_claim.as_deref();
+        Authenticator::with_sign_in(issuer, sign_in).with_person_claim(person_claim)
     }
 }

@@ -95,7 +95,7 @@ impl Profile {
     pub(crate) fn parts(&self) -> Vec<Part> {
         let mut parts = vec![Part::Database, Part::OperatorDatabase, Part::Destinations];
         parts.extend((self.broker() != BrokerKind::PostgreSql).then(|| self.broker_part()));
-        parts.extend(self.connect_endpoint().map(|_| Part::Connect));
+        parts.extend(self.cdc.connect_endpoint().map(|_| Part::Connect));
         let subscriptions = self.subscriptions.iter();
         parts.extend(
             subscriptions.map(|subscription| Part::Webhook(subscription.consumer.to_string())),
@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(merged.database, new.database);
         assert_eq!(merged.kafka.brokers, ["new.invalid:9092"]);
         assert_eq!(merged.compression, old.compression);
-        assert_eq!(merged.connect_endpoint().unwrap().0, "http://old.invalid");
+        assert_eq!(merged.cdc.connect_endpoint().unwrap().0, "http://old.invalid");
 
         for (name, version) in [("kept", "new"), ("removed", "old")] {
             let subscription = merged.subscription(name).unwrap();

@@ -1,10 +1,10 @@
 //! The `[registry]` table.
 
 use super::Secret;
+use super::keys;
 use super::schema::{OptionalKey, types};
 use super::values::Validation;
 use super::values::Values;
-use super::{Profile, keys};
 use anyhow::Context as _;
 use application_core::wire::Format;
 use outbound_schema_registry::{Registry, RegistryLogin};
@@ -32,39 +32,6 @@ impl RegistrySettings {
             basic_auth: secret(keys::REGISTRY_BASIC_AUTH),
             bearer_token: secret(keys::REGISTRY_BEARER_TOKEN),
         })
-    }
-}
-
-impl Profile {
-    /// The registry's client, if the profile has one. Its login is read again for each request.
-    pub(crate) fn registry(&self) -> anyhow::Result<Option<Registry>> {
-        let Some(settings) = self.registry.clone() else {
-            return Ok(None);
-        };
-
-        let ca = settings.ca.map(|ca| ca.read().context(keys::REGISTRY_CA.name)).transpose()?;
-        let mut registry = Registry::new(&settings.url, ca.as_ref().map(|ca| ca.expose_secret()))?;
-        if let (Some(chain), Some(key)) = (settings.certificate, settings.key) {
-            registry = registry.with_client_certificate(move || {
-                let chain = chain.read().context(keys::REGISTRY_CERTIFICATE.name)?;
-                let key = key.read().context(keys::REGISTRY_KEY.name)?;
-                Ok((chain.expose_secret().to_owned(), key))
-            })?;
-        }
-
-        if let Some(secret) = settings.basic_auth {
-            registry = registry.with_login(move || {
-                let login = secret.read().map(RegistryLogin::Basic);
-                login.map_err(|error| format!("{}: {error}", keys::REGISTRY_BASIC_AUTH))
-            });
-        }
-        if let Some(secret) = settings.bearer_token {
-            registry = registry.with_login(move || {
-                let login = secret.read().map(RegistryLogin::Bearer);
-                login.map_err(|error| format!("{}: {error}", keys::REGISTRY_BEARER_TOKEN))
-            });
-        }
-        Ok(Some(registry))
     }
 }
 
@@ -127,5 +94,34 @@ pub(super) fn check(validation: &mut Validation<'_>) {
                 "needs the format \"avro\", \"protobuf\" or \"json-schema\"",
             );
         }
+    }
+}
+
+impl RegistrySettings {
+    /// The registry's client. Its login is read again for each request.
+    pub(super) fn into_client(self) -> anyhow::Result<Registry> {
+        let ca = self.ca.map(|ca| ca.read().context(keys::REGISTRY_CA.name)).transpose()?;
+        let mut registry = Registry::new(&self.url, ca.as_ref().map(|ca| ca.expose_secret()))?;
+        if let (Some(chain), Some(key)) = (self.certificate, self.key) {
+            registry = registry.with_client_certificate(move || {
+                let chain = chain.read().context(keys::REGISTRY_CERTIFICATE.name)?;
+                let key = key.read().context(keys::REGISTRY_KEY.name)?;
+                Ok((chain.expose_secret().to_owned(), key))
+            })?;
+        }
+
+        if let Some(secret) = self.basic_auth {
+            registry = registry.with_login(move || {
+                let login = secret.read().map(RegistryLogin::Basic);
+                login.map_err(|error| format!("{}: {error}", keys::REGISTRY_BASIC_AUTH))
+            });
+        }
+        if let Some(secret) = self.bearer_token {
+            registry = registry.with_login(move || {
+                let login = secret.read().map(RegistryLogin::Bearer);
+                login.map_err(|error| format!("{}: {error}", keys::REGISTRY_BEARER_TOKEN))
+            });
+        }
+        Ok(registry)
     }
 }

@@ -108,7 +108,7 @@ impl Tuple {
             selected.insert("schema-registry-pinned.v1");
         }
 
-        if profile.connect_endpoint().is_some() {
+        if profile.cdc.connect_endpoint().is_some() {
             selected.insert("postgresql-debezium-cdc.v1");
         }
 

@@ -71,7 +71,7 @@ fn signing_secret(subscription: &Subscription) -> anyhow::Result<SecretString> {
 
 /// Builds the Kafka Connect client from the current value of its secret.
 pub(crate) fn connect_client(profile: &Profile) -> anyhow::Result<ConnectClient> {
-    let endpoint = profile.connect_endpoint();
+    let endpoint = profile.cdc.connect_endpoint();
     let (url, credentials) = endpoint
         .context("the profile has no [cdc] table with connect-url; see docs/guides/cdc.md")?;
 

@@ -8,7 +8,7 @@
 use super::adapters::{Accepted, Access, Claim, Context, find};
 use super::bind::MessageError;
 use super::cache::{Confirmation, Key, Transaction};
-use super::contain::contain;
+use super::contain::catch_panic;
 use super::definition::{Cancellation, Interaction};
 use super::ports::{Committed, Published};
 use super::record::{Admission, BranchRecord, Decision, MAX_DEPTH, Record, is_shallow, tally};
@@ -290,7 +290,7 @@ impl Executor {
         }
 
         results.sort_by_key(|result| result.branch_id);
-        let output = contain("aggregator", || aggregator(&run.context, adapter, &results))??;
+        let output = catch_panic("aggregator", || aggregator(&run.context, adapter, &results))??;
         self.validate(adapter.output_schema.as_ref(), &output)?;
 
         // An aggregation may wrap results that are already at the limit.

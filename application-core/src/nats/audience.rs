@@ -1,12 +1,15 @@
 //! Chooses the peers of a new NATS interaction (its audience), and splits the work into branches,
 //! each assigned to one peer. Both are stored at the start, so later changes of membership do not
 //! alter the number of successes needed.
+//!
+//! They are stored in the operation's *admission*: the part of its record that never changes. Its
+//! *adapters* are the application's functions that resolve, authorize and select peers.
 
 use super::adapters::{Access, Context, DIRECTORY, find};
 use super::admit::text_input;
 use super::advance::Run;
 use super::cache::Transaction;
-use super::contain::contain;
+use super::contain::catch_panic;
 use super::definition::{Dispatch, Interaction, Token};
 use super::record::{Admission, Batches, BranchRecord};
 use super::{Error, Executor};
@@ -15,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Executor {
-    /// Freezes the audience and the branches in an uncommitted record.
+    /// Completes a new operation's admission, and adds it to the transaction's uncommitted record.
     pub(super) async fn plan<'a>(
         &self,
         interaction: &'a Interaction,
@@ -25,34 +28,40 @@ impl Executor {
         let now = transaction.now_ms;
         let context = self.context(&admission, now);
         self.snapshot_audience(interaction, &context, &mut admission).await?;
-
         let branches = self.branches(interaction, &context, &admission)?;
+        self.require_authentic_results(interaction, &admission, now)?;
+
+        admission.needed = successes_needed(interaction, &branches)?;
+        admission.votes_by_peer = interaction.rule.unit == Unit::Peer;
+        admission.created_ms = now;
+        admission.deadline_ms = Some(now + interaction.deadline_ms);
         if let Some(results) = &interaction.results {
-            for peer in &admission.peers {
-                let attested =
-                    self.setup.evidence.publisher_identity(&results.receiver.channel, peer, now);
-                attested.map_err(Error::Evidence)?;
-            }
             admission.wait_for_settled = results.wait_for_settled;
         }
 
-        let rule = interaction.rule;
-        let units =
-            rule.tally(branches.iter().map(|branch| (branch.peer.as_str(), branch.at.state))).units;
-        admission.needed = rule.threshold(units);
-        if admission.needed > units {
-            return Err(Error::Quorum { needed: admission.needed, units });
-        }
-
-        admission.votes_by_peer = rule.unit == Unit::Peer;
-        admission.created_ms = now;
-        admission.deadline_ms = Some(now + interaction.deadline_ms);
         let admission = Arc::new(admission);
         transaction.record.admit(admission.clone(), branches);
+        // No batch of requests has been published yet.
         transaction.record.progress.batches = Some(Batches::default());
         Ok(Run { interaction, context: self.context(&admission, now), admission })
     }
 
+    /// Fails unless the deployment has evidence that only each peer can publish its own results.
+    fn require_authentic_results(
+        &self,
+        interaction: &Interaction,
+        admission: &Admission,
+        now_ms: u64,
+    ) -> Result<(), Error> {
+        let Some(results) = &interaction.results else {
+            return Ok(());
+        };
+        let channel = &results.receiver.channel;
+        let check = |peer: &String| self.setup.evidence.publisher_identity(channel, peer, now_ms);
+        admission.peers.iter().try_for_each(check).map_err(Error::Evidence)
+    }
+
+    /// Stores the audience's online and authorized peers in the admission.
     async fn snapshot_audience(
         &self,
         interaction: &Interaction,
@@ -91,8 +100,9 @@ impl Executor {
         }
 
         let online = listed.iter().filter(|(_, online)| **online || audience.include_offline);
-        let online =
-            self.keep_pulling(interaction, online.map(|(peer, _)| peer.as_str()).collect()).await?;
+        let online = self
+            .without_idle_peers(interaction, online.map(|(peer, _)| peer.as_str()).collect())
+            .await?;
         let allowed =
             self.authorize(interaction, context, Access::Admit, &online, &admission.input).await?;
         if allowed.peers.is_empty() {
@@ -110,16 +120,16 @@ impl Executor {
     }
 
     /// With `offline: exclude`, drops the peers that have a consumer and are not pulling from it.
-    async fn keep_pulling<'a>(
+    async fn without_idle_peers<'a>(
         &self,
         interaction: &Interaction,
         peers: BTreeSet<&'a str>,
     ) -> Result<BTreeSet<&'a str>, Error> {
-        let (Some(request), Some(consumer), false) = (
-            &interaction.request,
-            &interaction.peer_consumer,
-            interaction.audience.include_offline,
-        ) else {
+        if interaction.audience.include_offline {
+            return Ok(peers);
+        }
+        let (Some(request), Some(consumer)) = (&interaction.request, &interaction.peer_consumer)
+        else {
             return Ok(peers);
         };
 
@@ -160,7 +170,8 @@ impl Executor {
             Dispatch::Direct | Dispatch::Independent => Ok(peers.iter().map(addressed).collect()),
             Dispatch::OneEligible(adapter) => {
                 let select = find(&self.setup.adapters.selectors, adapter)?;
-                let peer = contain("selector", || select(context, peers, &[]))?;
+                let already_tried = [];
+                let peer = catch_panic("selector", || select(context, peers, &already_tried))?;
                 let peer = peer.filter(|peer| peers.contains(peer));
                 let peer = peer.ok_or_else(|| {
                     Error::Audience("the selection adapter chose no eligible peer".into())
@@ -168,9 +179,21 @@ impl Executor {
                 Ok(vec![addressed(&peer)])
             }
             Dispatch::Branches(input) => manifest(input, admission, Branch::NEW),
+            // Another application has sent the requests, so this one only gathers the results.
             Dispatch::None(input) => manifest(input, admission, Branch::GATHERED),
         }
     }
+}
+
+/// The number of branches or peers that must succeed. Fails if there are not that many.
+fn successes_needed(interaction: &Interaction, branches: &[BranchRecord]) -> Result<u64, Error> {
+    let states = branches.iter().map(|branch| (branch.peer.as_str(), branch.at.state));
+    let available = interaction.rule.tally(states).units;
+    let needed = interaction.rule.threshold(available);
+    if needed > available {
+        return Err(Error::Quorum { needed, units: available });
+    }
+    Ok(needed)
 }
 
 /// Reads the branches from a manifest: an argument in which the caller lists each branch with its

@@ -23,7 +23,7 @@ impl From<Panicked> for Error {
 }
 
 /// Calls a synchronous adapter of this kind.
-pub(super) fn contain<T>(kind: &'static str, call: impl FnOnce() -> T) -> Result<T, Panicked> {
+pub(super) fn catch_panic<T>(kind: &'static str, call: impl FnOnce() -> T) -> Result<T, Panicked> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|_| Panicked(kind))
 }
 

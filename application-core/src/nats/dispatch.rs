@@ -6,7 +6,7 @@ use super::adapters::{Access, find};
 use super::advance::Run;
 use super::bind::Sources;
 use super::cache::{Confirmation, Transaction};
-use super::contain::contain;
+use super::contain::catch_panic;
 use super::definition::{Cancellation, Dispatch, Sender};
 use super::ports::{Outgoing, Published};
 use super::record::{BranchRecord, Record};
@@ -147,7 +147,7 @@ impl Executor {
         let branch = record.edit(index);
         branch.tried.push(branch.peer.clone());
         let select = find(&self.setup.adapters.selectors, adapter)?;
-        let peer = contain("selector", || select(&run.context, &allowed.peers, &branch.tried))?;
+        let peer = catch_panic("selector", || select(&run.context, &allowed.peers, &branch.tried))?;
         if let Some(peer) = peer.filter(|peer| allowed.peers.contains(peer)) {
             branch.peer = peer;
         }

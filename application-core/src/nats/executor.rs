@@ -4,7 +4,7 @@
 
 use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};
-use super::contain::{contain, contain_async};
+use super::contain::{catch_panic, contain_async};
 use super::definition::{Action, Contract, Interaction, SchemaId};
 use super::lifecycle::Lifecycle;
 use super::ports::{Evidence, InteractionStore, ListFilter, Schemas, Source, Summary, Transport};
@@ -262,7 +262,7 @@ impl Executor {
 
     pub(super) fn observe(&self, event: Event<'_>) {
         // There is nowhere else to report a panic, and the panic hook has printed it.
-        drop(contain("observer", || self.setup.observer.observe(event)));
+        drop(catch_panic("observer", || self.setup.observer.observe(event)));
     }
 
     pub(super) fn interaction(&self, name: &str) -> Result<&Interaction, Error> {

@@ -10,7 +10,7 @@ use super::adapters::{Context, find};
 use super::admit::key_reused;
 use super::bind::{MessageError, Sources, matches_any};
 use super::cache::{Home, Key, Transaction};
-use super::contain::contain;
+use super::contain::catch_panic;
 use super::definition::{Action, Binding, Bindings, Sender, Step, Token};
 use super::ports::Committed;
 use super::record::{
@@ -271,7 +271,7 @@ impl Executor {
         if let Some(adapter) = &step.input_adapter {
             self.validate(adapter.input_schema.as_ref(), &input)?;
             let transform = find(&self.setup.adapters.transforms, adapter)?;
-            input = contain("transform", || transform(&context, &input))??;
+            input = catch_panic("transform", || transform(&context, &input))??;
             self.validate(adapter.output_schema.as_ref(), &input)?;
             if !is_shallow(&input, MAX_DEPTH) {
                 return Err(MessageError::TooDeep("the transform's output"));

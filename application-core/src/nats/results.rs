@@ -10,7 +10,7 @@ use super::adapters::{Access, Verdict, find};
 use super::advance::Run;
 use super::bind::MessageError;
 use super::cache::{Key, Transaction};
-use super::contain::contain;
+use super::contain::catch_panic;
 use super::definition::{Dispatch, Interaction, Receiver, Results};
 use super::ignore_reason::IgnoreReason;
 use super::ports::{Committed, Disposition, Incoming, Source};
@@ -454,7 +454,7 @@ impl Executor {
 
                 let claim = run.claim_of(&record.branches()[index]);
                 let verify = || verifier(&run.context, &claim, candidate.subject, candidate.value);
-                let verdict = contain("verifier", verify).unwrap_or_else(|panicked| {
+                let verdict = catch_panic("verifier", verify).unwrap_or_else(|panicked| {
                     self.observe(Event::Failed(&panicked.into()));
                     Verdict::Retry
                 });

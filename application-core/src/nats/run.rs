@@ -3,7 +3,7 @@
 //! probes a store and reads its clock.
 
 use super::cache::{Home, Key};
-use super::contain::contain;
+use super::contain::catch_panic;
 use super::executor::POLL;
 use super::ports::{Disposition, ListFilter, Source};
 use super::results::Route;
@@ -242,7 +242,7 @@ impl Executor {
                     .adapters
                     .authorizers
                     .values()
-                    .map(|authorizer| contain("authorizer", || authorizer.revision()).ok())
+                    .map(|authorizer| catch_panic("authorizer", || authorizer.revision()).ok())
                     .collect();
 
                 if current != policies || round % POLLS_PER_PURGE == 0 {

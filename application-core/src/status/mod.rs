@@ -8,6 +8,7 @@
 mod advice;
 pub mod ports;
 mod problems;
+mod reader;
 mod report;
 mod snapshot;
 #[cfg(test)]
@@ -15,16 +16,15 @@ mod tests;
 
 pub use advice::Step;
 pub use problems::Problem;
+pub use reader::StatusReader;
 pub use report::report_findings;
 pub use snapshot::Snapshot;
 
-use crate::history::ports::reconciliation::ReconciliationStore;
 use crate::operator::access::{covers_destination, may_read};
 use crate::operator::ports::PauseTarget;
-use crate::operator::{Denial, Operators, Principal};
+use crate::operator::{Denial, Principal};
 use crate::status::ports::ReportedFinding;
 use domain_core::identity::LogicalDestinationId;
-use std::sync::Arc;
 
 /// The deployment as one principal may see it.
 #[derive(Debug)]
@@ -33,16 +33,6 @@ pub struct Status {
     pub snapshot: Snapshot,
     /// The problems and notices, in the order in which to resolve them.
     pub problems: Vec<Problem>,
-}
-
-/// Reads the status of the deployment.
-#[derive(Clone)]
-pub struct StatusReader {
-    pub operators: Operators,
-    /// `None` for a store that does not record relays and destinations.
-    pub store: Option<Arc<dyn ports::StatusStore>>,
-    /// `None` for a store without reconciliation.
-    pub reconciliation: Option<Arc<dyn ReconciliationStore>>,
 }
 
 impl StatusReader {

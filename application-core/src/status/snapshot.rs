@@ -1,6 +1,6 @@
 //! Reads everything that the status is derived from.
 
-use super::StatusReader;
+use super::reader::StatusReader;
 use crate::BrokerKind;
 use crate::health::{Finding, SubscriptionHealth};
 use crate::history::ports::reconciliation::Account;

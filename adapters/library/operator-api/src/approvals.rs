@@ -4,9 +4,7 @@
 //! Invariant: audit rows are unchanged, so that exports verify and older clients can read them.
 //! Approvals are listed beside the rows.
 
-use crate::audit::AuditPage;
-use crate::history::sort_orders;
-use crate::schema::query_parameters;
+use crate::schema::{query_parameters, sort_orders};
 use application_core::operator;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -76,13 +74,6 @@ impl From<operator::Approval> for Approval {
             approved_by: approval.approved_by,
             unverified_reference: approval.unverified_reference,
         }
-    }
-}
-
-impl AuditPage {
-    /// The approval of the row with this number.
-    pub fn approval(&self, number: i64) -> Option<&Approval> {
-        self.approvals.iter().find(|approval| approval.number == number)
     }
 }
 

@@ -103,3 +103,10 @@ impl AuditLine {
         })
     }
 }
+
+impl AuditPage {
+    /// The approval of the row with this number.
+    pub fn approval(&self, number: i64) -> Option<&Approval> {
+        self.approvals.iter().find(|approval| approval.number == number)
+    }
+}

@@ -5,6 +5,8 @@ use crate::republish::Republish;
 use crate::timestamp;
 use crate::view::{EventFilter, classes, states};
 use application_core::operator::ports::{BulkStatus, Filter};
+use domain_core::bulk::BulkState;
+use domain_core::delivery::Disposition;
 use domain_core::identity::TenantScope;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -183,4 +185,86 @@ impl From<BulkStatus> for BulkProgress {
             to_version: None,
         }
     }
+}
+
+impl BulkProgress {
+    /// Whether a second operator must approve it before it starts.
+    pub fn needs_approval(&self) -> bool {
+        match &self.republish {
+            Some(republish) => republish.needs_approval,
+            None => {
+                Disposition::from_name(&self.disposition).is_some_and(Disposition::is_destructive)
+            }
+        }
+    }
+
+    /// The filter in words. Empty if there is none.
+    pub fn filter(&self) -> String {
+        if self.listed.is_some() {
+            return format!("only {}", self.listed_ids().collect::<Vec<_>>().join(", "));
+        }
+        if let Some(version) = self.to_version {
+            return format!("{}, re-appended as version {version}", self.events);
+        }
+
+        match (&self.records, &self.republish) {
+            (Some(records), _) => records.to_string(),
+            (_, Some(republish)) => republish.events.to_string(),
+            _ => self.events.to_string(),
+        }
+    }
+
+    /// The ids of the listed events or records, without their versions.
+    /// Empty for a selection by filter.
+    pub fn listed_ids(&self) -> impl Iterator<Item = &str> {
+        let targets = self.listed.iter().flatten();
+        targets.filter_map(|target| Some(target.rsplit_once('@')?.0))
+    }
+
+    /// For a preview of failed events, the parameters of the event list that shows them. The list
+    /// can have more: those outside the requester's roles, and unverified ones.
+    pub fn list_filter(&self) -> Option<Vec<(&'static str, &str)>> {
+        fn only(values: Option<&[String]>) -> Option<&String> {
+            values.filter(|all| all.len() == 1)?.first()
+        }
+
+        let events = &self.events;
+        let requested_at = self.requested.as_ref().map(|request| &request.at);
+        let members = [
+            ("state", events.state.as_ref()),
+            ("failure", events.failure.as_ref()),
+            ("contract", events.contract.as_ref()),
+            ("destination", only(events.destinations.as_deref())),
+            ("tenant", only(events.tenants.as_deref())),
+            ("aggregate", events.aggregate.as_ref()),
+            ("before", events.before.as_ref().or(requested_at)),
+        ];
+        let present = members.into_iter().filter_map(|(name, value)| Some((name, value?.as_str())));
+
+        let is_preview = self.state == BulkState::Previewed.as_str();
+        (is_preview && self.records.is_none() && self.republish.is_none() && self.listed.is_none())
+            .then(|| present.collect())
+    }
+
+    /// Whether it is about to abandon or replace failed events, so that an export should be
+    /// offered.
+    pub fn offers_export(&self) -> bool {
+        self.state == BulkState::Previewed.as_str()
+            && self.records.is_none()
+            && self.republish.is_none()
+            && self.needs_approval()
+    }
+
+    /// The plural noun for the selected items.
+    pub fn noun(&self) -> &'static str {
+        self.records.as_ref().map_or("events", |_| "held records")
+    }
+}
+
+/// The latest bulk actions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Selections)]
+pub struct BulkList {
+    /// Newest first, without their `refusals`.
+    pub selections: Vec<BulkProgress>,
 }

@@ -4,7 +4,7 @@
 
 use crate::approvals::Approval;
 use crate::attempts::RecordDetails;
-use crate::schema::{one_of, query_parameters};
+use crate::schema::{one_of, query_parameters, sort_orders};
 use crate::timestamp;
 use crate::view::{EventDetails, HistoryEntry};
 use application_core::history::ports::search::{
@@ -229,10 +229,6 @@ pub struct TimelineEntry {
 
 fn states() -> Schema {
     one_of(State::ALL.iter().map(|state| state.as_str()))
-}
-
-pub(crate) fn sort_orders() -> Schema {
-    one_of(["oldest", "newest"])
 }
 
 query_parameters!(HistoryQuery);

@@ -47,3 +47,7 @@ pub(crate) fn parameters<T: PartialSchema>() -> Vec<Parameter> {
     };
     query.properties.into_iter().map(parameter).collect()
 }
+
+pub(crate) fn sort_orders() -> Schema {
+    one_of(["oldest", "newest"])
+}

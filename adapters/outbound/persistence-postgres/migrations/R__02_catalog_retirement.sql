@@ -14,13 +14,24 @@
 -- - Reconciliation checks that sent events have arrived. An account (`outbox_account`) is its progress for a
 --   subscription, or for the destination itself if `consumer_id` is empty. A discrepancy is an event that it found
 --   missing, or a record that no event explains.
+-- - An event is pending in `outbox_waiting`, in a lane, which is the queue of one topic partition. It is parked in
+--   `outbox_parked` if it, or an earlier event of its key, has failed. `outbox_window` lists the batches that were
+--   sent.
 -- - The sentinel is the contract of the marker events that a cutover to another publisher appends.
 -- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Returns in `at` when a version was last appended, or null if none of its events is stored. It searches the contract's
--- events from the newest, in pages of up to 5,000 or half a second. If it does not reach the event in two seconds, `at`
--- is an upper bound and `exact` is false.
+-- Returns a page of a contract's events, newest first, and the cursor of the next page or null.
+CREATE OR REPLACE FUNCTION newest_events(contract text, cursor bigint, OUT positions bigint[], OUT next bigint)
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+BEGIN
+    SELECT * INTO positions, next FROM search_events(
+        jsonb_build_object('contract', contract), cursor, newest_first => true, most => 5000, patience => '0.5 s');
+END $$;
+
+-- Returns in `at` when a version was last appended, or null if none of its events is stored. If the search does not
+-- reach the event in two seconds, `at` is an upper bound and `exact` is false.
 CREATE OR REPLACE FUNCTION last_append(contract text, version integer, OUT at timestamptz, OUT exact boolean)
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -30,8 +41,7 @@ DECLARE
     cursor   bigint;
 BEGIN
     LOOP
-        SELECT * INTO page, cursor
-          FROM search_events(jsonb_build_object('contract', contract), cursor, true, 5000, '0.5 s');
+        SELECT * INTO page, cursor FROM newest_events(contract, cursor);
         SELECT max(created_at) INTO at FROM outbox_event WHERE position = ANY (page) AND payload_version = version;
         exact := at IS NOT NULL OR cursor IS NULL;
         EXIT WHEN exact OR clock_timestamp() > deadline;
@@ -92,67 +102,138 @@ BEGIN
     END;
 END $$;
 
--- Retires a version, or accepts it again if `reason` is null. Returns `details` for the caller's audit row,
--- or a `refusal` that says why nothing was changed. `force` waives only the rule that the version must have
--- been unused for a day.
+-- Returns the later of an append's time and the version's recorded uses, also as text for messages. Both are null if
+-- the version was never used. `exact` says whether `appended_at` is exact, or only an upper bound.
+CREATE OR REPLACE FUNCTION last_use(route outbox_route, appended_at timestamptz, exact boolean,
+                                    OUT at timestamptz, OUT shown text)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    at := greatest(appended_at, last_recorded_use(route.contract_id, route.payload_version));
+    shown := CASE WHEN at = appended_at AND NOT exact THEN 'no later than ' ELSE 'at ' END
+          || to_char(at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS "UTC"');
+END $$;
+
+-- Returns why a version cannot be retired, or null if it can. The other arguments are the results of `last_use`.
+CREATE OR REPLACE FUNCTION retirement_refusal(route outbox_route, force boolean, used_at timestamptz, shown text)
+    RETURNS text LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN coalesce(retirement_obstacle(route),
+                    CASE WHEN NOT force AND used_at > clock_timestamp() - interval '1 day' THEN
+                        format('This version was last appended or scheduled %s, so a writer may still use it, '
+                               'and its transactions would fail. Wait until it has been unused for a day, '
+                               'or pass `--force`.', shown) END);
+END $$;
+
+-- Closes a version's route with this reason, or opens it again if the reason is null.
+CREATE OR REPLACE FUNCTION set_retired_reason(route outbox_route, reason text) RETURNS void
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    -- A freeze of appends takes this lock too, so a concurrent one is not missed.
+    LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;
+    UPDATE outbox_route
+       SET retired_reason = reason, open = reason IS NULL AND (SELECT admission = 'OPEN' FROM outbox_gate)
+     WHERE (contract_id, payload_version) = (route.contract_id, route.payload_version);
+END $$;
+
+-- Retires a version, unless it returns a `refusal`. `last_used` describes the version's last use.
+CREATE OR REPLACE FUNCTION retire_version(route outbox_route, reason text, force boolean,
+                                          OUT last_used text, OUT refusal text)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    appended record := last_append(route.contract_id, route.payload_version);
+    used     record := last_use(route, appended.at, appended.exact);
+    latest   timestamptz;
+BEGIN
+    -- Check before appends are held, so that most refusals do not hold them up.
+    refusal := retirement_refusal(route, force, used.at, used.shown);
+    IF refusal IS NOT NULL THEN
+        RETURN;
+    END IF;
+
+    -- Wait for the transactions that have appended, and block new ones. This raises CS003 if it times out.
+    PERFORM hold_appends();
+
+    -- Check again, with what those transactions have committed. Writers are waiting, so only one page is searched.
+    SELECT max(e.created_at) INTO latest FROM newest_events(route.contract_id, NULL) AS page, outbox_event e
+     WHERE e.position = ANY (page.positions) AND e.payload_version = route.payload_version;
+    used := last_use(route, coalesce(latest, appended.at), latest IS NOT NULL OR appended.exact);
+    refusal := retirement_refusal(route, force, used.at, used.shown);
+    IF refusal IS NULL THEN
+        PERFORM set_retired_reason(route, reason);
+        last_used := used.shown;
+    END IF;
+EXCEPTION
+    WHEN object_not_in_prerequisite_state THEN
+        refusal := SQLERRM;
+    WHEN SQLSTATE 'CS003' THEN
+        GET STACKED DIAGNOSTICS refusal = PG_EXCEPTION_DETAIL;
+        refusal := format('Transactions that have appended events are still open: %s. Try again when they have ended.',
+                          refusal);
+END $$;
+
+-- Accepts a retired version again, unless it returns a `refusal`. `last_used` describes the version's last use.
+CREATE OR REPLACE FUNCTION unretire_version(route outbox_route, OUT last_used text, OUT refusal text)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    appended record := last_append(route.contract_id, route.payload_version);
+    blockers text;
+BEGIN
+    last_used := (last_use(route, appended.at, appended.exact)).shown;
+    PERFORM set_retired_reason(route, NULL);
+
+    -- The version must suit the active CDC connector. That check reads the updated route, so a refusal raises an error
+    -- to undo the update.
+    SELECT string_agg(blocker, '. ') INTO blockers
+      FROM outbox_cdc_connector c JOIN outbox_gate USING (epoch),
+           cdc_catalog_blockers(c.id, c.allow_ordered) AS blocker;
+    IF blockers IS NOT NULL THEN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = format('The active connector cannot publish this version: %s.', blockers);
+    END IF;
+EXCEPTION WHEN object_not_in_prerequisite_state THEN
+    refusal := SQLERRM;
+END $$;
+
+-- Retires a version, or accepts it again if `reason` is null. Returns `details` for the caller's audit row, or a
+-- `refusal` that says why nothing was changed. `force` waives only the rule that it must have been unused for a day.
 CREATE OR REPLACE FUNCTION set_retirement(
     contract text, version integer, reason text, force boolean, OUT details json, OUT refusal text
 ) LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET lock_timeout = '5s'
 AS $$
 DECLARE
-    route outbox_route;
-    last  record := last_append(contract, version);
-    used  timestamptz;
-    shown text;
-    held  boolean := false;
+    route  outbox_route;
+    result record;
 BEGIN
     SELECT * INTO STRICT route FROM outbox_route WHERE (contract_id, payload_version) = (contract, version);
-    -- The checks run before appends are held, so that most refusals do not hold them up, and again afterwards.
-    LOOP
-        used := greatest(last.at, last_recorded_use(contract, version));
-        shown := CASE WHEN used = last.at AND NOT last.exact THEN 'no later than ' ELSE 'at ' END
-              || to_char(used AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS "UTC"');
-        EXIT WHEN reason IS NULL;
-        refusal := retirement_obstacle(route);
-        IF refusal IS NULL AND NOT force AND used > clock_timestamp() - interval '1 day' THEN
-            refusal := format('This version was last appended or scheduled %s, so a writer may still use it, '
-                              'and its transactions would fail. Wait until it has been unused for a day, '
-                              'or pass `--force`.', shown);
-        END IF;
-        EXIT WHEN refusal IS NOT NULL OR held;
-
-        -- Wait for the transactions that have appended, and block new ones. This raises CS003 if it times out.
-        PERFORM hold_appends();
-        held := true;
-    END LOOP;
-
-    IF refusal IS NULL THEN
-        -- The trigger `route` takes this lock too, so a concurrent freeze is not missed.
-        LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;
-        UPDATE outbox_route
-           SET retired_reason = reason,
-               open = reason IS NULL AND (SELECT admission = 'OPEN' FROM outbox_gate)
-         WHERE (contract_id, payload_version) = (contract, version);
-
-        -- A version that is accepted again must suit the active CDC connector. That check reads the updated route, so
-        -- a refusal raises an error to undo the update.
-        SELECT 'The active connector cannot publish this version: ' || string_agg(blocker, '. ') || '.' INTO refusal
-          FROM outbox_cdc_connector c JOIN outbox_gate USING (epoch),
-               cdc_catalog_blockers(c.id, c.allow_ordered) AS blocker
-         WHERE set_retirement.reason IS NULL;
-        IF refusal IS NOT NULL THEN
-            RAISE object_not_in_prerequisite_state;
-        END IF;
-        details := json_build_object('destination', route.destination, 'lastAppended', shown, 'forced', force);
+    IF reason IS NULL THEN
+        result := unretire_version(route);
+    ELSE
+        result := retire_version(route, reason, force);
     END IF;
-EXCEPTION
-    WHEN object_not_in_prerequisite_state THEN
-        -- The update is rolled back, and the variables are kept.
-        refusal := coalesce(refusal, SQLERRM);
-    WHEN SQLSTATE 'CS003' THEN
-        GET STACKED DIAGNOSTICS refusal = PG_EXCEPTION_DETAIL;
-        refusal := format('Transactions that have appended events are still open: %s. Try again when they have ended.',
-                          refusal);
+
+    refusal := result.refusal;
+    IF refusal IS NULL THEN
+        details := json_build_object('destination', route.destination, 'lastAppended', result.last_used,
+                                     'forced', force);
+    END IF;
+END $$;
+
+-- Returns whether an account awaits an event or a topic verification, or has not yet checked a batch that was sent.
+CREATE OR REPLACE FUNCTION has_work_left(account outbox_account) RETURNS boolean
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+BEGIN
+    IF account.in_transit <> '{}' OR account.report_id IS NOT NULL THEN
+        RETURN true;
+    END IF;
+    RETURN EXISTS (SELECT FROM outbox_lane l WHERE l.destination = account.destination
+                      AND EXISTS (SELECT FROM outbox_window w
+                                   WHERE w.lane = l.lane AND w.last_position >= account.checked_below OFFSET 0));
 END $$;
 
 -- Returns whether a destination is retired, and so is left out of the status, the alerts and reconciliation: all its
@@ -173,13 +254,8 @@ BEGIN
        AND NOT EXISTS (SELECT FROM outbox_delivery WHERE state IN ('EXHAUSTED', 'HOLD') AND destination = name)
        AND NOT EXISTS (SELECT FROM discrepancy_groups() WHERE destination = name)
        AND unimported_report(name) IS NULL
-       -- No account that is still in use awaits an event or a verification, or has a batch left to check.
-       AND NOT EXISTS (
-            SELECT FROM outbox_account a
-             WHERE destination = name
-               AND (consumer_id = '' OR consumer_id IN (SELECT s.consumer_id FROM inbox_subscription s))
-               AND (in_transit <> '{}' OR report_id IS NOT NULL OR EXISTS (
-                    SELECT FROM outbox_lane l WHERE l.destination = name
-                       AND EXISTS (SELECT FROM outbox_window w
-                                    WHERE w.lane = l.lane AND w.last_position >= a.checked_below OFFSET 0))));
+       -- The account of a subscription that no longer exists does not count.
+       AND NOT EXISTS (SELECT FROM outbox_account a
+                        WHERE destination = name AND has_work_left(a)
+                          AND (consumer_id = '' OR consumer_id IN (SELECT s.consumer_id FROM inbox_subscription s)));
 END $$;

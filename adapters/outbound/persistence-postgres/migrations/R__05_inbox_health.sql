@@ -20,8 +20,9 @@
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Held and retrying records, without payloads and response bodies. `cause` is a held record's `trouble`, or a retrying
--- one's last HTTP status. A record without a contract (event type) header has the contract of its event, if that is in
--- this outbox. Each branch of the union can use a partial index.
+-- one's last HTTP status. `came` is the order of arrival.
+-- A record without a contract (event type) header has the contract of its event, if that is in this outbox. Each
+-- branch of the union can use a partial index.
 CREATE OR REPLACE VIEW inbox_failed_record AS
 SELECT listed_as_held AS is_held, cause, consumer_id, effect_generation, topic, partition, record_offset, scope,
        tenant_scope, event_id, trouble, reason, released, row_version, came, stored_at, attempts, retry_at,
@@ -54,124 +55,137 @@ BEGIN
            occurrences = CASE WHEN is_current_incident(i.code, i.noted_at) THEN i.occurrences + 1 ELSE 1 END;
 END $$;
 
--- Returns a JSON array with the measurements of each subscription. The Rust type
--- `application_core::health::SubscriptionHealth` compares them with the alert thresholds.
---
--- A key is failing if its record is in backoff and the last response was not 429 (Too Many Requests). A key that its
--- handler's failures put on hold is failing too, but only within a burst: ten failing keys that first failed within the
--- same 15 minutes of the last day. Old poison messages therefore cannot add up to an alert. A record's age counts from
--- its first failure, or from the end of the last pause.
---
--- - `held`: the held records, including those of replays.
--- - `keys_failing_5m`: the failing keys in backoff whose age is at least 5 minutes.
--- - `keys_failing_15m`: the failing keys, in backoff or held, whose age is at least 15 minutes.
--- - `keys_held`: the failing keys whose record is held.
--- - `longest_retry_seconds`: the greatest age of a record in backoff, or 0.
--- - `oldest_failure_seconds`: the time since the first failure of any held or retrying record, or null.
--- - `paused_seconds`: the length of the current pause, or null.
--- - `reports`: the stall reasons that members have reported in the last minute. A member that is not stalled adds null.
--- - `stalls`: the kinds of those reasons. Only 0.1.9 reads `reports`.
--- - `recent_failing`: the recent stored records of failing keys, including the blocked ones. It is 0 unless
---   `keys_failing_15m` is at least ten, because the alert needs that many (`MANY_KEYS`).
--- - `recent_applied`: the recently applied events. The alert only asks whether they are more than three times
---   `recent_failing`, so counting stops there.
--- - `incidents`: the current incidents.
---
--- "Recent" means the subscription's last 15 minutes of traffic, so that a quiet night does not change
--- the failing share.
-CREATE OR REPLACE FUNCTION subscription_health() RETURNS json
-    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
+-- Returns the held and retrying records. Blocked records can be far more numerous, and are not read. A record
+-- `blames_receiver` if it is in backoff, or its handler's failures put it on hold, unless the last response was 429
+-- (Too Many Requests).
+CREATE OR REPLACE FUNCTION failed_records()
+    RETURNS TABLE (consumer_id text, is_replayed boolean, topic text, key bytea, stored_at timestamptz,
+                   is_held boolean, is_in_backoff boolean, first_failed timestamptz, blames_receiver boolean)
+    LANGUAGE sql STABLE
 AS $$
-    WITH held_or_retrying AS (
-        -- Blocked records can be far more numerous, and are not read here.
-        SELECT * FROM inbox_stored_record WHERE is_held
-         UNION ALL
-        SELECT * FROM inbox_stored_record WHERE is_retrying
-    ), failed AS MATERIALIZED (
-        SELECT consumer_id, effect_generation, topic, scope, stored_at, is_held, is_scheduled,
-               coalesce(first_failed_at, CASE WHEN is_held THEN stored_at END) AS first_failed,
-               last_status IS DISTINCT FROM '429'
-               AND (is_scheduled OR trouble = 'HANDLER_FAILED' AND NOT held_by_operator) AS is_failing
-          FROM held_or_retrying
+    SELECT consumer_id, effect_generation > 0, topic, scope, stored_at, is_held, is_scheduled,
+           coalesce(first_failed_at, CASE WHEN is_held THEN stored_at END),
+           last_status IS DISTINCT FROM '429'
+           AND (is_scheduled OR (trouble = 'HANDLER_FAILED' AND NOT held_by_operator))
+      FROM (SELECT * FROM inbox_stored_record WHERE is_held
+             UNION ALL
+            SELECT * FROM inbox_stored_record WHERE is_retrying) AS held_or_retrying
+$$;
+
+-- Returns the records of normal delivery that can raise an alert, one for each key: those in backoff, and held ones
+-- that are part of a burst. A burst is ten records that blame the receiver, and first failed within the same 15 minutes
+-- of the last day. Old poison messages therefore cannot add up to an alert.
+--
+-- `age` counts from a record's first failure, or from the end of the last pause. `arrived_at` is about when it was
+-- read.
+CREATE OR REPLACE FUNCTION alerting_records()
+    RETURNS TABLE (consumer_id text, topic text, key bytea, is_held boolean, is_in_backoff boolean,
+                   blames_receiver boolean, first_failed timestamptz, arrived_at timestamptz, age interval)
+    LANGUAGE sql STABLE
+AS $$
+    WITH failed AS MATERIALIZED (
+        SELECT * FROM failed_records() WHERE NOT is_replayed
     ), last_day AS (
-        -- A failure starts a burst if nine more follow within 15 minutes.
         SELECT *, lead(first_failed, 9) OVER (PARTITION BY consumer_id ORDER BY first_failed)
                   <= first_failed + interval '15 minutes' AS starts_burst
-          FROM failed
-         WHERE effect_generation = 0 AND is_failing AND first_failed > statement_timestamp() - interval '24 hours'
-    ), last_day_with_bursts AS (
+          FROM failed WHERE blames_receiver AND first_failed > statement_timestamp() - interval '24 hours'
+    ), with_bursts AS (
         SELECT *, count(*) FILTER (WHERE starts_burst)
                    OVER (PARTITION BY consumer_id ORDER BY first_failed RANGE '15 minutes' PRECEDING) > 0 AS is_in_burst
           FROM last_day
-    ), in_backoff_or_burst AS (
-        SELECT consumer_id, topic, scope, is_held, is_scheduled, is_failing, first_failed, stored_at
-          FROM failed WHERE effect_generation = 0 AND is_scheduled
+    ), alerting AS (
+        SELECT consumer_id, topic, key, is_held, is_in_backoff, blames_receiver, first_failed, stored_at AS arrived_at
+          FROM failed WHERE is_in_backoff
          UNION ALL
-        -- A hold resets `stored_at`. That must not count as traffic, whose last time decides `recent.start` below.
-        SELECT consumer_id, topic, scope, is_held, is_scheduled, is_failing, first_failed,
-               least(stored_at, first_failed) AS stored_at
-          FROM last_day_with_bursts WHERE is_in_burst AND NOT is_scheduled
-    ), stuck AS MATERIALIZED (
-        -- The records that can raise an alert.
-        SELECT *, statement_timestamp() - greatest(
-                      first_failed,
-                      (SELECT resumed_at FROM inbox_pause WHERE consumer_id = in_backoff_or_burst.consumer_id)) AS age
-          FROM in_backoff_or_burst
-    ), held AS MATERIALIZED (
+        -- Holding a record resets its `stored_at`.
+        SELECT consumer_id, topic, key, is_held, is_in_backoff, blames_receiver, first_failed,
+               least(stored_at, first_failed)
+          FROM with_bursts WHERE is_in_burst AND NOT is_in_backoff
+    )
+    SELECT alerting.*, statement_timestamp() - greatest(first_failed, pause.resumed_at)
+      FROM alerting LEFT JOIN inbox_pause pause USING (consumer_id)
+$$;
+
+-- Compares a subscription's failures with its successes, in its last 15 minutes of traffic, so that a quiet night does
+-- not change their ratio. `last_failed` is when its last alerting record arrived, and `topics` and `keys` name its
+-- failing keys. `failing` counts their stored records, including the blocked ones. The alert only asks whether
+-- `applied` is more than three times that, so counting stops there.
+CREATE OR REPLACE FUNCTION recent_traffic(consumer text, last_failed timestamptz, topics text[], keys bytea[],
+                                          OUT failing bigint, OUT applied bigint)
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+DECLARE
+    last_applied timestamptz := (SELECT applied_at FROM inbox_consumption WHERE consumer_id = consumer COLLATE "C"
+                                  ORDER BY applied_at DESC LIMIT 1);
+    start        timestamptz := least(statement_timestamp(), greatest(last_failed, last_applied))
+                                - interval '15 minutes';
+BEGIN
+    SELECT coalesce(sum((SELECT count(*) FROM inbox_hold h
+                          WHERE (h.consumer_id, h.effect_generation, h.topic, h.scope)
+                              = (consumer COLLATE "C", 0, k.topic COLLATE "C", k.key)
+                            AND h.stored_at > start)), 0)
+      INTO failing FROM unnest(topics, keys) AS k (topic, key) WHERE k.key IS NOT NULL;
+
+    SELECT count(*) INTO applied
+      FROM (SELECT FROM inbox_consumption WHERE consumer_id = consumer COLLATE "C" AND applied_at > start
+             ORDER BY applied_at LIMIT 3 * failing + 1) AS counted;
+END $$;
+
+-- Returns a JSON array with the measurements of each subscription. The Rust type
+-- `application_core::health::SubscriptionHealth` compares them with the alert thresholds. A failing key is one with an
+-- alerting record that blames the receiver.
+CREATE OR REPLACE FUNCTION subscription_health() RETURNS json
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
+AS $$
+    WITH held AS MATERIALIZED (
+        -- These include the held records of replays.
         SELECT consumer_id, count(*) AS records, min(first_failed) AS first_failed
-          FROM failed WHERE is_held GROUP BY consumer_id
+          FROM failed_records() WHERE is_held GROUP BY consumer_id
+    ), alerting AS MATERIALIZED (
+        SELECT consumer_id,
+               count(*) FILTER (WHERE blames_receiver AND is_in_backoff AND age >= interval '5 minutes') AS keys_5m,
+               count(*) FILTER (WHERE blames_receiver AND age >= interval '15 minutes') AS keys_15m,
+               count(*) FILTER (WHERE blames_receiver AND is_held) AS keys_held,
+               array_agg(topic) FILTER (WHERE blames_receiver) AS topics,
+               array_agg(key) FILTER (WHERE blames_receiver) AS keys,
+               max(age) FILTER (WHERE is_in_backoff) AS longest_retry,
+               min(first_failed) AS first_failed,
+               max(arrived_at) AS last_arrived
+          FROM alerting_records() GROUP BY consumer_id
     ), subscription (name) AS (
         SELECT consumer_id FROM inbox_subscription UNION SELECT consumer_id FROM held
     )
     SELECT coalesce(json_agg(json_build_object(
                'name', name,
                'held', coalesce(held.records, 0),
-               'keys_failing_5m', totals.keys_failing_5m,
-               'keys_failing_15m', totals.keys_failing_15m,
-               'keys_held', totals.keys_held,
-               'longest_retry_seconds', greatest(extract(epoch FROM totals.longest_retry), 0)::bigint,
+               'keys_failing_5m', coalesce(alerting.keys_5m, 0),
+               'keys_failing_15m', coalesce(alerting.keys_15m, 0),
+               'keys_held', coalesce(alerting.keys_held, 0),
+               'longest_retry_seconds', greatest(extract(epoch FROM alerting.longest_retry), 0)::bigint,
+               -- Of any held record, or any retrying one of normal delivery.
                'oldest_failure_seconds', abs(
-                   extract(epoch FROM statement_timestamp() - least(totals.first_failed, held.first_failed)))::bigint,
+                   extract(epoch FROM statement_timestamp() - least(alerting.first_failed, held.first_failed)))::bigint,
                'paused_seconds', (SELECT greatest(extract(epoch FROM statement_timestamp() - paused_at), 0)::bigint
                                     FROM inbox_pause WHERE consumer_id = name AND resumed_at IS NULL),
-               'reports', ARRAY(SELECT DISTINCT reason FROM inbox_partition
-                                 WHERE consumer_id = name
-                                   AND reported_at > statement_timestamp() - interval '1 minute'),
-               'stalls', ARRAY(SELECT DISTINCT stall_kind(reason) FROM inbox_partition
-                                WHERE consumer_id = name
-                                  AND reported_at > statement_timestamp() - interval '1 minute'),
-               'recent_failing', recent_failing.records,
-               'recent_applied', (SELECT count(*) FROM (
-                                      SELECT FROM inbox_consumption
-                                       WHERE consumer_id = name AND applied_at > recent.start
-                                       ORDER BY applied_at LIMIT 3 * recent_failing.records + 1) AS applied),
+               -- Countersign 0.1.9 reads the stalls as text, and later releases read their kinds.
+               'reports', reported.reasons,
+               'stalls', reported.kinds,
+               'recent_failing', traffic.failing,
+               'recent_applied', traffic.applied,
                'incidents', ARRAY(SELECT json_build_object('code', code, 'detail', detail, 'occurrences', occurrences)
                                     FROM inbox_incident
                                    WHERE consumer_id = name AND is_current_incident(code, noted_at) ORDER BY code)
            ) ORDER BY name), '[]')
       FROM subscription
       LEFT JOIN held ON held.consumer_id = name
+      LEFT JOIN alerting ON alerting.consumer_id = name
+     -- The alert needs ten failing keys, so the records of fewer are not counted.
+     CROSS JOIN LATERAL recent_traffic(name, alerting.last_arrived, alerting.topics,
+                                       CASE WHEN alerting.keys_15m >= 10 THEN alerting.keys END) AS traffic
      CROSS JOIN LATERAL (
-            SELECT count(*) FILTER (WHERE is_failing AND is_scheduled AND age >= interval '5 minutes')
-                       AS keys_failing_5m,
-                   count(*) FILTER (WHERE is_failing AND age >= interval '15 minutes') AS keys_failing_15m,
-                   count(*) FILTER (WHERE is_failing AND is_held) AS keys_held,
-                   max(age) FILTER (WHERE is_scheduled) AS longest_retry,
-                   min(first_failed) AS first_failed,
-                   max(stored_at) AS last_stored
-              FROM stuck WHERE consumer_id = name) AS totals
-     CROSS JOIN LATERAL (
-            -- 15 minutes before the last record that was stored or applied.
-            SELECT least(statement_timestamp(),
-                         greatest(totals.last_stored,
-                                  (SELECT applied_at FROM inbox_consumption WHERE consumer_id = name
-                                    ORDER BY applied_at DESC LIMIT 1))) - interval '15 minutes' AS start
-            OFFSET 0) AS recent
-     CROSS JOIN LATERAL (
-            -- Counts the records of each failing key since then.
-            SELECT coalesce(sum((SELECT count(*) FROM inbox_hold
-                                  WHERE (consumer_id, effect_generation, topic, scope)
-                                      = (stuck.consumer_id, 0, stuck.topic, stuck.scope)
-                                    AND stored_at > recent.start)), 0)::bigint AS records
-              FROM stuck WHERE consumer_id = name AND is_failing AND totals.keys_failing_15m >= 10) AS recent_failing
+            -- Why members were stalled in the last minute. A member that is not stalled adds a null.
+            SELECT coalesce(array_agg(DISTINCT reason), '{}') AS reasons,
+                   coalesce(array_agg(DISTINCT stall_kind(reason)), '{}') AS kinds
+              FROM inbox_partition
+             WHERE consumer_id = name AND reported_at > statement_timestamp() - interval '1 minute') AS reported
 $$;

@@ -21,6 +21,8 @@
 --   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those of them that may
 --   still arrive are listed in `in_transit`. Most functions here change an account in memory, and `reconcile` saves it.
 -- - Events below `outbox_reconciliation.start_position` are not checked.
+--   The publication's account has further columns, in which `follow_offsets` and `watch_topic` remember the topic.
+-- - An event is resolved once an operator has skipped or replaced it, so that nothing is expected of it any more.
 -- - A verification reads a topic itself, compares it with the outbox, and produces a report.
 -- - An event's delivery generation starts at 1, and rises each time that an operator has it sent again.
 -- - Layout 1 is the tables of Countersign's prototype, whose events can be imported.
@@ -85,9 +87,9 @@ CREATE OR REPLACE FUNCTION clear_consumed(account outbox_account, events bigint[
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    arrived bigint[] := positions_except(events, ARRAY(
-                            SELECT position FROM unresolved_events(unconsumed_events(account.consumer_id, events))))
-                     || stored_events(account.consumer_id, events);
+    unconsumed bigint[] := unconsumed_events(account.consumer_id, events);
+    awaited    bigint[] := ARRAY(SELECT position FROM unresolved_events(unconsumed));
+    arrived    bigint[] := positions_except(events, awaited) || stored_events(account.consumer_id, events);
 BEGIN
     DELETE FROM outbox_discrepancy
      WHERE position = ANY (arrived) AND (destination, consumer_id) = (account.destination, account.consumer_id);
@@ -122,8 +124,8 @@ BEGIN
 END $$;
 
 -- Rechecks the account's next `most` missing events, after its cursor `rechecked_to`. It deletes the discrepancies of
--- those that have arrived, or were resolved by an operator or deleted, and `cleared` says whether there were any. An
--- acknowledged one is deleted too, so that the table does not outgrow the outbox.
+-- those that have arrived, or were resolved by an operator or deleted, and `cleared` says whether there were any.
+-- That includes discrepancies which an operator has accepted, so that the table does not outgrow the outbox.
 CREATE OR REPLACE FUNCTION clear_discrepancies(INOUT account outbox_account, most integer, OUT cleared boolean)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -258,10 +260,69 @@ BEGIN
      WHERE (a.destination, a.consumer_id) = (account.destination, account.consumer_id);
 END $$;
 
+-- Does the work that only a publication's account has: it notices whether the topic has lost records, has it verified
+-- if so, and raises `closed_below`. `end_offsets` has the broker's current end offset of each partition. `is_importing`
+-- says that a verification's report has more missing events to record.
+CREATE OR REPLACE FUNCTION watch_publication(INOUT account outbox_account, end_offsets bigint[], most integer,
+                                             OUT is_importing boolean)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    -- The last acknowledged offset of each lane, before this step.
+    former_ends jsonb := account.lane_ends;
+    -- The updated account, and the time since which the broker may have lost records, if its offsets show a loss.
+    followed    record := follow_offsets(account, end_offsets);
+BEGIN
+    account := watch_topic(followed.account, followed.lost_since);
+    is_importing := import_report(account.destination, most);
+    IF account.lane_ends <> former_ends THEN
+        account.followed_at := clock_timestamp();
+    END IF;
+
+    account := close_positions(account);
+    -- `unexplained_to` is the cursor with which the UNEXPLAINED discrepancies are rechecked.
+    account.unexplained_to := clear_unexplained(account, most);
+END $$;
+
+-- Rechecks an account's discrepancies, examines its events below `bound`, and saves it. `stored` is the account as the
+-- table has it. `has_more` says whether another step is due at once.
+CREATE OR REPLACE FUNCTION step_account(stored outbox_account, INOUT account outbox_account, bound bigint,
+                                        compacted boolean, most integer, OUT has_more boolean)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    recheck        record := clear_discrepancies(account, most);
+    is_clearing    boolean;
+    is_draining    boolean;
+    can_go_further boolean;
+BEGIN
+    account := advance_account(recheck.account, bound, compacted, most);
+
+    is_clearing := recheck.cleared AND account.rechecked_to > 0;
+    -- Over a page of events was in transit, and over half a page of them has arrived.
+    is_draining := cardinality(stored.in_transit) > greatest(most, cardinality(account.in_transit) + most / 2);
+    can_go_further := account.checked_below < bound AND cardinality(account.in_transit) < in_transit_limit();
+    has_more := is_clearing OR is_draining OR can_go_further;
+
+    IF (account.checked_below, account.closing_below) <> (stored.checked_below, stored.closing_below) THEN
+        account.advanced_at := clock_timestamp();
+    END IF;
+    IF account IS DISTINCT FROM stored THEN
+        PERFORM save_account(account);
+    END IF;
+END $$;
+
+-- Returns an account with its watermark at or above the position where checking starts.
+CREATE OR REPLACE FUNCTION from_start(INOUT account outbox_account, start bigint) LANGUAGE plpgsql IMMUTABLE
+AS $$
+BEGIN
+    account.checked_below := greatest(account.checked_below, start);
+END $$;
+
 -- Takes one step for a destination and its subscriptions, and returns whether another is due at once. `most` bounds
--- each part of the step, `compacted` says whether the topic is compacted, and `end_offsets` is for `follow_offsets`. An
--- idle call writes nothing, and a call beside another process's does nothing. It needs READ COMMITTED, so that it sees
--- the events of the transactions that `close_positions` has found to have ended.
+-- each part of the step, and `compacted` says whether the topic is compacted. An idle call writes nothing, and a call
+-- beside another process's does nothing. It needs READ COMMITTED, so that it sees the events of the transactions that
+-- `close_positions` has found to have ended.
 --
 -- The planner settings keep every lookup on an index, so that a step's cost does not grow with the tables.
 CREATE OR REPLACE FUNCTION reconcile(name text, compacted boolean, most integer, end_offsets bigint[] DEFAULT '{}')
@@ -271,16 +332,12 @@ CREATE OR REPLACE FUNCTION reconcile(name text, compacted boolean, most integer,
     SET jit = off SET work_mem = '16MB' SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    start   bigint := coalesce((SELECT start_position FROM outbox_reconciliation), 0);
-    before  outbox_account;
-    account outbox_account;
-    bound   bigint;
-    step    record;
-    more    boolean := false;
-
-    is_clearing    boolean;
-    is_draining    boolean;
-    can_go_further boolean;
+    start           bigint := coalesce((SELECT start_position FROM outbox_reconciliation), 0);
+    stored          outbox_account;
+    watched         record;
+    stepped         record;
+    published_below bigint;
+    has_more        boolean := false;
 BEGIN
     -- Do nothing during an import of layout 1, which draws its positions in one transaction and fills them later.
     IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name))
@@ -288,52 +345,24 @@ BEGIN
        OR is_retired(name) THEN
         RETURN false;
     END IF;
-
     PERFORM open_accounts(name, start);
 
-    -- The publication's empty `consumer_id` sorts first, and no subscription overtakes it.
-    FOR before IN SELECT * FROM outbox_account a WHERE a.destination = name ORDER BY a.consumer_id LOOP
-        account := before;
-        account.checked_below := greatest(account.checked_below, start);
+    -- The publication goes as far as no open transaction can add an event.
+    SELECT * INTO stored FROM outbox_account a WHERE (a.destination, a.consumer_id) = (name, '');
+    IF FOUND THEN
+        watched := watch_publication(from_start(stored, start), end_offsets, most);
+        stepped := step_account(stored, watched.account, (watched.account).closed_below, compacted, most);
+        has_more := watched.is_importing OR stepped.has_more;
+        published_below := (stepped.account).checked_below;
+    END IF;
 
-        -- The publication's account also watches the topic, and sets the bound below which events are examined.
-        IF account.consumer_id = '' THEN
-            step := follow_offsets(account, end_offsets);
-            account := watch_topic(step.account, step.lost_since);
-            more := import_report(name, most);
-            IF account.lane_ends <> before.lane_ends THEN
-                account.followed_at := clock_timestamp();
-            END IF;
-
-            account := close_positions(account);
-            bound := account.closed_below;
-            account.unexplained_to := clear_unexplained(account, most);
-        END IF;
-
-        -- Recheck the known discrepancies, and then examine new events.
-        step := clear_discrepancies(account, most);
-        account := advance_account(step.account, bound, compacted, most);
-
-        is_clearing := step.cleared AND account.rechecked_to > 0;
-        -- Over a page of events was in transit, and over half a page of them has arrived.
-        is_draining := cardinality(before.in_transit) > greatest(most, cardinality(account.in_transit) + most / 2);
-        can_go_further := account.checked_below < bound AND cardinality(account.in_transit) < in_transit_limit();
-        more := more OR is_clearing OR is_draining OR can_go_further;
-
-        -- The subscriptions stop where the publication has.
-        IF account.consumer_id = '' THEN
-            bound := account.checked_below;
-        END IF;
-
-        IF (account.checked_below, account.closing_below) <> (before.checked_below, before.closing_below) THEN
-            account.advanced_at := clock_timestamp();
-        END IF;
-
-        IF account IS DISTINCT FROM before THEN
-            PERFORM save_account(account);
-        END IF;
+    -- The subscriptions stop where the publication has.
+    FOR stored IN SELECT * FROM outbox_account a WHERE a.destination = name AND a.consumer_id > ''
+                   ORDER BY a.consumer_id LOOP
+        stepped := step_account(stored, from_start(stored, start), published_below, compacted, most);
+        has_more := has_more OR stepped.has_more;
     END LOOP;
 
     PERFORM merge_discrepancy_counts(name);
-    RETURN more;
+    RETURN has_more;
 END $$;

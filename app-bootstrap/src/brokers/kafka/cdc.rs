@@ -34,7 +34,7 @@ pub(crate) async fn partitions(
     profile: &Profile,
     store: &PostgresStore,
 ) -> anyhow::Result<Option<BTreeMap<LogicalDestinationId, i32>>> {
-    if profile.connect_endpoint().is_none() {
+    if profile.cdc.connect_endpoint().is_none() {
         return Ok(None);
     }
 
@@ -63,7 +63,7 @@ pub(crate) fn spawn(
     let store = stores.relay.clone();
     let health = runtime.health.clone();
     let metrics = runtime.metrics.clone();
-    if profile.connect_endpoint().is_none() {
+    if profile.cdc.connect_endpoint().is_none() {
         let watch = async move { watch_unconfigured(store.as_ref(), &ProcessTimer, &health).await };
         runtime.supervisor.spawn_background(NAME, watch);
         return Ok(());

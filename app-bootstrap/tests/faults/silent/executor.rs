@@ -1,4 +1,7 @@
 //! `countersign serve` as the NATS executor of `examples/plant`, with its state in PostgreSQL.
+//!
+//! The scenario makes NATS or PostgreSQL stop answering, through a proxy in front of each. Only
+//! `serve` uses the proxy to NATS. The test plays the peers, which approve every request.
 
 use super::scenario::Component;
 use super::site::Site;
@@ -23,12 +26,12 @@ pub(super) struct Executor {
 impl Executor {
     pub(super) async fn start(site: &Site) -> Self {
         let plant = Plant::new();
-        plant.edit(&["P", "num_replicas: 3", "num_replicas: 1"]);
-        plant.edit(&["S", "\"num_replicas\": 3", "\"num_replicas\": 1"]);
+        plant.edit(&["planner/asyncapi/asyncapi.yaml", "num_replicas: 3", "num_replicas: 1"]);
+        plant.edit(&["shared/streams.json", "\"num_replicas\": 3", "\"num_replicas\": 1"]);
         plant.sign();
         plant.lock().unwrap();
 
-        let (nats, url) = site.start_nats();
+        let (nats, proxy_url) = site.start_nats();
         let bundle = plant.folder().to_str().unwrap();
         let profile = |server: &str| {
             format!(
@@ -36,7 +39,7 @@ impl Executor {
                  database = 'secret://env/DATABASE_URL'\ngroups.day.peers = ['ada', 'bob', 'cyd']"
             )
         };
-        site.write("countersign.toml", &profile(&url));
+        site.write("countersign.toml", &profile(&proxy_url));
         site.write(CALLER, &profile(&nats.url()));
 
         let server = format!("--server={}", nats.url());
@@ -62,8 +65,8 @@ impl Executor {
 }
 
 impl Component for Executor {
-    /// The command has an executor of its own. It runs only while no operation is open, and the
-    /// peers answer after its exit, so that only `serve` can decide an operation.
+    /// `operation start` can decide operations too while it runs. So it runs only while none is
+    /// open, and the peers answer after its exit, which leaves every decision to `serve`.
     async fn submit(&mut self, site: &Site) {
         if !self.has_caught_up(site).await {
             return;
@@ -84,6 +87,7 @@ impl Component for Executor {
         self.approve_requests().await;
     }
 
+    /// The peers have no task of their own, so each poll first lets them answer.
     async fn has_caught_up(&mut self, site: &Site) -> bool {
         self.approve_requests().await;
         site.count(UNFINISHED).await == 0

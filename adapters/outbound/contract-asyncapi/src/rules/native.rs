@@ -10,7 +10,7 @@ use crate::finding::Findings;
 use crate::model::{Contract, Model, OperationRef};
 use crate::profile::{Native, Source};
 use crate::validate;
-use domain_core::subject::{Index, Pattern, PatternError};
+use domain_core::subject::{Index, Pattern, PatternError, Segment};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -32,7 +32,7 @@ pub(crate) struct Consumer<'a> {
 
 impl<'a> Stream<'a> {
     pub(crate) fn text(&self, field: &str) -> &'a str {
-        self.0.get(field).and_then(Value::as_str).unwrap_or_default()
+        text(self.0, field)
     }
 
     pub(crate) fn number(&self, field: &str) -> u64 {
@@ -55,12 +55,17 @@ impl<'a> Consumer<'a> {
     }
 
     pub(crate) fn filter(&self) -> &'a str {
-        Stream(self.config).text("filter_subject")
+        text(self.config, "filter_subject")
     }
 
     pub(crate) fn name(&self) -> &'a str {
-        Stream(self.config).text("durable_name")
+        text(self.config, "durable_name")
     }
+}
+
+/// A configuration's text field, or an empty string.
+pub(crate) fn text<'a>(config: &'a Value, field: &str) -> &'a str {
+    config.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
 pub(crate) fn config<'a>(model: &Model<'a>, native: &'a Native) -> Option<&'a Value> {
@@ -97,7 +102,7 @@ pub(crate) fn consumer<'a>(model: &Model<'a>, of: &OperationRef<'_, 'a>) -> Opti
 pub(crate) fn filter(
     contract: &Contract<'_>,
     name: &str,
-    text: &str,
+    subject: &str,
 ) -> Result<Pattern, PatternError> {
     let reader = contract.operations.iter().find(|(operation, _)| {
         let profile = contract.profile.operations.get(**operation);
@@ -105,12 +110,12 @@ pub(crate) fn filter(
         subscribes.is_some_and(|subscribe| subscribe.consumer.as_deref() == Some(name))
     });
     let channel = reader.map_or("", |(_, operation)| operation.channel);
-    contract.filter(channel, text)
+    contract.filter(channel, subject)
 }
 
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for contract in &model.contracts {
-        fields(model, contract, findings);
+        check_fields(model, contract, findings);
     }
 
     if !findings.is_empty() {
@@ -125,16 +130,16 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 
     for contracts in bindings.values() {
-        owners(model, contracts, findings);
-        names(model, contracts, findings);
-        subjects(model, contracts, findings);
-        consumers(model, contracts, findings);
+        check_owners(model, contracts, findings);
+        check_consumer_names(model, contracts, findings);
+        check_stream_subjects(model, contracts, findings);
+        check_consumer_filters(model, contracts, findings);
     }
 }
 
 /// Validates each stream's and consumer's configuration by itself (NATIVE_CONFIG and
 /// NATIVE_WINDOW).
-fn fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
+fn check_fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
     let profile = contract.profile;
     let kinds = [
         ("streams", &profile.streams, &validate::STREAM),
@@ -174,7 +179,7 @@ fn fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
                         "duplicate_window must be at least 100000000 (100 ms) and at most max_age.";
                     findings.add(NATIVE_WINDOW, place("/duplicate_window"), reason);
                 }
-            } else if sound && let Some(reason) = durable_name(contract, name, config) {
+            } else if sound && let Some(reason) = durable_name_problem(contract, name, config) {
                 findings.add(NATIVE_CONFIG, place("/durable_name"), reason);
             }
         }
@@ -212,32 +217,24 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
 
 /// Returns why a consumer's name is invalid.
 /// It needs its filter's placeholder, as each value gets its own consumer.
-fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Option<String> {
-    let names = |field| {
-        let text = Stream(config).text(field);
-        let mut names: Vec<&str> =
-            text.split('{').skip(1).filter_map(|rest| rest.split('}').next()).collect();
-        names.sort_unstable();
-        names
-    };
-    let name = names("durable_name");
-
-    let filter = names("filter_subject");
-    if name != filter || name.len() > 1 {
+fn durable_name_problem(contract: &Contract<'_>, consumer: &str, config: &Value) -> Option<String> {
+    let name = text(config, "durable_name");
+    let in_name = placeholders(name);
+    if in_name != placeholders(text(config, "filter_subject")) || in_name.len() > 1 {
         // With two placeholders, different values could expand to the same name.
         let reason =
             "durable_name and filter_subject must use the same placeholder, and at most one.";
         return Some(reason.to_owned());
     }
 
-    let literal = Stream(config).text("durable_name");
-    let mut longest = literal.len();
-    for placeholder in name {
-        let domain = self::filter(contract, consumer, &format!("{{{placeholder}}}")).ok()?;
-        let domain_core::subject::Segment::Token(domain) = domain.segments().first()? else {
-            continue;
-        };
-        longest = longest + domain.longest() - placeholder.len() - 2;
+    let mut longest = name.len();
+    if let Some(placeholder) = in_name.first() {
+        // An unknown placeholder is reported by the check of the filter.
+        let braced = format!("{{{placeholder}}}");
+        let pattern = filter(contract, consumer, &braced).ok()?;
+        if let Segment::Token(values) = pattern.segments().first()? {
+            longest = longest + values.longest() - braced.len();
+        }
     }
 
     (longest > LONGEST_NAME).then(|| {
@@ -248,48 +245,84 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
     })
 }
 
+/// The names in braces, sorted.
+fn placeholders(text: &str) -> Vec<&str> {
+    let mut names: Vec<_> =
+        text.split('{').skip(1).filter_map(|rest| rest.split('}').next()).collect();
+    names.sort_unstable();
+    names
+}
+
+/// A stream or a consumer, as the server names it.
+#[derive(PartialEq, Eq, Hash, Clone, Copy)]
+enum ResourceId<'a> {
+    Stream(&'a str),
+    Consumer { stream: &'a str, name: &'a str },
+}
+
+/// One contract's description of a stream or a consumer.
+struct Declaration<'a> {
+    id: ResourceId<'a>,
+    config: &'a Value,
+    is_owned: bool,
+    file: &'a str,
+    /// Its JSON pointer in the contract's profile.
+    pointer: String,
+}
+
+fn declarations<'a>(model: &Model<'a>, contract: &Contract<'a>) -> Vec<Declaration<'a>> {
+    let declare = |id, config, native: &Native, pointer| Declaration {
+        id,
+        config,
+        is_owned: matches!(native.source, Source::Contract { .. }),
+        file: contract.file,
+        pointer,
+    };
+
+    let streams = contract.profile.streams.iter().filter_map(|(name, native)| {
+        let config = config(model, native)?;
+        let id = ResourceId::Stream(text(config, "name"));
+        Some(declare(id, config, native, format!("/streams/{name}")))
+    });
+    let consumers = contract.profile.consumers.iter().filter_map(|(name, native)| {
+        let consumer = Consumer::of(model, contract, name)?;
+        let id =
+            ResourceId::Consumer { stream: consumer.stream.text("name"), name: consumer.name() };
+        Some(declare(id, consumer.config, native, format!("/consumers/{name}")))
+    });
+    streams.chain(consumers).collect()
+}
+
 /// NATIVE_AUTHORITY: within a binding, each resource has one owner and one configuration.
-fn owners(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
-    let mut known: HashMap<(&str, &str), (&Value, bool, &str)> = HashMap::new();
+fn check_owners(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
+    let mut known: HashMap<ResourceId<'_>, Declaration<'_>> = HashMap::new();
     for contract in contracts {
-        let profile = contract.profile;
-        let streams = profile.streams.iter().filter_map(|(name, native)| {
-            let config = config(model, native)?;
-            Some(("streams", name, native, config, (Stream(config).text("name"), "")))
-        });
-        let consumers = profile.consumers.iter().filter_map(|(name, native)| {
-            let consumer = Consumer::of(model, contract, name)?;
-            let key = (consumer.stream.text("name"), consumer.name());
-            Some(("consumers", name, native, consumer.config, key))
-        });
+        for declared in declarations(model, contract) {
+            let Some(first) = known.get_mut(&declared.id) else {
+                known.insert(declared.id, declared);
+                continue;
+            };
 
-        for (kind, name, native, config, key) in streams.chain(consumers) {
-            let owns = matches!(native.source, Source::Contract { .. });
-            let at = contract.at(format_args!("/{kind}/{name}"));
-
-            match known.get_mut(&key) {
-                None => {
-                    known.insert(key, (config, owns, contract.file));
-                }
-                Some((_, true, other)) if owns => {
-                    let reason =
-                        format!("{other} also owns this resource; mark one of them as external.");
-                    findings.add(NATIVE_AUTHORITY, at, reason);
-                }
-                Some((described, _, other)) if **described != *config => {
-                    let reason = format!(
-                        "{other} configures this resource differently; make both configurations the same."
-                    );
-                    findings.add(NATIVE_AUTHORITY, at, reason);
-                }
-                Some((_, owned, _)) => *owned |= owns,
+            let at = contract.at(format_args!("{}", declared.pointer));
+            let other = first.file;
+            if first.is_owned && declared.is_owned {
+                let reason =
+                    format!("{other} also owns this resource; mark one of them as external.");
+                findings.add(NATIVE_AUTHORITY, at, reason);
+            } else if first.config != declared.config {
+                let reason = format!(
+                    "{other} configures this resource differently; make both configurations the same."
+                );
+                findings.add(NATIVE_AUTHORITY, at, reason);
+            } else {
+                first.is_owned |= declared.is_owned;
             }
         }
     }
 }
 
 /// NATIVE_AUTHORITY: a consumer's name must not expand to another consumer's name.
-fn names(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
+fn check_consumer_names(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     let mut streams: HashMap<&str, BTreeSet<&str>> = HashMap::new();
     for contract in contracts {
         for name in contract.profile.consumers.keys() {
@@ -319,28 +352,39 @@ fn names(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings
 /// Whether two names, each with at most one placeholder, can expand to the same text.
 /// A value is never empty.
 fn may_equal(one: &str, other: &str) -> bool {
-    let ends = |name: &'_ str| -> (usize, usize) {
-        let begin = name.find('{').unwrap_or(name.len());
-        (begin, name.find('}').map_or(0, |end| end + 1))
-    };
-    let (begin, end) = ends(one);
-    let (start, stop) = ends(other);
-    let prefix = begin.min(start);
-    let suffix = (one.len() - end).min(other.len() - stop);
-    let has_room = |name: &str, (begin, end): (usize, usize), other: &str| {
-        !name.contains('{') || other.contains('{') || other.len() > begin + name.len() - end
-    };
+    match (Template::parse(one), Template::parse(other)) {
+        (None, None) => false,
+        (Some(template), None) => template.matches(other),
+        (None, Some(template)) => template.matches(one),
+        // Each value can supply what the other name's longer prefix or suffix has.
+        (Some(one), Some(other)) => {
+            (one.prefix.starts_with(other.prefix) || other.prefix.starts_with(one.prefix))
+                && (one.suffix.ends_with(other.suffix) || other.suffix.ends_with(one.suffix))
+        }
+    }
+}
 
-    (one.contains('{') || other.contains('{'))
-        && has_room(one, (begin, end), other)
-        && has_room(other, (start, stop), one)
-        && one.as_bytes()[..prefix] == other.as_bytes()[..prefix]
-        && one.as_bytes()[one.len() - suffix..] == other.as_bytes()[other.len() - suffix..]
+/// The text around a name's placeholder.
+struct Template<'a> {
+    prefix: &'a str,
+    suffix: &'a str,
+}
+
+impl<'a> Template<'a> {
+    fn parse(name: &'a str) -> Option<Self> {
+        let (prefix, rest) = name.split_once('{')?;
+        Some(Self { prefix, suffix: rest.split_once('}')?.1 })
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        let value = name.strip_prefix(self.prefix).and_then(|rest| rest.strip_suffix(self.suffix));
+        value.is_some_and(|value| !value.is_empty())
+    }
 }
 
 /// NATIVE_SUBJECTS: streams must not overlap or capture system subjects. Nor may they capture a
 /// request, because the stream's acknowledgement would be its first reply.
-fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
+fn check_stream_subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     let mut index = Index::default();
     let mut seen = HashMap::new();
     for contract in contracts {
@@ -393,7 +437,7 @@ fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findi
 
 /// NATIVE_FILTER: the server accepts a filter outside the stream's subjects, but delivers nothing
 /// for it.
-fn consumers(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
+fn check_consumer_filters(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     // The filters on each work queue, with the consumer's name.
     let mut queues: HashMap<&str, Index<&str>> = HashMap::new();
     for contract in contracts {
@@ -423,7 +467,7 @@ fn consumers(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Find
                 continue;
             }
 
-            if Stream(consumer.config).text("deliver_policy") == "new" {
+            if text(consumer.config, "deliver_policy") == "new" {
                 let reason = "A consumer of a work queue requires `deliver_policy: all`.";
                 findings.add(NATIVE_FILTER, at(), reason);
             }

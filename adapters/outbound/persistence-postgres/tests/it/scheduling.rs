@@ -209,6 +209,28 @@ fn writers_of_different_events_neither_wait_for_nor_abort_each_other() {
 }
 
 #[test]
+fn retirement_sees_an_append_that_commits_and_is_sent_while_it_waits() {
+    run(async |test_db| {
+        let mut writer = test_db.session(Login::Owner).await;
+        let mut operator = test_db.session(Login::Operator).await;
+        let sent_append = format!(
+            "BEGIN; SELECT countersign.append({EVENT}); DELETE FROM countersign.outbox_waiting"
+        );
+        execute(&mut writer, &sent_append).await;
+
+        let retire =
+            "SELECT refusal FROM countersign.set_retirement('shop.order.placed', 1, 'old', false)";
+        let commit = async {
+            test_db.await_lock_wait().await;
+            execute(&mut writer, "COMMIT").await;
+        };
+        let (refusal, ()) = tokio::join!(text(&mut operator, retire), commit);
+
+        assert!(refusal.contains("pass `--force`"), "{refusal}");
+    });
+}
+
+#[test]
 fn retirement_sees_a_cancelled_schedule_and_a_deleted_append() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;

@@ -2,7 +2,7 @@
 //! [`crate::operator::api::bulk`]. `details` assembles the response for every kind of bulk action,
 //! from its filter and the audit entry of its request.
 
-pub(crate) use library_operator_api::bulk_records::*;
+use library_operator_api::bulk_records::*;
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

@@ -6,7 +6,7 @@ use super::actions;
 use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, instant, optional, variant};
-use crate::inbox::api::bulk_records::{BulkList, details};
+use crate::inbox::api::bulk_records::details;
 use application_core::operator::ports::{Filter, OperatorAction, Selection};
 use axum::Json;
 use axum::extract::State;
@@ -17,6 +17,7 @@ use domain_core::failure::FailureClass;
 use domain_core::identity::{
     AggregateId, CommandId, ContractId, IdentityError, LogicalDestinationId, TenantScope,
 };
+use library_operator_api::bulk::BulkList;
 use library_operator_api::bulk::BulkProgress;
 use library_operator_api::wire::{BulkRequest, StepRequest};
 

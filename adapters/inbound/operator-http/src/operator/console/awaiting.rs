@@ -2,8 +2,8 @@
 
 use crate::console::context::{Context, segment};
 use crate::console::page::{ErrorPage, count, quantity};
-use crate::inbox::api::bulk_records::BulkList;
 use crate::inbox::api::replay::Replays;
+use library_operator_api::bulk::BulkList;
 use library_operator_api::erasure::ErasureList;
 use maud::{Markup, html};
 use serde::de::DeserializeOwned;

@@ -1,5 +1,6 @@
-//! On a development database, an action needs no tickets, and the console of `dev` shows payloads.
-//! Both need a development profile and the database's mark.
+//! An operator action normally needs tickets: a reference, a reason and, if it is destructive, an
+//! approval. In development it needs none, and the console of `dev` shows payloads. That takes a
+//! development profile, and the row of `outbox_development` with which `dev` marks its database.
 
 use super::dev_subscriptions::{dev, event_page, subscribed};
 use crate::EXIT_REJECTED;
@@ -17,10 +18,12 @@ const UNMARK: &str = "DELETE FROM countersign.outbox_development";
 
 /// A running `dev` with one held record of each of the aggregates `bad-0` and `bad-1`.
 async fn with_held_records() -> (TestApp, Serving, Vec<String>) {
-    let (app, receiver) = subscribed("").await;
+    let default_settings = "";
+    let (app, receiver) = subscribed(default_settings).await;
     receiver.answer(|_, _| "422 No");
     let dev = dev(&app).await;
-    append(&app, "bad", 2, 2).await;
+    let (events, aggregates) = (2, 2);
+    append(&app, "bad", events, aggregates).await;
     await_row_count(&app, "inbox_hold WHERE trouble IS NOT NULL", 2).await;
 
     let listed = app.run(&["inbox", "list"]);
@@ -30,7 +33,7 @@ async fn with_held_records() -> (TestApp, Serving, Vec<String>) {
 }
 
 /// The reference, reason and approval of each of an action's audit entries.
-async fn paperwork(app: &TestApp, condition: &str) -> Vec<String> {
+async fn audited_tickets(app: &TestApp, condition: &str) -> Vec<String> {
     let query = format!(
         "SELECT concat_ws(' ', reference, reason, approval) FROM countersign.outbox_audit \
           WHERE {condition} ORDER BY number"
@@ -48,8 +51,31 @@ fn demanded(mut command: std::process::Command) -> Vec<String> {
     options.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
 }
 
-fn post_form(api: &[(String, String)], path: &str, body: &str) -> String {
-    let (address, token) = (api[0].1.strip_prefix("http://").unwrap(), &api[1].1);
+/// What happened when a record was skipped in the console, with the tickets left blank.
+#[derive(Debug, PartialEq)]
+struct BlankSkip {
+    form_requires_reference: bool,
+    status: u16,
+}
+
+async fn skip_without_tickets(process: &Serving, record: &str) -> BlankSkip {
+    let api = operator_api(process).await;
+    let path = format!("/console/inbox/{record}/skip");
+    let form = http_get(&api, &path);
+
+    // The form sends back the version of the record that it showed.
+    let version = form.split_once(r#"name="seen" value=""#).unwrap().1.split('"').next().unwrap();
+    let [(_, url), (_, token)] = &api;
+    let response = post_form(url, token, &path, &format!("seen={version}&reference=&reason="));
+
+    BlankSkip {
+        form_requires_reference: form.contains(r#"name="reference" required"#),
+        status: response.split(' ').nth(1).unwrap().parse().unwrap(),
+    }
+}
+
+fn post_form(url: &str, token: &str, path: &str, body: &str) -> String {
+    let address = url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(address).unwrap();
     let length = body.len();
     write!(
@@ -70,9 +96,9 @@ async fn the_cli_fills_in_what_is_missing_only_for_development() {
     let (app, dev, records) = with_held_records().await;
     app.run(&["inbox", "skip", &records[0]]);
     app.run(&["subscriptions", "pause", "billing", "--reason", "lunch"]);
-    let skipped = paperwork(&app, "approval IS NOT NULL").await;
+    let skipped = audited_tickets(&app, "approval IS NOT NULL").await;
     assert_eq!(skipped, ["development development development"]);
-    assert_eq!(paperwork(&app, "act = 'pause_subscription'").await, ["development lunch"]);
+    assert_eq!(audited_tickets(&app, "act = 'pause_subscription'").await, ["development lunch"]);
 
     // Discarding many still needs a second person.
     let bulk = app.output(&["inbox", "skip", "--all", "--no-input"]);
@@ -119,22 +145,18 @@ async fn the_console_of_dev_shows_contents_and_asks_for_no_tickets() {
         shown[0]
     };
     assert!(shows_contents(&event_page(&app, &dev, "bad-0").await));
-    assert_eq!(paperwork(&app, "permission = 'outbox:payload'").await, [""; 0]);
+    // In development, showing a payload is no audited read.
+    assert_eq!(audited_tickets(&app, "permission = 'outbox:payload'").await, [""; 0]);
 
-    let skip = async |process: &Serving, record: &str| {
-        let (api, form) = (operator_api(process).await, format!("/console/inbox/{record}/skip"));
-        let page = http_get(&api, &form);
-        let seen = page.split_once(r#"name="seen" value=""#).unwrap().1.split('"').next().unwrap();
-        let response = post_form(&api, &form, &format!("seen={seen}&reference=&reason="));
-        (page.contains(r#"name="reference" required"#), response[9..12].to_owned())
-    };
-    assert_eq!(skip(&dev, &records[0]).await, (false, "303".to_owned()));
-    let skipped = paperwork(&app, "approval IS NOT NULL").await;
+    let accepted = BlankSkip { form_requires_reference: false, status: 303 };
+    assert_eq!(skip_without_tickets(&dev, &records[0]).await, accepted);
+    let skipped = audited_tickets(&app, "approval IS NOT NULL").await;
     assert_eq!(skipped, ["development development development"]);
 
     sql(&app, UNMARK).await;
     assert!(!shows_contents(&event_page(&app, &dev, "bad-0").await));
-    assert_eq!(skip(&dev, &records[1]).await, (true, "400".to_owned()));
+    let rejected = BlankSkip { form_requires_reference: true, status: 400 };
+    assert_eq!(skip_without_tickets(&dev, &records[1]).await, rejected);
     dev.stop().await;
 
     sql(&app, "INSERT INTO countersign.outbox_development DEFAULT VALUES").await;

@@ -1,0 +1,16 @@
+//! The ports from which the status is read.
+
+use super::ports::StatusStore;
+use crate::history::ports::reconciliation::ReconciliationStore;
+use crate::operator::Operators;
+use std::sync::Arc;
+
+/// Reads the status of the deployment.
+#[derive(Clone)]
+pub struct StatusReader {
+    pub operators: Operators,
+    /// `None` for a store that does not record relays and destinations.
+    pub store: Option<Arc<dyn StatusStore>>,
+    /// `None` for a store without reconciliation.
+    pub reconciliation: Option<Arc<dyn ReconciliationStore>>,
+}

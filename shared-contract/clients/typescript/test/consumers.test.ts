@@ -45,10 +45,9 @@ function receiver(pool: pg.Pool, handlers: Handlers<pg.PoolClient>): express.Exp
 }
 
 /** Starts the recipe with a handler that also reads through the pool, and returns its port. */
-async function listen(cleanups: (() => unknown)[], url: string, beforeRead?: () => Promise<void>): Promise<number> {
+async function listen(cleanups: (() => unknown)[], url: string, type: EventType, beforeRead?: () => Promise<void>): Promise<number> {
   const pool = guidePool(url);
-  const OrderPlaced = new EventType("shop.order.placed", z.object({ customer: z.string() }));
-  const server = receiver(pool, [on(OrderPlaced, async (client, event) => {
+  const server = receiver(pool, [on(type, async (client, event) => {
     await beforeRead?.();
     await pool.query("SELECT 1");
     await client.query("INSERT INTO bills VALUES ($1)", [event.aggregateId]);
@@ -186,7 +185,7 @@ test("relayed events are applied once", async (t) => {
   const sql = postgres(url);
   cleanups.push(drop, () => sql.end());
 
-  const port = await listen(cleanups, url);
+  const port = await listen(cleanups, url, new EventType(contractOf("payload"), z.object({ total: z.number() })));
 
   const prefix = `client-typescript-${randomUUID()}-`;
   const topics = FORMATS.map((name) => prefix + name);
@@ -230,7 +229,8 @@ test("the Express recipe applies 32 concurrent events and the largest event once
   await column("CREATE TABLE bills (id text PRIMARY KEY)");
   t.mock.method(console, "warn", () => undefined);
   let arrived = 0;
-  const port = await listen(cleanups, url, () => (arrived++, waitUntil(() => arrived >= 32)));
+  const OrderPlaced = new EventType("shop.order.placed", z.object({ customer: z.string() }));
+  const port = await listen(cleanups, url, OrderPlaced, () => (arrived++, waitUntil(() => arrived >= 32)));
   const post = async (request: RequestInit): Promise<number> => (await fetch(`http://127.0.0.1:${port}/events`, request)).status;
   const signed = (aggregateId: string, bytes = 0): RequestInit =>
     signedWebhook(SECRET, { contract: "shop.order.placed", aggregateId, payload: { customer: "x".repeat(bytes) } });

@@ -352,7 +352,7 @@ class ConsumersTest {
         String profile = Database.PROFILE + """
                 [subscriptions.%sbilling]
                 destination = "payload"
-                contracts = ["shop.payload.placed"]
+                contracts = ["shop.order.placed"]
                 url = "http://127.0.0.1:%d/events"
                 secret = "secret://env/BILLING_SECRET"
                 """.formatted(prefix, server.getAddress().getPort());
@@ -444,8 +444,9 @@ class ConsumersTest {
         }
     }
 
+    /** The webhook's format has the contract of the guide's handler. */
     private static String contract(String format) {
-        return "shop." + format.replace("cloudevents-", "") + ".placed";
+        return format.equals("payload") ? ORDER_PLACED.contract() : "shop." + format.replace("cloudevents-", "") + ".placed";
     }
 
     private static ProcessBuilder withSecret(ProcessBuilder command) {

@@ -23,6 +23,7 @@ pub struct Report {
     /// Deliveries recorded since the process started.
     pub recorded: u64,
     /// Failed events, which need an operator.
+    #[serde(rename = "inTrouble")]
     pub failed_events: usize,
     /// The lanes that this process owns.
     pub lanes: Vec<LaneReport>,

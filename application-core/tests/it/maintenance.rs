@@ -33,22 +33,10 @@ mock! {
         async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError>;
         async fn declare_retention(&self, destinations: &[String], period: Duration) -> Result<Duration, StoreError>;
         async fn depth(&self) -> Result<Depth, StoreError>;
-
-
-    async fn index_history(&self) -> Result<bool, StoreError> {
-        Ok(false)
+        async fn index_history(&self) -> Result<bool, StoreError>;
+        async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError>;
+        async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError>;
     }
-
-
-    async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError> {
-        Ok(Vec::new())
-    }
-
-
-    async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError> {
-        Ok(Vec::new())
-    }
-}
 }
 
 mock! {
@@ -70,22 +58,10 @@ mock! {
         async fn identify(&self, topic: &str) -> Option<TopicIdentity>;
         async fn group_offsets(&self, topic: &str, group: &str, partitions: i32) -> Result<(TopicIdentity, Vec<PartitionOffsets>), BrokerError>;
         fn disconnect(&self);
-
-
-    async fn log_bounds(&self, _topic: &str) -> Option<LogBounds> {
-        None
+        async fn log_bounds(&self, topic: &str) -> Option<LogBounds>;
+        fn is_shared(&self, destination: &str) -> bool;
+        fn allows_compaction(&self, destination: &str) -> bool;
     }
-
-
-    fn is_shared(&self, _destination: &str) -> bool {
-        false
-    }
-
-
-    fn allows_compaction(&self, _destination: &str) -> bool {
-        false
-    }
-}
 }
 
 /// Every observation but the measurements.
@@ -154,6 +130,9 @@ fn reports_each_series_of_refusals_once_and_keeps_going() {
     let mut results =
         [Err(unavailable()), Err(refused()), Err(refused()), Ok(()), Err(refused())].into_iter();
     let mut queue = MockQueue::new();
+    queue.expect_index_history().returning(|| Ok(false));
+    queue.expect_append_obstacles().returning(|| Ok(Vec::new()));
+    queue.expect_lane_heads().returning(|| Ok(Vec::new()));
     queue.expect_depth().returning(|| Ok(Depth::default()));
     queue.expect_declare_retention().returning(|_, period| Ok(period));
     queue

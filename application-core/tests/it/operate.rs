@@ -102,13 +102,3 @@ fn reports_an_unknown_outcome_without_retrying() {
     let result = freeze(store, Permission::Control);
     assert!(matches!(result, Err(Denial::Store(StoreError::OutcomeUnknown(_)))));
 }
-
-#[test]
-fn a_store_without_bulk_export_fails_instead_of_exporting_nothing() {
-    let (store, bulk) = (MockStore::new(), CommandId::parse("bulk-1").expect("valid"));
-    let result = block_on(store.export_bulk(&bulk, 0, &AuditEntry::default()));
-    assert!(matches!(
-        result,
-        Err(StoreError::Refused { what, unready: false }) if what.contains("cannot export")
-    ));
-}

@@ -431,5 +431,10 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
         assert_eq!(details.is_some(), stays, "event {number}");
     }
     assert_eq!(hold(&events[0].id, false).await, Ok(()));
+
+    // A step rechecks only as many kept events as its limit.
+    let retention = Retention { limit: 10, ..retention };
+    let remove =
+        async || super::remove_old(subject.operator(), &retention).await.expect("store call");
     assert_eq!((remove().await, remove().await), (1, 0));
 }

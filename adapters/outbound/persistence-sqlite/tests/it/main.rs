@@ -3,6 +3,7 @@
 mod append;
 mod conformance;
 mod database;
+mod export;
 mod golden;
 mod inbox;
 mod interactions;

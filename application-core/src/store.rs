@@ -27,3 +27,11 @@ pub enum StoreError {
         unready: bool,
     },
 }
+
+/// The cause in [`StoreError::Unavailable`] if the database works, but another session holds a lock.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "timed out waiting for a lock that another session holds, such as that of VACUUM FULL or \
+     ALTER TABLE; find that session in pg_locks"
+)]
+pub struct LockWait;

@@ -4,40 +4,73 @@
 //! nesting is bounded. Encoding, syntax, surrogates and the range of numbers are `serde_json`'s to
 //! check. No error quotes the text.
 
-use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
+use std::cell::Cell;
 use std::fmt;
 
 /// Levels of objects and arrays that a payload may have.
 pub const MAXIMUM_DEPTH: usize = 64;
 
-/// Reads one whole document that nests at most `levels` deep.
-///
-/// # Errors
-/// The broken rule with line and column.
-pub fn read(document: &[u8], levels: usize) -> serde_json::Result<Value> {
-    let mut deserializer = serde_json::Deserializer::from_slice(document);
-    let value = Strict { levels }.deserialize(&mut deserializer)?;
-    deserializer.end()?;
-    Ok(value)
+/// Why a document was not read. Each message continues "the document is".
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "nested too deeply at line {line}: it has more than {limit} levels of objects and arrays"
+    )]
+    TooDeep { limit: usize, line: usize },
+    /// It has the broken rule with line and column.
+    #[error("not strict JSON: {0}")]
+    Invalid(serde_json::Error),
 }
 
-/// Deserializes one value that may nest `levels` deep.
-#[derive(Clone, Copy)]
-struct Strict {
-    levels: usize,
-}
-
-impl Strict {
-    fn inside<E: Error>(self) -> Result<Self, E> {
-        match self.levels.checked_sub(1) {
-            Some(levels) => Ok(Self { levels }),
-            None => Err(E::custom("nesting is too deep")),
+impl Error {
+    /// The message for a JSON Schema, with a remedy if there is one.
+    pub fn in_schema(&self) -> String {
+        match self {
+            Self::TooDeep { .. } => format!(
+                "{self}. Each nested object takes two levels of a schema, so move inner ones to \
+                 `$defs` and refer to them with `$ref`"
+            ),
+            Self::Invalid(_) => self.to_string(),
         }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Strict {
+/// Reads one whole document that nests at most `levels` deep.
+pub fn read(document: &[u8], levels: usize) -> Result<Value, Error> {
+    let is_too_deep = Cell::new(false);
+    let mut deserializer = serde_json::Deserializer::from_slice(document);
+    let read = Strict { levels, is_too_deep: &is_too_deep }.deserialize(&mut deserializer);
+
+    read.and_then(|value| deserializer.end().map(|()| value)).map_err(|error| {
+        if is_too_deep.get() {
+            Error::TooDeep { limit: levels, line: error.line() }
+        } else {
+            Error::Invalid(error)
+        }
+    })
+}
+
+/// Deserializes one value that may nest `levels` deep.
+#[derive(Clone, Copy)]
+struct Strict<'a> {
+    levels: usize,
+    /// Set when the limit is exceeded, because serde's errors carry only text.
+    is_too_deep: &'a Cell<bool>,
+}
+
+impl Strict<'_> {
+    fn inside<E: de::Error>(self) -> Result<Self, E> {
+        let Some(levels) = self.levels.checked_sub(1) else {
+            self.is_too_deep.set(true);
+            return Err(E::custom("nesting is too deep"));
+        };
+        Ok(Self { levels, ..self })
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Strict<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -45,34 +78,34 @@ impl<'de> DeserializeSeed<'de> for Strict {
     }
 }
 
-impl<'de> Visitor<'de> for Strict {
+impl<'de> Visitor<'de> for Strict<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a JSON value")
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Value, E> {
+    fn visit_unit<E: de::Error>(self) -> Result<Value, E> {
         Ok(Value::Null)
     }
 
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Value, E> {
         Ok(value.into())
     }
 
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Value, E> {
+    fn visit_i64<E: de::Error>(self, value: i64) -> Result<Value, E> {
         Ok(value.into())
     }
 
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Value, E> {
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<Value, E> {
         Ok(value.into())
     }
 
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
+    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
         Ok(value.into())
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Value, E> {
         without_nul(text).map(Value::from)
     }
 
@@ -101,7 +134,7 @@ impl<'de> Visitor<'de> for Strict {
     }
 }
 
-fn without_nul<E: Error>(text: &str) -> Result<&str, E> {
+fn without_nul<E: de::Error>(text: &str) -> Result<&str, E> {
     if text.contains('\0') { Err(E::custom("U+0000 is not allowed")) } else { Ok(text) }
 }
 
@@ -144,7 +177,7 @@ mod tests {
         let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
         assert!(read(nested(64).as_bytes(), 64).is_ok());
         let refusal = read(nested(65).as_bytes(), 64).expect_err("65 levels");
-        assert!(refusal.to_string().starts_with("nesting is too deep"));
+        assert!(matches!(refusal, Error::TooDeep { limit: 64, line: 1 }));
         assert!(read(nested(100_000).as_bytes(), 64).is_err());
     }
 }

@@ -32,7 +32,7 @@ impl Schema {
     /// The document is not strict JSON, or not a valid JSON Schema.
     pub fn compile(document: &str) -> Result<Self, Findings> {
         let schema = parse(document)
-            .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
+            .map_err(|error| Findings::from(format!("the schema is {}", error.in_schema())))?;
         let options = configure(Options::default());
         let validator = Validator::build(&options, &schema).map_err(|error| {
             Findings::from(match error.instance_path().as_str() {
@@ -133,7 +133,7 @@ pub fn identity(document: &str) -> Option<String> {
 }
 
 /// A byte order mark is formatting. `include_str!` leaves it in a schema that is compiled in.
-fn parse(document: &str) -> serde_json::Result<Value> {
+fn parse(document: &str) -> Result<Value, json::Error> {
     let text = document.strip_prefix('\u{feff}').unwrap_or(document);
     json::read(text.as_bytes(), json::MAXIMUM_DEPTH)
 }

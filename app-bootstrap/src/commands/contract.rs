@@ -63,11 +63,16 @@ pub(super) async fn run(
 
 /// Validates the contracts and the profile's features, without connecting to anything.
 pub(super) fn check(profile: &Profile) -> anyhow::Result<()> {
+    check_beside(profile, &[])
+}
+
+/// Like [`check`], without the compatibility of the `published` versions.
+pub(super) fn check_beside(profile: &Profile, published: &[String]) -> anyhow::Result<()> {
     if profile.destinations.is_empty() {
         return admit(profile);
     }
 
-    publish::project(profile).check(Some(incompatibilities), || {
+    publish::project(profile).check(Some(incompatibilities), published, || {
         registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
         admit(profile)
     })

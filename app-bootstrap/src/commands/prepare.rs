@@ -23,7 +23,12 @@ pub(super) async fn run(
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let owner = migrate::open_as_owner(profile, &user)?;
-    divert_prose(json, async { contract::check(profile) }).await?;
+    // The database may have no tables yet. Preflight reports any other failure.
+    let published = owner.contracts().await.unwrap_or_default();
+    let published =
+        Vec::from_iter(published.iter().map(|it| format!("{}.v{}", it.name, it.version)));
+    divert_prose(json, async { contract::check_beside(profile, &published) }).await?;
+
     if !preflight::passes(profile, Stage::BeforeMigration, json).await? {
         print_stderr("nothing was changed");
         return Ok(Exit::NotReady.into());

@@ -237,9 +237,9 @@ keys! {
         "How long an event is kept after it was delivered or otherwise resolved. Unresolved events and those under a legal hold are kept longer."),
 
     BACKLOG_MAXIMUM_EVENTS = ("backlog.maximum-events", Kind::Count(1, 1_000_000_000_000), Default::Is("1000000"),
-        "The number of unresolved events above which health checks report a backlog."),
+        "The number of unresolved events above which health checks report a backlog. It also limits each subscription's unread records."),
     BACKLOG_MAXIMUM_AGE = ("backlog.maximum-age", Kind::Span(seconds(1), seconds(3650 * DAY)), Default::Is("15m"),
-        "The age of the oldest unresolved event above which health checks report a backlog."),
+        "The age of the oldest unresolved event above which health checks report a backlog. It also limits the age of a subscription's unread records."),
     BACKLOG_MAXIMUM_GROWTH = ("backlog.maximum-growth", Kind::Count(1, 1_000_000_000_000), Default::Nothing,
         "The growth in unresolved events per second above which health checks report a backlog."),
     BACKLOG_MAXIMUM_BYTES = ("backlog.maximum-bytes", Kind::Count(1, 1 << 60), Default::Nothing,

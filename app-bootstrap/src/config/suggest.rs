@@ -38,27 +38,44 @@ pub(super) fn unknown_key(name: &str, settings: &[Setting]) -> String {
 
     let dotted = name.to_lowercase().replace(['-', '_'], ".");
     let property = CLIENT_PROPERTIES.iter().find(|(property, _)| dotted.ends_with(property));
-    match property.map(|(_, key)| *key).or_else(|| nearest(name, settings)) {
+    if let Some((_, known)) = property {
+        return format!("unknown key; did you mean {known}?");
+    }
+
+    if let Some(known) = misplaced(name, settings) {
+        return match known.split_once('.') {
+            Some((table, key)) => format!("unknown key here; `{key}` belongs in [{table}]"),
+            None => format!(
+                "unknown key here; `{known}` belongs at the top of the profile, before the first table"
+            ),
+        };
+    }
+
+    match similar(name, settings) {
         Some(known) => format!("unknown key; did you mean {known}?"),
         None => "unknown key; see docs/reference/configuration.md for the valid keys".to_owned(),
     }
 }
 
-/// A key with a similar name, or else with the same name at the top level or in one other table.
-fn nearest<'s>(name: &str, settings: &'s [Setting]) -> Option<&'s str> {
-    let known = || settings.iter().map(|setting| setting.name.as_str());
-    let similar = known()
-        .map(|known| (resemblance(name, known), known))
+/// A key with a similar name.
+fn similar<'s>(name: &str, settings: &'s [Setting]) -> Option<&'s str> {
+    let similar = settings
+        .iter()
+        .map(|setting| (resemblance(name, &setting.name), setting.name.as_str()))
         .filter(|(resemblance, _)| *resemblance >= RESEMBLANCE)
         .max_by(|one, other| one.0.total_cmp(&other.0));
+    similar.map(|(_, known)| known)
+}
 
-    similar.map(|(_, known)| known).or_else(|| {
-        let last = name.rsplit('.').next()?;
-        let mut misplaced =
-            known().filter(|known| known.split_once('.').map_or(*known, |(_, key)| key) == last);
-        let first = misplaced.next()?;
-        (first == last || misplaced.next().is_none()).then_some(first)
-    })
+/// A key with the same name at the top level, or in just one other table.
+fn misplaced<'s>(name: &str, settings: &'s [Setting]) -> Option<&'s str> {
+    let last = name.rsplit('.').next()?;
+    let known = settings.iter().map(|setting| setting.name.as_str());
+    let mut namesakes =
+        known.filter(|known| known.split_once('.').map_or(*known, |(_, key)| key) == last);
+
+    let first = namesakes.next()?;
+    (first == last || namesakes.next().is_none()).then_some(first)
 }
 
 /// Compares the names without their common tables, which would make all keys of a table look alike.

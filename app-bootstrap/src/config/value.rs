@@ -69,11 +69,12 @@ impl Kind {
             (Self::Addresses | Self::Contracts | Self::Names, DeValue::Array(entries))
                 if !entries.is_empty() =>
             {
-                let entry = |entry: &toml::Spanned<DeValue<'_>>| match entry.get_ref() {
+                let entry = |(index, entry): (_, &toml::Spanned<DeValue<'_>>)| match entry.get_ref()
+                {
                     DeValue::String(text) if is_valid(text) => Ok(text.to_string()),
-                    _ => Err(self.allowed()),
+                    wrong => Err(self.allowed_instead_of(index, wrong)),
                 };
-                entries.iter().map(entry).collect::<Result<_, _>>().map(Value::Texts)
+                entries.iter().enumerate().map(entry).collect::<Result<_, _>>().map(Value::Texts)
             }
             (Self::Count(..), DeValue::Integer(number)) => self.accept(&number.to_string()),
             (Self::Count(..) | Self::Addresses | Self::Contracts | Self::Names, _) => {
@@ -82,6 +83,20 @@ impl Kind {
             (Self::Word(_), DeValue::Boolean(flag)) => self.accept(&flag.to_string()),
             (_, DeValue::String(text)) => self.accept(text),
             _ => Err(self.allowed()),
+        }
+    }
+
+    /// Describes the allowed lists, and the entry that is wrong. Only a contract's name is quoted,
+    /// because an address may contain a password.
+    fn allowed_instead_of(&self, index: usize, entry: &DeValue<'_>) -> String {
+        match (self, entry) {
+            (Self::Contracts, DeValue::String(name)) => format!(
+                "a list of contract names, and {} is not one. A name has at most 96 bytes, in two \
+                 or more words with dots between them. A word starts with a lower-case letter, and \
+                 has only such letters, digits and hyphens, and no wildcards",
+                quoted(name)
+            ),
+            _ => format!("{}, and entry {} is not one", self.allowed(), index + 1),
         }
     }
 

@@ -41,6 +41,7 @@ impl Members {
         member.deliver_by_key(policy, inbox);
         member.memory_budget = usize::try_from(profile.consumer_memory()).ok();
         member.observer = Some(observer);
+        member.reads_foreign_topic = subscription.is_external;
         member.start = subscription.start.clone();
         member
     }

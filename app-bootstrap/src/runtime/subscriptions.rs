@@ -9,10 +9,11 @@ use super::process::ProcessTimer;
 use super::{LiveProfile, Runtime};
 use crate::config::{Part, Profile, Subscription};
 use application_core::clock::Timer as _;
-use application_core::health::{About, Finding, HealthMonitor, Role, SubscriptionHealth};
+use application_core::health::{About, Finding, HealthMonitor, LagWatch, Role, SubscriptionHealth};
 use application_core::inbox::consume::Observer;
 use application_core::inbox::replay::Stop;
 use application_core::status::ports::StatusStore as _;
+use domain_core::capacity::BacklogQuota;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use library_consumer::{ConsumerError, ConsumerStatus};
@@ -91,18 +92,27 @@ impl Runtime {
             states.insert(name, state);
         }
 
-        let monitor = monitor(states, stores.clone(), self.health.clone(), self.metrics.clone());
+        let monitor = monitor(
+            states,
+            profile.backlog,
+            stores.clone(),
+            self.health.clone(),
+            self.metrics.clone(),
+        );
         self.supervisor.spawn_background("subscription monitor", monitor);
     }
 }
 
 async fn monitor(
     states: BTreeMap<String, State>,
+    limits: BacklogQuota,
     stores: Stores,
     health: Arc<HealthMonitor>,
     metrics: Arc<Metrics>,
 ) {
     let mut held = BTreeMap::new();
+    let mut lag = LagWatch::default();
+    let started = std::time::Instant::now();
     let mut is_known = false;
     let mut ticks = 0_u64;
     let job = health.job("subscription check", None);
@@ -114,6 +124,8 @@ async fn monitor(
             if let Some(all) = all {
                 let findings = all.iter().flat_map(SubscriptionHealth::findings);
                 health.set_findings("subscription failures", findings.collect());
+                health
+                    .set_findings("subscription lag", lag.check(&all, &limits, started.elapsed()));
                 let holding = all.into_iter().filter(|subscription| subscription.held > 0);
                 held = holding.map(|subscription| (subscription.name, subscription.held)).collect();
             }

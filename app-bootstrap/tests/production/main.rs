@@ -8,6 +8,7 @@ mod deployment;
 mod helm;
 mod https;
 mod jetstream;
+mod listeners;
 mod log;
 mod logins;
 mod principals;

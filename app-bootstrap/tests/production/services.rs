@@ -28,25 +28,32 @@ pub(crate) struct Broker {
     pub(crate) admin: SocketAddr,
     pub(crate) sasl_port: u16,
     pub(crate) mutual_tls_port: u16,
+    /// TLS without a login.
+    pub(crate) tls_port: u16,
+    /// A login without TLS.
+    pub(crate) sasl_plaintext_port: u16,
     shared: Shared,
 }
 
 impl Broker {
     fn open() -> Self {
         let shared = Shared::open("logins", Self::start);
-        let [_, _, sasl_port, mutual_tls_port, _, _] = shared.ports();
+        let [_, _, sasl_port, mutual_tls_port, _, _, tls_port, sasl_plaintext_port] =
+            shared.ports();
         Self {
             ca: Authority::shared(&shared),
             admin: shared.url("kafka").parse().unwrap(),
             sasl_port,
             mutual_tls_port,
+            tls_port,
+            sasl_plaintext_port,
             shared,
         }
     }
 
     /// Opens a plaintext listener that reports no topic settings. Only one test may call this.
     pub(crate) fn without_describe_configs(&self) -> SocketAddr {
-        let [_, _, _, _, proxied, proxy] = self.shared.ports();
+        let [_, _, _, _, proxied, proxy, _, _] = self.shared.ports();
         let address = SocketAddr::from(([127, 0, 0, 1], proxy));
         crate::proxy::hide_describe_configs(address, proxied);
         address
@@ -60,7 +67,7 @@ impl Broker {
         shared.write("kafka/keys.pem", &ca.broker());
         shared.write("kafka/ca.pem", &ca.pem);
 
-        let [controller, admin, sasl, mutual, proxied, proxy] = shared.ports();
+        let [controller, admin, sasl, mutual, proxied, proxy, tls, login] = shared.ports();
         let folder = shared.path("kafka");
         let path = folder.display();
 
@@ -68,9 +75,9 @@ impl Broker {
             r#"process.roles=broker,controller
 node.id=1
 controller.quorum.voters=1@127.0.0.1:{controller}
-listeners=ADMIN://127.0.0.1:{admin},SASL://127.0.0.1:{sasl},MUTUAL://127.0.0.1:{mutual},PROXIED://127.0.0.1:{proxied},CONTROLLER://127.0.0.1:{controller}
-advertised.listeners=ADMIN://127.0.0.1:{admin},SASL://localhost:{sasl},MUTUAL://localhost:{mutual},PROXIED://127.0.0.1:{proxy}
-listener.security.protocol.map=ADMIN:PLAINTEXT,SASL:SASL_SSL,MUTUAL:SSL,PROXIED:PLAINTEXT,CONTROLLER:PLAINTEXT
+listeners=ADMIN://127.0.0.1:{admin},SASL://127.0.0.1:{sasl},MUTUAL://127.0.0.1:{mutual},PROXIED://127.0.0.1:{proxied},TLS://127.0.0.1:{tls},LOGIN://127.0.0.1:{login},CONTROLLER://127.0.0.1:{controller}
+advertised.listeners=ADMIN://127.0.0.1:{admin},SASL://localhost:{sasl},MUTUAL://localhost:{mutual},PROXIED://127.0.0.1:{proxy},TLS://localhost:{tls},LOGIN://localhost:{login}
+listener.security.protocol.map=ADMIN:PLAINTEXT,SASL:SASL_SSL,MUTUAL:SSL,PROXIED:PLAINTEXT,TLS:SSL,LOGIN:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
 controller.listener.names=CONTROLLER
 inter.broker.listener.name=ADMIN
 ssl.keystore.type=PEM
@@ -83,6 +90,8 @@ listener.name.sasl.plain.sasl.jaas.config={MODULES}.plain.PlainLoginModule requi
 listener.name.sasl.scram-sha-256.sasl.jaas.config={MODULES}.scram.ScramLoginModule required;
 listener.name.sasl.scram-sha-512.sasl.jaas.config={MODULES}.scram.ScramLoginModule required;
 listener.name.sasl.oauthbearer.sasl.jaas.config={MODULES}.oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker" unsecuredValidatorRequiredScope="kafka";
+listener.name.login.sasl.enabled.mechanisms=SCRAM-SHA-512
+listener.name.login.scram-sha-512.sasl.jaas.config={MODULES}.scram.ScramLoginModule required;
 connections.max.reauth.ms=3600000
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:ANONYMOUS

@@ -11,6 +11,7 @@ mod durability;
 mod finding;
 mod identity;
 pub(crate) mod jobs;
+mod lag;
 pub(crate) mod progress;
 mod readiness;
 mod report;
@@ -23,6 +24,7 @@ mod successes;
 
 pub use append::AppendObstacle;
 pub use finding::{About, Finding};
+pub use lag::LagWatch;
 pub use progress::{DELIVERY_LIMIT, LaneHead};
 pub use readiness::Role;
 pub use report::{LaneReport, Level, LogEntry, Reason, Report};

@@ -1,8 +1,7 @@
 //! Derives a subscription's findings, such as a pause or many failing keys, from the store for
 //! `status` and metrics.
 //!
-//! Invariant: none affects readiness, and none depends on the lag, so a slow receiver or a backlog
-//! raises none.
+//! Invariant: none affects readiness, so a failing receiver restarts no process.
 
 use super::{About, Finding};
 use crate::inbox::ports::StallKind;
@@ -38,7 +37,20 @@ pub struct SubscriptionHealth {
     /// The kinds of stall that its members have reported in the last minute; `None` from one that
     /// is not stalled.
     stalls: Vec<Option<StallKind>>,
+    /// The partitions with unread records, while a process serves them.
+    #[serde(default)]
+    pub(super) unread: Vec<UnreadRange>,
     incidents: Vec<Incident>,
+}
+
+/// The offsets of a partition that a subscription has not finished.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub(super) struct UnreadRange {
+    pub(super) partition: i32,
+    pub(super) next: i64,
+    pub(super) end: i64,
+    /// Whether it has records from before the subscription was created.
+    pub(super) is_initial: bool,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -69,6 +81,11 @@ impl SubscriptionHealth {
     /// Whether some of its failing keys continue only after an operator's retry.
     pub(crate) fn has_held_keys(&self) -> bool {
         self.keys_held > 0
+    }
+
+    /// Whether a member reports why it makes no progress.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.stalls.iter().any(Option::is_some)
     }
 
     fn pause(&self) -> (&'static str, String) {
@@ -127,6 +144,14 @@ impl SubscriptionHealth {
             code::INBOX_KEEPS_ALL => (
                 code::INBOX_KEEPS_ALL,
                 format!("inbox cleanup fails, so the table grows: {detail}"),
+            ),
+            code::NOTHING_MATCHED => (
+                code::NOTHING_MATCHED,
+                format!("{detail}. If one of those was meant, correct `contracts` or `types`"),
+            ),
+            code::SLOW_KEY if self.paused_seconds.is_none() => (
+                code::SLOW_KEY,
+                format!("{detail}. Speed up the receiver for that key, or raise `consumer-memory`"),
             ),
             code::PAUSE_NEARS_RETENTION if self.paused_seconds.is_some() => (
                 code::PAUSE_NEARS_RETENTION,

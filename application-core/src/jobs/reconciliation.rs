@@ -103,7 +103,7 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
     );
 
     let unexplained = format!(
-        "unexplained records: {}. They are in the topic but have no event, as after a failover or restore that lost \
+        "unexplained records: {}. They were published but have no event, as after a failover or restore that lost \
          their transactions. List them with `countersign reconciliation list --kind UNEXPLAINED`. If another shard \
          publishes to this topic, set destinations.{destination}.shared-topic = true. If this service only reads the \
          topic, remove the destination and give its subscriptions `topic`",

@@ -13,6 +13,7 @@ use super::cache::{Key, Transaction};
 use super::contain::catch_panic;
 use super::definition::{Dispatch, Interaction, Receiver, Results};
 use super::ignore_reason::IgnoreReason;
+use super::numbers::has_oversized_integer;
 use super::ports::{Committed, Disposition, Incoming, Source};
 use super::record::{EarlyResult, MAX_DEPTH, Record, is_shallow};
 use super::spans::CLOCK_SKEW_MS;
@@ -203,10 +204,7 @@ impl Executor {
                     continue;
                 };
                 let Some((payload, value)) = parsed else {
-                    violation = Some((
-                        peer,
-                        format!("the payload is not JSON of at most {MAX_DEPTH} levels"),
-                    ));
+                    violation = Some((peer, format!("the payload {}", unparsable())));
                     break;
                 };
 
@@ -568,8 +566,16 @@ fn equal(left: &Value, right: &Value) -> bool {
     left == right || ((left.is_f64() || right.is_f64()) && left.as_f64() == right.as_f64())
 }
 
+/// Why [`parse`] rejects a payload.
+pub(super) fn unparsable() -> String {
+    format!(
+        "is not JSON of at most {MAX_DEPTH} levels, or has an integer beyond 64 bits; send such a \
+         number as a string"
+    )
+}
+
 pub(super) fn parse(payload: &[u8]) -> Option<(&str, Value)> {
     let text = std::str::from_utf8(payload).ok()?;
     let value = serde_json::from_str(text).ok()?;
-    is_shallow(&value, MAX_DEPTH).then_some((text, value))
+    (is_shallow(&value, MAX_DEPTH) && !has_oversized_integer(text)).then_some((text, value))
 }

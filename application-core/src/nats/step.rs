@@ -146,7 +146,7 @@ impl Executor {
                 Response::Received(bytes) => {
                     let value = super::results::parse(&bytes)
                         .map(|(_, value)| value)
-                        .ok_or_else(|| "it is not JSON".to_owned());
+                        .ok_or_else(|| format!("it {}", super::results::unparsable()));
 
                     match value.and_then(|value| {
                         matches_any(self.setup.schemas.as_ref(), &reply.payloads, &value)

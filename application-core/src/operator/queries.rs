@@ -143,7 +143,7 @@ impl Operators {
         Ok(self.view.audit(filter, from, limit).await?)
     }
 
-    /// The outbox's status, with the pauses that the principal may see.
+    /// The outbox's status, with the failed events and pauses that the principal may see.
     /// Counting stops at `count_limit`.
     pub async fn outbox_status(
         &self,
@@ -152,6 +152,9 @@ impl Operators {
     ) -> Result<OutboxStatus, Denial> {
         may_read(who)?;
         let mut status = self.view.outbox(count_limit).await?;
+        if who.is_limited() {
+            self.count_visible_failures(who, &mut status).await?;
+        }
         status.pauses.retain(|pause| match pause {
             PauseTarget::Everything => true,
             PauseTarget::Destination(destination) => who.destinations.covers(destination),

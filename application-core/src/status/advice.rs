@@ -34,7 +34,8 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         _ => format!("the {}", finding.about),
     };
 
-    let is_nats = snapshot.broker_of(finding.destination.as_deref()) == BrokerKind::JetStream;
+    let broker = snapshot.broker_of(finding.destination.as_deref());
+    let is_nats = broker == BrokerKind::JetStream;
     let topic = if is_nats { "stream" } else { "topic" };
 
     let fixed = match finding.code.as_str() {
@@ -42,7 +43,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         _ if finding.is_about(&About::SCHEDULED_EVENTS) => "Scheduled events are overdue",
         code::DOWN => "No relay is running",
         code::SILENT => "A relay has stopped making progress",
-        code::STORE_AWAY => "A relay cannot reach the database",
+        code::STORE_AWAY => "The database requests of a relay fail",
         code::SCHEMA_CHANGED => "A change to the outbox tables breaks their guarantees",
         code::SCHEMA_MISSING => "The outbox tables were dropped",
         code::CITUS_UNGUARDED => "On Citus, a transaction can commit without its event",
@@ -99,6 +100,9 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         code::CONTRACT_FAILING => format!("Many recent events of {subject} have failed."),
         code::FENCED | code::SUBSCRIPTION_PAUSED => format!("Delivery is paused for {subject}."),
         code::EVENTS_MISSING => format!("Events are missing from {subject}."),
+        code::UNEXPLAINED_RECORDS if broker == BrokerKind::PostgreSql => {
+            format!("The database has lost delivered events of {subject}.")
+        }
         code::UNEXPLAINED_RECORDS => {
             format!("The {topic} of {subject} has records without an event.")
         }
@@ -111,6 +115,9 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         code::OPEN_TRANSACTION => format!("An open Kafka transaction blocks {subject}."),
         code::SUBSCRIPTION_FAILING => format!("Many deliveries to {subject} are failing."),
         code::DELIVERY_RETRIED => format!("Some deliveries to {subject} keep failing."),
+        code::CONSUMER_LAG => format!("Delivery to {subject} is far behind."),
+        code::SLOW_KEY => format!("A slow key delays the other keys of {subject}."),
+        code::NOTHING_MATCHED => format!("No record has matched the contracts of {subject}."),
         code::DEAD_LETTER => format!("Records of {subject} were dead-lettered."),
         code::INBOX_KEEPS_ALL => format!("The inbox of {subject} is not cleaned up."),
         code::PAUSE_NEARS_RETENTION => format!("Kafka may delete unread records of {subject}."),
@@ -230,6 +237,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             format_args!("replay count {name} --topic DEAD_LETTER_TOPIC {WHY}"),
             "previews their replay",
         )],
+        code::NOTHING_MATCHED => vec![step("config show", "shows its contracts and types")],
         code::HANDOVER_WAITS => vec![subscriptions()],
         code::OUTBOX_EXPOSED => vec![step("preflight", "prints the statements that close it")],
         code::DATABASE_COPY => vec![step(

@@ -21,10 +21,11 @@ pub use report::report_findings;
 pub use snapshot::Snapshot;
 
 use crate::operator::access::{covers_destination, may_read};
-use crate::operator::ports::PauseTarget;
+use crate::operator::ports::{EventSummary, PauseTarget};
 use crate::operator::{Denial, Principal};
 use crate::status::ports::ReportedFinding;
 use domain_core::identity::LogicalDestinationId;
+use std::collections::BTreeMap;
 
 /// The deployment as one principal may see it.
 #[derive(Debug)]
@@ -44,7 +45,12 @@ impl StatusReader {
         local: Vec<ReportedFinding>,
     ) -> Result<Status, Denial> {
         may_read(who)?;
-        let snapshot = Snapshot::read(self).await?;
+        let mut snapshot = Snapshot::read(self).await?;
+        if who.is_limited() && !snapshot.is_unknown() {
+            let events = self.operators.count_visible_failures(who, &mut snapshot.outbox).await?;
+            snapshot.deployment.depth.failures = group_failures(&events);
+        }
+
         let problems = problems::of(&snapshot, local);
         let mut status = Status { snapshot, problems };
         status.limit_to(who);
@@ -55,7 +61,8 @@ impl StatusReader {
 impl Status {
     /// Hides data outside a restricted principal's destinations, including accounts (reconciliation
     /// counts). It hides all subscriptions, adopted tables and paused aggregates, because those mix
-    /// destinations and tenants.
+    /// destinations and tenants. It keeps the backlog's problems only if the principal has a part in
+    /// that backlog.
     fn limit_to(&mut self, who: &Principal) {
         if !who.is_limited() {
             return;
@@ -65,8 +72,13 @@ impl Status {
             LogicalDestinationId::parse(name.as_str())
                 .is_ok_and(|name| who.destinations.covers(&name))
         };
-        self.problems.retain(|Problem { finding, .. }| {
-            finding.subscription.is_none() && finding.destination.iter().all(covers)
+        let depth = &self.snapshot.deployment.depth;
+        let has_backlog = !depth.failures.is_empty()
+            || depth.destinations.iter().any(|it| it.events > 0 && covers(&it.destination));
+        self.problems.retain(|Problem { finding, .. }| match finding.code.as_str() {
+            code if code.starts_with("ADOPTION_") => false,
+            code if code.starts_with("BACKLOG_") => has_backlog,
+            _ => finding.subscription.is_none() && finding.destination.iter().all(covers),
         });
 
         let snapshot = &mut self.snapshot;
@@ -85,4 +97,19 @@ impl Status {
         });
         (snapshot.outbox.pauses).retain(|pause| !matches!(pause, PauseTarget::Aggregate(_)));
     }
+}
+
+/// Counts events by destination, state and failure class.
+fn group_failures(events: &[EventSummary]) -> Vec<(String, String, String, u64)> {
+    let mut groups = BTreeMap::new();
+    for event in events {
+        let class = event.failure.as_ref().map_or("", |failure| failure.class.as_str());
+        let key = (event.destination.as_str(), event.delivery.state.as_str(), class);
+        *groups.entry(key).or_default() += 1;
+    }
+
+    let group = |((destination, state, class), events): ((&str, &str, &str), u64)| {
+        (destination.to_owned(), state.to_owned(), class.to_owned(), events)
+    };
+    groups.into_iter().map(group).collect()
 }

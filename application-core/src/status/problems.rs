@@ -17,7 +17,7 @@ use domain_core::severity::code;
 
 /// The codes that are always derived from the store.
 /// A relay's copy can be 15 seconds old, and only supplies the age.
-const DERIVED: [&str; 21] = [
+const DERIVED: [&str; 23] = [
     code::ADOPTION_QUARANTINE,
     code::ADOPTION_STALLED,
     code::ADOPTION_TRIGGER,
@@ -29,9 +29,11 @@ const DERIVED: [&str; 21] = [
     code::FENCED,
     code::FROZEN,
     code::INBOX_KEEPS_ALL,
+    code::NOTHING_MATCHED,
     code::PAUSE_NEARS_RETENTION,
     code::RECONCILIATION_STALLED,
     code::RECORDS_HELD,
+    code::SLOW_KEY,
     code::SUBSCRIPTION_FAILING,
     code::SUBSCRIPTION_PAUSED,
     code::SUBSCRIPTION_UNSERVED,
@@ -249,6 +251,10 @@ fn is_repeated(finding: &ReportedFinding, all: &[ReportedFinding]) -> bool {
         }
         code::DELIVERY_RETRIED | code::SUBSCRIPTION_FAILING => {
             other.about == finding.about && other.code == code::CONSUMER_WAITS
+        }
+        code::CONSUMER_LAG => {
+            let is_cause = matches!(&*other.code, code::CONSUMER_WAITS | code::SUBSCRIPTION_PAUSED);
+            other.about == finding.about && is_cause
         }
         // Only the relay that owns a lane knows why it is stalled.
         code::DELIVERY_STALLED => {

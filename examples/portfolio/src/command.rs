@@ -41,7 +41,7 @@ impl Command {
     /// All validation errors of the line.
     pub fn parse(line: &str) -> Result<Self, Findings> {
         let value = json::read(line.as_bytes(), json::MAXIMUM_DEPTH)
-            .map_err(|error| Findings::from(format!("not strict JSON: {error}")))?;
+            .map_err(|error| Findings::from(format!("{error}")))?;
         let Value::Object(mut members) = value else {
             return Err(Findings::from("the line must be a JSON object".to_owned()));
         };

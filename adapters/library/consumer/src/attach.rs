@@ -78,6 +78,7 @@ async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicSt
             permanent::pin_id_rule(member, false).await?;
             permanent::pin_union_format(member).await?;
             filter::record(member, store, source, &state).await?;
+            permanent::save_initial_ends(member, store, source, partitions).await?;
             adopt_moved_offsets(member, store, source, state).await
         }
         AttachOutcome::StaleMetadata => Err(AttachError::Transient(format!(

@@ -9,7 +9,7 @@
 //! Invariant: the feed stops if the log was truncated, and at a record that only a peer accepts. A
 //! record counts against the memory budget until the worker has dropped it.
 
-use crate::memory::{Account, Buffer};
+use crate::memory::{Account, Buffer, Loan};
 use crate::shared::{Shared, Wait};
 use crate::sync::lock;
 use crate::time::Sleep;
@@ -24,12 +24,22 @@ const BATCH_BYTES: usize = 4 << 20;
 /// How often a partition checks whether a short wait is over.
 const SHORT_WAIT_POLL: Duration = Duration::from_millis(20);
 
+/// The memory that taken records count against.
+#[derive(Clone, Copy)]
+enum Memory {
+    /// The consumer's own. The function returns the account's room under a limit.
+    Share(fn(&Account, usize) -> usize),
+    Loan,
+}
+
 pub(crate) struct Feed {
     partition: i32,
     shared: Arc<Shared>,
     buffer: Arc<Mutex<Buffer>>,
     ready: Arc<Notify>,
     fetched: Account,
+    /// The fetched records beyond what `fetched` allows.
+    loan: Loan,
     stored: Account,
     /// The size of the last *stored* record (one kept in the inbox for a retry), as an estimate for
     /// the next ones.
@@ -50,6 +60,7 @@ impl Feed {
             ready: Arc::clone(ready),
             fetched: Account::open(&shared.fetched, ready),
             stored: Account::open(&shared.stored, ready),
+            loan: Loan::default(),
             stored_size: 1,
             shared,
         }
@@ -57,21 +68,32 @@ impl Feed {
 
     /// Returns up to `most` records without waiting.
     pub(crate) fn take(&mut self, most: usize) -> Vec<Record> {
-        self.take_within(most, Account::request)
+        self.take_within(most, Memory::Share(Account::request))
     }
 
     /// Like [`Self::take`], but may use all free memory.
     /// A failing batch calls it to test whether other keys fail too.
     pub(crate) fn look_ahead(&mut self, most: usize) -> Vec<Record> {
-        self.take_within(most, Account::free)
+        self.take_within(most, Memory::Share(Account::free))
     }
 
     /// Like [`Self::take`], for a scheduler whose keys are all busy.
     pub(crate) fn read_ahead(&mut self, most: usize) -> Vec<Record> {
-        self.take_within(most, Account::room_ahead)
+        let share = &self.shared.share;
+        if self.fetched.room_ahead(share.fetched()) > 0 {
+            return self.take_within(most, Memory::Share(Account::room_ahead));
+        }
+        if Loan::room(share.budget()) > 0 {
+            return self.take_within(most, Memory::Loan);
+        }
+
+        if self.has_more() {
+            self.shared.status.incidents.key_fills_memory(self.partition);
+        }
+        Vec::new()
     }
 
-    fn take_within(&mut self, most: usize, room: fn(&Account, usize) -> usize) -> Vec<Record> {
+    fn take_within(&mut self, most: usize, memory: Memory) -> Vec<Record> {
         let shared = &self.shared;
         let limit = self.shared.share.fetched();
         // A truncated log can grow past the old position again, and then holds other records there.
@@ -79,6 +101,10 @@ impl Feed {
             return Vec::new();
         }
 
+        let room = || match memory {
+            Memory::Share(room) => room(&self.fetched, limit),
+            Memory::Loan => Loan::room(shared.share.budget()),
+        };
         let mut records = Vec::new();
         let mut bytes = 0;
 
@@ -89,9 +115,7 @@ impl Feed {
             // buffer meanwhile.
             let Some(mut next) = lock(&self.buffer).lend(|next| {
                 shared.session.is_verified(next.ticket)
-                    && bytes
-                        < *granted
-                            .get_or_insert_with(|| room(&self.fetched, limit).min(BATCH_BYTES))
+                    && bytes < *granted.get_or_insert_with(|| room().min(BATCH_BYTES))
             }) else {
                 break;
             };
@@ -112,7 +136,12 @@ impl Feed {
         }
 
         let mut buffer = lock(&self.buffer);
-        self.fetched.add(bytes);
+        let mut borrowed = self.loan.borrowed();
+        match memory {
+            Memory::Share(_) => self.fetched.add(bytes),
+            Memory::Loan => borrowed += bytes,
+        }
+        self.loan.set(self.fetched.bytes(), borrowed);
         if let Some(last) = records.last() {
             shared.status.queued(self.partition, last.offset);
         }
@@ -171,16 +200,34 @@ impl Feed {
 
     /// Sets the bytes of the fetched and the stored records that the worker still has.
     pub(crate) fn holds(&mut self, fetched: usize, stored: usize) {
-        self.fetched.set(fetched);
+        // Finished records repay the loan first.
+        let borrowed = self.loan.borrowed().min(fetched.saturating_sub(self.fetched.bytes()));
+        self.fetched.set(fetched - borrowed);
+        self.loan.set(fetched - borrowed, borrowed);
         self.stored.set(stored);
+
+        // Ending the session drops the records whatever the receiver does. The next one fetches them
+        // again.
+        let Shared { share, session, status, .. } = &*self.shared;
+        if self.loan.is_recalled(share.budget()) && !session.is_ended() {
+            tracing::info!(
+                subscription = status.log.subscription,
+                bytes = borrowed,
+                "returning borrowed memory; resuming from the checkpoints"
+            );
+            session.end();
+        }
     }
 
-    /// Whether further records wait in the buffer or in the source, and the worker has used at
-    /// least half of its memory.
-    pub(crate) fn is_crowded(&self) -> bool {
+    /// Whether further records wait in the buffer or in the source.
+    fn has_more(&self) -> bool {
         let buffer = lock(&self.buffer);
-        (buffer.is_paused() || !buffer.is_empty())
-            && self.fetched.room(self.shared.share.fetched() / 2) == 0
+        buffer.is_paused() || !buffer.is_empty()
+    }
+
+    /// Whether further records wait, and the worker has used at least half of its memory.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.has_more() && self.fetched.room(self.shared.share.fetched() / 2) == 0
     }
 
     /// About how many stored records would fit.

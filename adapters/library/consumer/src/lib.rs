@@ -26,6 +26,7 @@ mod error;
 pub mod event_log;
 mod feed;
 mod filter;
+mod incidents;
 mod log;
 pub mod member;
 pub mod memory;

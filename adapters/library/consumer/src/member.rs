@@ -31,6 +31,8 @@ pub struct Member {
     pub consumer: Consumer,
     pub stores: SubscriptionStores,
     pub subscription: Arc<Subscription>,
+    /// Whether it reads another team's topic, where nothing checks the spelling of its contracts.
+    pub reads_foreign_topic: bool,
     pub status: Arc<ConsumerStatus>,
     pub observer: Option<Arc<dyn Observer>>,
     /// The consumer's running sessions (its own and a replay's), which divide its share of memory.
@@ -61,6 +63,7 @@ impl Member {
             consumer,
             stores,
             subscription: Arc::new(subscription),
+            reads_foreign_topic: false,
             observer: None,
             sessions: Arc::default(),
             start: Start::Earliest,

@@ -92,6 +92,10 @@ impl<'a> Monitor<'a> {
             // After a failed report, a second request would only wait for the store again.
             if reported.is_some() {
                 self.save_delivery_counts().await;
+                if let Some(store) = member.topic_store() {
+                    // The next round repeats what fails.
+                    let _ = member.status.incidents.save(member, store).await;
+                }
             }
 
             self.show_lag(&report);

@@ -8,8 +8,9 @@
 use crate::attach_error::AttachError;
 use crate::checkpoints::checkpointed_stamp;
 use crate::member::Member;
-use crate::source::{SourceError, TopicSource};
+use crate::source::{Commits, SourceError, TopicSource};
 use crate::start::Start;
+use application_core::inbox::ports::TopicStore;
 use application_core::inbox::ports::{IGNORES_ID_HEADER, StartState};
 use application_core::store::StoreError;
 use domain_core::topic::{LogTopic, OffsetStamp, TopicIdentity};
@@ -47,6 +48,23 @@ pub(crate) async fn start_if_new(
         source.commit_start(&first, &stamp).await?;
     }
     Ok(())
+}
+
+/// Stores how long the topic is when a new subscription finds it.
+pub(crate) async fn save_initial_ends(
+    member: &Member,
+    store: &dyn TopicStore,
+    source: &dyn TopicSource,
+    partitions: i32,
+) -> Result<(), AttachError> {
+    if !store.lacks_initial_ends(&member.topic).await? {
+        return Ok(());
+    }
+
+    let offsets = source.offsets((0..partitions).collect(), Commits::Omit).await?;
+    let end = |partition| offsets.get(&partition).map_or(0, |offsets| offsets.end);
+    let ends: Vec<_> = (0..partitions).map(end).collect();
+    Ok(store.save_initial_ends(&member.topic, &ends).await?)
 }
 
 /// Makes `latest` include the first records of a topic that does not exist yet.

@@ -237,11 +237,20 @@ fn use_case(
 ) -> Consume {
     let subscription = Arc::clone(&member.subscription);
     let session = Arc::clone(session);
+    let status = Arc::clone(&member.status);
     let is_replay = member.replay.is_some();
+    let lists_skipped = member.reads_foreign_topic;
     let reader = move |record| {
         let reading = subscription.read(record);
-        if matches!(reading, Reading::NotSubscribed(_)) && !is_replay {
-            session.filtered.fetch_add(1, Ordering::Relaxed);
+        match &reading {
+            Reading::NotSubscribed(record) if !is_replay => {
+                session.filtered.fetch_add(1, Ordering::Relaxed);
+                if lists_skipped {
+                    status.incidents.record_skipped(|| subscription.type_name(record));
+                }
+            }
+            Reading::Event(_) => status.incidents.record_matched(),
+            _ => {}
         }
         reading
     };

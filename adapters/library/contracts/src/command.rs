@@ -211,6 +211,16 @@ pub fn list(folder: &Path) -> Result<Vec<ListedVersion>, Findings> {
 /// # Errors
 /// Lists every problem in every contract.
 pub fn check(folder: &Path, rules: Option<EncodingRules>) -> Result<String, Findings> {
+    check_beside(folder, rules, &[])
+}
+
+/// Like [`check`], without the compatibility of the `published` versions (`NAME.vN`), which can no
+/// longer change.
+pub fn check_beside(
+    folder: &Path,
+    rules: Option<EncodingRules>,
+    published: &[String],
+) -> Result<String, Findings> {
     let contracts = load(folder)?;
     let lock = Lock::read(folder)?;
     let changed =
@@ -220,7 +230,8 @@ pub fn check(folder: &Path, rules: Option<EncodingRules>) -> Result<String, Find
     let report = contracts.iter().map(|contract| {
         let stem = contract.stem();
         let status = if lock.has(&stem) { "locked" } else { "not locked yet" };
-        let verdicts = verdicts.get(&stem).into_iter().flatten();
+        let verdicts =
+            verdicts.get(&stem).filter(|_| !published.contains(&stem)).into_iter().flatten();
         let compatibility: String = verdicts.map(|verdict| format!("\n  {verdict}")).collect();
         format!("{stem} → {}: {status}{compatibility}", contract.destination)
     });
@@ -276,7 +287,7 @@ pub fn require_compatibility(
 }
 
 /// The versions that are not compatible with their predecessor, each with the verdicts that
-/// [`check_with`] prints for that.
+/// [`check`] prints for that.
 ///
 /// # Errors
 /// A registry schema cannot be read.

@@ -60,16 +60,18 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
         payload: &'a RawValue,
     }
 
-    let refused = |error: serde_json::Error| {
-        Findings::from(format!("the envelope is not strict JSON: {error}"))
-    };
+    let refused = |error: json::Error| Findings::from(format!("the envelope is {error}"));
     let Value::Object(members) = json::read(document, MAXIMUM_DEPTH + 1).map_err(refused)? else {
         return Err("the envelope is not a JSON object".to_owned().into());
     };
     if !members.get("payload").is_some_and(Value::is_object) {
         return Err("/payload: is required and must be an object".to_owned().into());
     }
-    let payload = serde_json::from_slice::<Split<'_>>(document).map_err(refused)?.payload.get();
+    let payload = serde_json::from_slice::<Split<'_>>(document)
+        .map_err(json::Error::Invalid)
+        .map_err(refused)?
+        .payload
+        .get();
 
     let mut envelope = Members::new("", members);
     envelope.number("envelopeVersion", |version| {

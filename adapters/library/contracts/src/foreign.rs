@@ -287,7 +287,7 @@ impl Mapping {
     }
 
     /// A record's event type, if any type is mapped.
-    fn type_of<'a>(&self, captured: &Captured<'a>) -> Option<Cow<'a, [u8]>> {
+    pub(crate) fn type_of<'a>(&self, captured: &Captured<'a>) -> Option<Cow<'a, [u8]>> {
         if self.types.is_empty() {
             return None;
         }

@@ -66,6 +66,17 @@ impl Subscription {
         }
     }
 
+    /// The event type that a record's producer gave it, or else the contract that it maps to.
+    pub fn type_name(&self, record: &Record) -> Option<String> {
+        let foreign =
+            record.captured().and_then(|captured| match self.mapping.type_of(&captured) {
+                Some(name) => Some(String::from_utf8_lossy(&name).into_owned()),
+                None if record.headers.contract_id.is_some() => None,
+                None => Some(self.mapping.contract_of(&captured, false).ok()??.0.to_string()),
+            });
+        foreign.or_else(|| record.headers.contract_id.clone())
+    }
+
     /// Gives a record its final content and id, or returns `None` if its type is filtered out.
     /// Repeating it changes nothing.
     fn resolve(&self, record: &mut Record) -> Result<Option<Preparation>, DecodeError> {
@@ -399,7 +410,7 @@ impl Subscription {
             (Some(payload), _) => payload,
             (None, "") => Value::Object(serde_json::Map::new()),
             (None, text) => json::read(text.as_bytes(), MAXIMUM_DEPTH)
-                .map_err(|error| unreadable(format!("the payload is not strict JSON: {error}")))?,
+                .map_err(|error| unreadable(format!("the payload is {error}")))?,
         };
         check(&payload)
             .map_err(|findings| Trouble::new(TroubleClass::InvalidPayload, findings.to_string()))

@@ -15,13 +15,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The errors of a request for which no connection was open.
 const UNCONNECTED: [Code; 3] = [Code::BrokerTransportFailure, Code::AllBrokersDown, Code::Resolve];
-/// librdkafka's guess when a broker ends a new connection that has no login.
-const NEEDS_LOGIN: &str = "broker might require SASL authentication";
+/// A broker that needs a login ends a connection without one at its first request, within this time.
+const FIRST_REQUEST_MILLIS: u64 = 2_000;
 
 /// The failed connections of one client.
 #[derive(Debug)]
 pub struct ConnectionLog {
     listed: Vec<String>,
+    has_sasl_login: bool,
     state: Mutex<State>,
 }
 
@@ -40,7 +41,9 @@ impl ConnectionLog {
     /// Prepares the log of a client that is about to be created from `config`.
     pub(crate) fn new(connection: &Connection, config: &mut ClientConfig) -> Self {
         config.set("debug", "broker").set_log_level(RDKafkaLogLevel::Debug);
-        Self { listed: connection.brokers.clone(), state: Mutex::default() }
+        let protocol = config.get("security.protocol").unwrap_or_default();
+        let has_sasl_login = protocol.to_ascii_lowercase().starts_with("sasl");
+        Self { listed: connection.brokers.clone(), has_sasl_login, state: Mutex::default() }
     }
 
     pub(crate) fn record(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
@@ -67,15 +70,17 @@ impl ConnectionLog {
                 }
 
                 // A broker that crashes just after a client has connected looks the same, once.
-                if !text.contains(NEEDS_LOGIN) {
+                let diagnosis = if !self.has_sasl_login && is_dropped_at_once(text) {
+                    let is_repeated = !state.suspects.insert(address.to_owned());
+                    let cause = "the broker closed the connection, and may require a login";
+                    is_repeated.then(|| self.diagnosis(Step::Login, address, cause))
+                } else {
                     state.suspects.remove(address);
-                } else if state.suspects.insert(address.to_owned()) {
-                    return;
-                }
+                    failed_step(text).map(|step| self.diagnosis(step, address, cause(text)))
+                };
 
-                if let Some(step) = failed_step(text) {
+                if let Some(diagnosis) = diagnosis {
                     let ip = state.dialled.remove(address).unwrap_or_default();
-                    let diagnosis = self.diagnosis(step, address, text);
                     state.failures.insert((address.to_owned(), ip), diagnosis);
                 }
             }
@@ -106,7 +111,7 @@ impl ConnectionLog {
         };
 
         let Some((address, text)) = split_line(message) else { return Some(refusal) };
-        let reason = self.diagnosis(step, address, text).to_string();
+        let reason = self.diagnosis(step, address, cause(text)).to_string();
         Some(Failure::new(refusal.certainty, refusal.class, reason))
     }
 
@@ -121,10 +126,10 @@ impl ConnectionLog {
         failures.max_by_key(|failure| (failure.is_advertised(), failure.step())).cloned()
     }
 
-    fn diagnosis(&self, step: Step, address: &str, text: &str) -> Diagnosis {
+    fn diagnosis(&self, step: Step, address: &str, cause: &str) -> Diagnosis {
         let normal = |address: &str| address.replace(['[', ']'], "").to_ascii_lowercase();
         let is_listed = self.listed.iter().any(|listed| normal(listed) == normal(address));
-        Diagnosis::new(Service::Kafka, step, address, cause(text)).advertised(!is_listed)
+        Diagnosis::new(Service::Kafka, step, address, cause).advertised(!is_listed)
     }
 }
 
@@ -151,12 +156,20 @@ fn phase(text: &str) -> &str {
     state.split([')', ',']).next().unwrap_or_default()
 }
 
+/// Whether the broker ended a connection just after it was established.
+fn is_dropped_at_once(text: &str) -> bool {
+    let after = text.rsplit_once("(after ").and_then(|(_, rest)| rest.split_once("ms in state "));
+    let millis = after.and_then(|(millis, _)| millis.parse::<u64>().ok());
+    text.starts_with("Disconnected")
+        && phase(text) == "UP"
+        && millis.is_some_and(|millis| millis < FIRST_REQUEST_MILLIS)
+}
+
 /// `None` for a connection that the client closed, or that had been working.
 fn failed_step(text: &str) -> Option<Step> {
     match phase(text) {
         _ if text.contains("(_DESTROY") => None,
         _ if text.starts_with("Failed to resolve") => Some(Step::NameLookup),
-        _ if text.contains(NEEDS_LOGIN) => Some(Step::Login),
         "TRY_CONNECT" | "CONNECT" => Some(Step::Connection),
         "SSL_HANDSHAKE" => Some(Step::Tls),
         "APIVERSION_QUERY" => Some(Step::Protocol),
@@ -179,9 +192,7 @@ fn cause(text: &str) -> &str {
         };
     }
 
-    if text.contains(NEEDS_LOGIN) {
-        "the broker closed the connection, and may require a login"
-    } else if let Some((_, reason)) = text.split_once("SSL routines::") {
+    if let Some((_, reason)) = text.split_once("SSL routines::") {
         reason.split([':', ',']).next().unwrap_or(reason)
     } else if text.starts_with("Disconnected") {
         "the server closed the connection"
@@ -234,9 +245,8 @@ mod tests {
 
     #[test]
     fn suspects_a_missing_login_only_if_the_disconnect_repeats() {
-        let text = format!("Disconnected: {NEEDS_LOGIN} (after 3ms in state UP) (_TRANSPORT)");
-        let (closed, up) =
-            (("FAIL", text.as_str()), ("STATE", "Broker changed state CONNECT -> UP"));
+        let text = "@@REAL@@";
+        let (closed, up) = (("FAIL", text), ("STATE", "Broker changed state CONNECT -> UP"));
         let step = |lines: &[_]| log_of(lines).failure().map(|failure| failure.step());
 
         assert_eq!(step(&[up, closed]), None);

@@ -122,12 +122,20 @@ impl<'a> Node<'a> {
     pub(crate) fn resolved(&self) -> Result<Self, String> {
         let mut here = self.clone();
         for _ in 0..LONGEST_CHAIN {
-            let Some(reference) = reference(here.value) else {
-                return Ok(here);
+            here = match (reference(here.value), here.wrapped_schema()) {
+                (Some(reference), _) => here.target(reference)?,
+                (None, Some(schema)) => schema,
+                (None, None) => return Ok(here),
             };
-            here = here.target(reference)?;
         }
         Err(CYCLE_MESSAGE.to_owned())
+    }
+
+    /// The JSON Schema in a Multi Format Schema Object, which AsyncAPI allows in place of a schema.
+    pub(crate) fn wrapped_schema(&self) -> Option<Self> {
+        let format = self.value.get("schemaFormat")?.as_str()?;
+        let known = ["application/vnd.aai.asyncapi", "application/schema+"];
+        self.member("schema").filter(|_| known.iter().any(|known| format.starts_with(known)))
     }
 
     /// Follows one reference from this location.

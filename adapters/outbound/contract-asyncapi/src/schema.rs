@@ -266,11 +266,7 @@ pub(crate) fn headers<'a>(message: &Node<'a>) -> Vec<Node<'a>> {
 
 /// The schema of a message's payload.
 pub(crate) fn payload<'a>(message: &Node<'a>) -> Option<Node<'a>> {
-    let payload = message.get("payload")?;
-    match payload.value.get("schemaFormat") {
-        Some(_) => payload.get("schema"),
-        None => Some(payload),
-    }
+    message.get("payload")
 }
 
 /// READ_SCHEMA for one application and all schemas that it uses.
@@ -331,10 +327,9 @@ fn check_keywords<'a>(
                 continue;
             }
 
-            if let Some(format) = node.text("schemaFormat") {
-                let known = ["application/vnd.aai.asyncapi", "application/schema+"];
-                if known.iter().any(|known| format.starts_with(known)) {
-                    left.extend(node.member("schema"));
+            if node.value.get("schemaFormat").is_some_and(Value::is_string) {
+                if let Some(schema) = node.wrapped_schema() {
+                    left.push(schema);
                 } else {
                     let reason =
                         "Only JSON Schema is supported; describe the payload with JSON Schema.";

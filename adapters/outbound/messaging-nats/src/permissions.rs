@@ -1,8 +1,9 @@
 //! Recognizes denied publishes.
 //! The server reports one as an error of the connection, and the request times out.
 
-use async_nats::{Client, HeaderMap, ServerError};
+use async_nats::{Client, HeaderMap, ServerError, SubscribeError};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -13,18 +14,29 @@ const QUIET: Duration = Duration::from_secs(60);
 /// permission.
 const RESERVED_REPLY: &str = "_R_.countersign-preflight";
 
+/// The end of a subject to which no server accepts a subscription, because `>` must be last.
+const MALFORMED: &str = ">.countersign-barrier";
+/// The server's answer to that subscription, unless it is denied.
+const INVALID_SUBJECT: &str = "Invalid Subject";
+
 /// The server's recent errors, each with the time of its latest occurrence.
 #[derive(Clone, Default)]
-pub(crate) struct ServerErrors(watch::Sender<HashMap<String, Instant>>);
+pub(crate) struct ServerErrors {
+    recent: watch::Sender<HashMap<String, Instant>>,
+    /// When the last barrier that was passed had started.
+    barrier: Arc<tokio::sync::Mutex<Option<Instant>>>,
+}
 
 impl ServerErrors {
     /// Logs an error unless it is a repetition.
     pub(crate) fn record(&self, error: &ServerError) {
         let error = error.to_string();
-        self.0.send_modify(|recent| {
+        self.recent.send_modify(|recent| {
             recent.retain(|_, at| at.elapsed() < QUIET);
             // An executor can do without STREAM.INFO, and a relay reports that denial itself.
-            let is_probe = error.contains(RESERVED_REPLY) || error.contains(".STREAM.INFO.");
+            let is_probe = [RESERVED_REPLY, MALFORMED, INVALID_SUBJECT, ".STREAM.INFO."]
+                .iter()
+                .any(|text| error.contains(text));
             if !recent.contains_key(&error) && !is_probe {
                 tracing::warn!(%error, "the NATS server reported an error");
             }
@@ -33,13 +45,42 @@ impl ServerErrors {
     }
 
     pub(crate) fn denied_publish(&self, subject: &str, since: Instant) -> bool {
-        mentions(&self.0.borrow(), &denial(subject), since)
+        mentions(&self.recent.borrow(), &denial(subject), since)
+    }
+
+    /// Completes once the server has denied a publish to the subject since this time.
+    pub(crate) async fn denial_since(&self, subject: &str, since: Instant) {
+        let denial = denial(subject);
+        drop(self.recent.subscribe().wait_for(|recent| mentions(recent, &denial, since)).await);
+    }
+
+    /// Completes once every error about the messages that were queued before the call is recorded.
+    ///
+    /// The client's `flush` does not wait for the server, and its errors arrive through a queue of
+    /// their own. So this provokes a harmless error, which comes through that queue after them.
+    pub(crate) async fn barrier(&self, client: &Client) -> Result<(), SubscribeError> {
+        let called = Instant::now();
+        let mut last = self.barrier.lock().await;
+        if last.is_some_and(|started| started > called) {
+            return Ok(());
+        }
+
+        let started = Instant::now();
+        let mut errors = self.recent.subscribe();
+        let _rejected = client.subscribe(format!("_INBOX.{MALFORMED}")).await?;
+        let answered = errors.wait_for(|recent| {
+            mentions(recent, INVALID_SUBJECT, started) || mentions(recent, MALFORMED, started)
+        });
+        drop(answered.await);
+
+        *last = Some(started);
+        Ok(())
     }
 
     /// Completes once the server has denied a publish to the subject within the last minute.
     pub(crate) async fn recent_denial(&self, subject: &str) {
         let denial = denial(subject);
-        let mut errors = self.0.subscribe();
+        let mut errors = self.recent.subscribe();
         let denied = errors.wait_for(|recent| {
             recent.iter().any(|(error, at)| at.elapsed() < QUIET && error.contains(&denial))
         });
@@ -62,7 +103,7 @@ impl ServerErrors {
         let mut headers = HeaderMap::new();
         headers.insert("Nats-Expected-Stream", RESERVED_REPLY);
 
-        let mut errors = self.0.subscribe();
+        let mut errors = self.recent.subscribe();
         let probe = async {
             let sent = client.publish_with_reply_and_headers(
                 subject.to_owned(),

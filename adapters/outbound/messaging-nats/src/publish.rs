@@ -6,6 +6,7 @@
 use crate::Connection;
 use async_nats::{Message, Request, RequestErrorKind};
 use std::time::Duration;
+use std::time::Instant;
 use tokio::time::timeout;
 
 /// How long the server has to acknowledge a message or answer an API request.
@@ -26,15 +27,24 @@ pub(crate) enum Failure {
 }
 
 impl Connection {
-    /// Publishes with Core NATS and waits until the message is written to the socket.
+    /// Publishes with Core NATS, and waits until the server has accepted or denied the message.
     pub(crate) async fn send(&self, subject: &str, payload: Vec<u8>) -> Result<(), Failure> {
         self.require_connected().await?;
+        let started = Instant::now();
         let sent = async {
             let queued = self.client.publish(subject.to_owned(), payload.into()).await;
             queued.map_err(|error| Failure::Refused(error.to_string()))?;
-            self.client.flush().await.map_err(|error| Failure::Unknown(error.to_string()))
+            self.errors
+                .barrier(&self.client)
+                .await
+                .map_err(|error| Failure::Unknown(error.to_string()))
         };
-        timeout(TIMEOUT, sent).await.map_err(|_| timed_out())?
+        let sent = timeout(TIMEOUT, sent).await;
+
+        if self.errors.denied_publish(subject, started) {
+            return Err(Failure::Refused(denied(subject)));
+        }
+        sent.map_err(|_| timed_out())?
     }
 
     /// Sends a request and returns the first response's payload.
@@ -80,4 +90,8 @@ pub(crate) fn timed_out() -> Failure {
     Failure::Unknown(
         "no response in time; check the connection and the user's permissions".to_owned(),
     )
+}
+
+pub(crate) fn denied(subject: &str) -> String {
+    format!("the NATS user may not publish to {subject}; grant that permission")
 }

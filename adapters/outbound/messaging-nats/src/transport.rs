@@ -4,7 +4,7 @@
 
 use crate::Connection;
 use crate::acknowledgement::PublishAck;
-use crate::publish::{Failure, TIMEOUT};
+use crate::publish::{Failure, TIMEOUT, denied};
 use crate::subscription::{CoreSubscription, PullSubscription};
 use application_core::Cause;
 use application_core::nats::definition::Consumer;
@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use std::time::Instant;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -105,10 +106,15 @@ impl Transport for Connection {
 
     async fn request(&self, subject: &str, payload: &[u8], timeout: Duration) -> Response {
         let request = Request::new().payload(payload.to_vec().into());
-        match self
-            .first_response(subject, request, timeout, "no responder subscribes to the subject")
-            .await
-        {
+        let absent = "no responder subscribes to the subject";
+        // The server does not answer a denied request.
+        let answer = tokio::select! {
+            biased;
+            answer = self.first_response(subject, request, timeout, absent) => answer,
+            () = self.errors.denial_since(subject, Instant::now()) => Err(Failure::Refused(denied(subject))),
+        };
+
+        match answer {
             Ok(message) => response(subject, message),
             Err(Failure::Refused(reason)) => Response::Refused(reason),
             Err(Failure::Unknown(reason)) => Response::Unknown(reason),

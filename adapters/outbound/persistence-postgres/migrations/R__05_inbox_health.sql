@@ -3,7 +3,7 @@
 -- Entry points, and their callers:
 -- - `subscription_health`: the status, and the relay's subscription check.
 -- - `inbox_failed_record`: the lists of the operator API.
--- - `note_incident`: a member.
+-- - `note_incident` and `save_initial_ends`: a member.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
@@ -33,11 +33,13 @@ SELECT listed_as_held AS is_held, cause, consumer_id, effect_generation, topic, 
         SELECT false, coalesce('HTTP_' || last_status, 'HANDLER_FAILED'), * FROM inbox_stored_record
          WHERE is_retrying) AS h;
 
--- Returns whether an incident is still shown. A dead letter is shown for an hour. Members repeat any other incident
--- every five minutes while it lasts, so it ends after 15. `abs` allows for a clock that was set back.
+-- Returns whether an incident is still shown. A dead letter is shown for an hour, and NOTHING_MATCHED until a member
+-- ends it. Members repeat the others while they last, so those end soon after their process. `abs` allows for a clock
+-- that was set back.
 CREATE OR REPLACE FUNCTION is_current_incident(code text, noted_at timestamptz) RETURNS boolean LANGUAGE sql STABLE
-    RETURN abs(extract(epoch FROM statement_timestamp() - noted_at))
-           < CASE code WHEN 'DEAD_LETTER' THEN 3600 ELSE 900 END;
+    RETURN code = 'NOTHING_MATCHED'
+        OR abs(extract(epoch FROM statement_timestamp() - noted_at))
+           < CASE code WHEN 'DEAD_LETTER' THEN 3600 WHEN 'SLOW_KEY' THEN 90 ELSE 900 END;
 
 -- Records an occurrence of the incident with the code `problem`, or with a null `description` its end. The count starts
 -- again if the previous occurrence is no longer shown.
@@ -131,6 +133,38 @@ BEGIN
              ORDER BY applied_at LIMIT 3 * failing + 1) AS counted;
 END $$;
 
+-- Saves the end offset that each partition has when a subscription first reads its topic.
+CREATE OR REPLACE FUNCTION save_initial_ends(consumer text, topic_name text, ends bigint[]) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    UPDATE inbox_subscription SET initial_ends = ends
+     WHERE (consumer_id, topic) = (consumer, topic_name) AND initial_ends IS NULL
+$$;
+
+-- Returns a running subscription's partitions that have unread records. One `is_initial` while it has some from before
+-- the subscription was created. A reset or a new topic makes those offsets meaningless.
+CREATE OR REPLACE FUNCTION unread_ranges(consumer text) RETURNS json LANGUAGE sql STABLE
+AS $$
+    SELECT coalesce(json_agg(json_build_object(
+               'partition', p.partition, 'next', p.next_offset, 'end', p.end_offset,
+               'is_initial', (p.next_offset < s.initial_ends[p.partition + 1]
+                              AND s.reset_revision = 0 AND s.replaced_topic_ids = '{}') IS TRUE)), '[]')
+      FROM inbox_subscription s JOIN inbox_partition p USING (consumer_id, topic)
+     WHERE s.consumer_id = consumer AND s.moved_to IS NULL AND p.next_offset < p.end_offset
+       AND p.reported_at > statement_timestamp() - interval '1 minute'
+$$;
+
+-- Returns a subscription's current incidents. A change of its contracts outdates NOTHING_MATCHED.
+CREATE OR REPLACE FUNCTION current_incidents(consumer text) RETURNS json LANGUAGE sql STABLE
+AS $$
+    SELECT coalesce(json_agg(json_build_object('code', code, 'detail', detail, 'occurrences', occurrences)
+                             ORDER BY code), '[]')
+      FROM inbox_incident
+     WHERE consumer_id = consumer AND is_current_incident(code, noted_at)
+       AND (code <> 'NOTHING_MATCHED'
+            OR noted_at > ALL (SELECT first_seen_at FROM inbox_filter f WHERE f.consumer_id = consumer))
+$$;
+
 -- Returns a JSON array with the measurements of each subscription. The Rust type
 -- `application_core::health::SubscriptionHealth` compares them with the alert thresholds. A failing key is one with an
 -- alerting record that blames the receiver.
@@ -172,9 +206,8 @@ AS $$
                'stalls', reported.kinds,
                'recent_failing', traffic.failing,
                'recent_applied', traffic.applied,
-               'incidents', ARRAY(SELECT json_build_object('code', code, 'detail', detail, 'occurrences', occurrences)
-                                    FROM inbox_incident
-                                   WHERE consumer_id = name AND is_current_incident(code, noted_at) ORDER BY code)
+               'unread', unread_ranges(name),
+               'incidents', current_incidents(name)
            ) ORDER BY name), '[]')
       FROM subscription
       LEFT JOIN held ON held.consumer_id = name

@@ -1,10 +1,12 @@
--- Protects the subscriptions of a log when their destination changes its broker, and when the database is copied.
+-- Protects the subscriptions of a log when their destination changes its broker, and when the database is copied or
+-- loses commits.
 --
 -- Entry points, and their callers:
 -- - `broker_obstacle` and `leave_log`: `publish_binding`, which binds a destination to a topic.
 -- - `take_over_subscription`: a starting subscription.
 -- - `pause_log_readers`: `countersign outbox detach`.
 -- - `pause_copied_subscriptions`: a starting `serve` of 0.1.9.
+-- - `record_lost_events`: a subscription, whenever it starts to read again.
 -- - `unread_events`: also the status.
 --
 -- Terms:
@@ -143,3 +145,37 @@ AS $$
     SELECT pause_log_readers(configured, 'the database is a restored dump or a copy')
       FROM outbox_served_instance WHERE substring(instance FROM '/(.*)') <> database_objects()
 $$;
+
+-- Takes the events that a subscription's receiver has recently accepted, and finds those that a failover or a restore
+-- has lost. Reconciliation then lists them as UNEXPLAINED, as it does with the records of a Kafka topic. Returns how
+-- many are new, and audits them. The arrays have one element for each event, and `logged_millis` has Unix milliseconds.
+--
+-- Retention also deletes events, but only those before `expired_before`, and it leaves the subscription's inbox row.
+-- The tests of an application empty a development database.
+CREATE OR REPLACE FUNCTION record_lost_events(consumer text, name text, ids text[], tenants text[], offsets bigint[],
+                                              logged_millis bigint[])
+    RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    lost bigint;
+BEGIN
+    INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset)
+    SELECT 0, name, '', 'UNEXPLAINED', e.id, '@' || name, 0, e.record_offset
+      FROM unnest(ids, tenants, offsets, logged_millis) AS e (id, tenant, record_offset, millis)
+     WHERE NOT EXISTS (TABLE outbox_development)
+       AND e.millis >= (SELECT extract(epoch FROM expired_before) * 1000 FROM outbox_reconciliation)
+       AND NOT explains_record(e.id, fingerprint => NULL)
+       AND NOT EXISTS (SELECT FROM inbox_consumption c
+                        WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
+                            = (consumer COLLATE "C", 0, e.tenant COLLATE "C", e.id COLLATE "C") OFFSET 0)
+        ON CONFLICT DO NOTHING;
+    GET DIAGNOSTICS lost = ROW_COUNT;
+
+    IF lost > 0 THEN
+        INSERT INTO outbox_audit (operator, act, subject, reason, details)
+        VALUES ('system:reconciliation', 'lose_delivered_events', name,
+                'the database has lost events that were delivered, as in a failover or a restore',
+                json_build_object('subscription', consumer, 'events', lost));
+    END IF;
+    RETURN lost;
+END $$;

@@ -187,6 +187,52 @@ BEGIN
         ON CONFLICT DO NOTHING;
 END $$;
 
+-- Returns a number that changes whenever a subscription's checkpoints or stored records do.
+CREATE OR REPLACE FUNCTION subscription_progress(consumer text) RETURNS numeric
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN (SELECT coalesce(sum(next_offset), 0) FROM inbox_partition WHERE consumer_id = consumer COLLATE "C")
+         + (SELECT coalesce(sum(changes), 0) FROM inbox_hold_count WHERE consumer_id = consumer COLLATE "C");
+END $$;
+
+-- Rechecks the next of a subscription's events in transit, and examines `new_events`. The list rotates: the rechecked
+-- events leave its front, and those that are still in transit join its end.
+--
+-- Some verdicts follow a few seconds after the subscription's last move, so all events get several passes. If it has
+-- still not moved, as during a pause, each step then rechecks only a sample. That notices other changes, such as an
+-- erasure or a replaced topic, which then have all of them rechecked.
+CREATE OR REPLACE FUNCTION recheck_consumption(INOUT account outbox_account, compacted boolean, new_events bigint[],
+                                               most integer)
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    passes      CONSTANT integer := 3;
+    sample_size CONSTANT integer := 20;
+    progress    numeric := subscription_progress(account.consumer_id);
+    awaited     integer := cardinality(account.in_transit);
+    rechecked   bigint[];
+BEGIN
+    IF progress IS DISTINCT FROM account.progress THEN
+        account.progress := progress;
+        account.unmoved := 0;
+    END IF;
+
+    IF account.unmoved >= passes * awaited THEN
+        most := least(most, sample_size);
+    END IF;
+    rechecked := account.in_transit[:most];
+    account.in_transit := account.in_transit[cardinality(rechecked) + 1:];
+    account := examine_consumption(account, compacted, rechecked || new_events);
+
+    IF positions_except(rechecked, account.in_transit) = '{}' THEN
+        account.unmoved := least(account.unmoved + cardinality(rechecked) + passes * cardinality(new_events),
+                                 passes * cardinality(account.in_transit));
+    ELSE
+        account.unmoved := 0;
+    END IF;
+END $$;
+
 -- Examines up to `most` of an account's events in transit, and as many new ones below `bound`.
 CREATE OR REPLACE FUNCTION advance_account(INOUT account outbox_account, bound bigint, compacted boolean, most integer)
     LANGUAGE plpgsql SET search_path FROM CURRENT
@@ -196,7 +242,7 @@ DECLARE
     is_full         boolean := cardinality(account.in_transit) >= in_transit_limit();
     old_watermark   bigint := account.checked_below;
     contract_ids    text[] := ARRAY(SELECT contract_id FROM outbox_contract WHERE destination = account.destination);
-    rechecked       bigint[] := account.in_transit[:most];
+    rechecked       bigint[];
     new_events      bigint[];
 BEGIN
     -- A full account of a subscription that no process serves cannot change.
@@ -234,11 +280,12 @@ BEGIN
              WHERE outbox_lane.destination = account.destination));
     END IF;
 
-    -- The list rotates: the rechecked events leave its front, and those that are still in transit join its end.
-    account.in_transit := account.in_transit[most + 1:];
     IF is_subscription THEN
-        account := examine_consumption(account, compacted, rechecked || new_events);
+        account := recheck_consumption(account, compacted, new_events, most);
     ELSE
+        -- This list rotates in the same way.
+        rechecked := account.in_transit[:most];
+        account.in_transit := account.in_transit[most + 1:];
         account := examine_publication(account, rechecked || new_events);
     END IF;
 END $$;
@@ -252,11 +299,12 @@ BEGIN
        SET (checked_below, in_transit, rechecked_to, undecidable,
             closed_below, closing_below, writers, server, incarnation,
             report_id, topic_checked_at, former_topics, lane_ends, advanced_at,
-            unexplained_to, log_starts, lost_start, followed_at)
+            unexplained_to, log_starts, lost_start, followed_at, progress, unmoved)
          = (account.checked_below, account.in_transit, account.rechecked_to, account.undecidable,
             account.closed_below, account.closing_below, account.writers, account.server, account.incarnation,
             account.report_id, account.topic_checked_at, account.former_topics, account.lane_ends, account.advanced_at,
-            account.unexplained_to, account.log_starts, account.lost_start, account.followed_at)
+            account.unexplained_to, account.log_starts, account.lost_start, account.followed_at,
+            account.progress, account.unmoved)
      WHERE (a.destination, a.consumer_id) = (account.destination, account.consumer_id);
 END $$;
 

@@ -184,6 +184,19 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Returns whether the 8 KiB pages of a table's partial index have quadrupled since it was analyzed. It does not wait
+-- for a table that is locked.
+CREATE OR REPLACE FUNCTION has_grown_index(relation regclass) RETURNS boolean
+    LANGUAGE plpgsql SET search_path FROM CURRENT SET lock_timeout = '10ms'
+AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM pg_index i WHERE i.indrelid = relation AND i.indpred IS NOT NULL
+                      AND pg_relation_size(i.indexrelid) / 8192
+                          > (SELECT 4 * relpages::bigint FROM pg_class WHERE oid = i.indexrelid));
+EXCEPTION WHEN lock_not_available THEN
+    RETURN false;
+END $$;
+
 -- Analyzes the tables that have outgrown their statistics, for about a second. The planner takes a table or partial
 -- index that was empty at its last analysis to be empty at any size, and scans all of it once per row of a join.
 -- Autovacuum corrects that a minute later at best. A table that was never analyzed is planned by its size, and the
@@ -203,13 +216,9 @@ BEGIN
            AND pg_stat_get_mod_since_analyze(d.objid) > 200 AND c.relkind = 'r' AND NOT c.relispartition
            AND c.reltuples >= 0
     LOOP
-        -- Analyze it if its rows, or the 8 KiB pages of a partial index, have quadrupled.
+        -- Analyze it if its rows or a partial index have quadrupled.
         -- The row count notices a table that refills its free pages.
-        IF pg_stat_get_live_tuples(changed.name) > 4 * changed.reltuples + 200 OR EXISTS (
-            SELECT FROM pg_index i WHERE i.indrelid = changed.name AND i.indpred IS NOT NULL
-               AND pg_relation_size(i.indexrelid) / 8192
-                   > (SELECT 4 * relpages::bigint FROM pg_class WHERE oid = i.indexrelid)
-        ) THEN
+        IF pg_stat_get_live_tuples(changed.name) > 4 * changed.reltuples + 200 OR has_grown_index(changed.name) THEN
             EXECUTE format('ANALYZE (SKIP_LOCKED) %s', changed.name);
             EXIT WHEN clock_timestamp() > deadline;
         END IF;

@@ -157,3 +157,16 @@ AS $$
                        sensitivity, retired_reason IS NOT NULL AS retired
                   FROM outbox_contract c LEFT JOIN outbox_route USING (contract_id, payload_version)) AS c))
 $$;
+
+-- Returns the size of a table with its indexes and TOAST data. While the table is locked, as by VACUUM FULL, it returns
+-- the size at the last VACUUM or ANALYZE instead of waiting.
+CREATE OR REPLACE FUNCTION table_bytes(relation oid) RETURNS bigint
+    LANGUAGE plpgsql SET search_path FROM CURRENT SET lock_timeout = '10ms'
+AS $$
+BEGIN
+    RETURN pg_total_relation_size(relation);
+EXCEPTION WHEN lock_not_available THEN
+    RETURN (WITH heap AS (SELECT unnest(ARRAY[oid, reltoastrelid]) AS oid FROM pg_class WHERE oid = relation)
+            SELECT sum(relpages) * current_setting('block_size')::bigint FROM pg_class
+             WHERE oid IN (TABLE heap UNION ALL SELECT indexrelid FROM pg_index WHERE indrelid IN (TABLE heap)));
+END $$;

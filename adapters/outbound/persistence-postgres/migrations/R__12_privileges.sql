@@ -209,8 +209,10 @@ GRANT SELECT ON inbox_pause, inbox_stored_record TO countersign_consumer, counte
 -- Locking a row through the view needs the privilege to update a column.
 GRANT UPDATE (retry_at) ON inbox_stored_record TO countersign_operator;
 GRANT SELECT ON inbox_failed_record TO countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION subscription_health, stall_kind TO countersign_relay, countersign_reader, countersign_operator;
-GRANT EXECUTE ON FUNCTION note_incident, change_group_prefix, enter_default_group TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION subscription_health, stall_kind
+   TO countersign_relay, countersign_reader, countersign_operator;
+GRANT EXECUTE ON FUNCTION note_incident, save_initial_ends, change_group_prefix, enter_default_group
+   TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION save_delivery_counts TO countersign_consumer;
 GRANT SELECT ON inbox_delivery_count TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record, skip_record TO countersign_operator;
@@ -354,8 +356,11 @@ GRANT EXECUTE ON FUNCTION is_retired TO countersign_relay, countersign_reader, c
 
 -- Logs of destinations whose broker is PostgreSQL. Only the relay, which reads payloads anyway, may read one.
 GRANT EXECUTE ON FUNCTION log_batch, log_end, read_log, log_offset_at, log_retention, lease_log, release_log,
-    log_position, pause_copied_subscriptions
+    log_position, pause_copied_subscriptions, record_lost_events
    TO countersign_relay;
 GRANT EXECUTE ON FUNCTION is_log TO countersign_relay, countersign_consumer, countersign_operator;
 GRANT EXECUTE ON FUNCTION take_over_subscription, leave_topic TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION leave_log TO countersign_operator;
+
+-- The size of the tables.
+GRANT EXECUTE ON FUNCTION table_bytes TO countersign_relay, countersign_operator, countersign_reader;

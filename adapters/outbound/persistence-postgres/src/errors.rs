@@ -6,7 +6,7 @@
 use application_core::Cause;
 use application_core::debezium::cutover::Conflict;
 use application_core::operator::ports::InvalidData;
-use application_core::store::StoreError;
+use application_core::store::{LockWait, StoreError};
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 
 pub(crate) type Result<T, E = Fault> = std::result::Result<T, E>;
@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     Pooled(String),
     /// The database is unavailable or timed out. Nothing was committed.
     Unavailable(String),
+    /// A statement timed out while it waited for a lock. Nothing was committed.
+    Locked,
     /// `COMMIT` was not confirmed, so the transaction may or may not have committed.
     Unknown(String),
     /// The request or the stored data is invalid. A retry will not help.
@@ -127,6 +129,7 @@ impl From<sqlx::Error> for Fault {
             // different parameters.
             ("26000" | "42P05" | "08P01" | "22P03", _) => Self::Pooled(what),
             ("3F000" | "42P01" | "42703" | "42883" | "CS004", _) => Self::Unready(what),
+            ("55P03", _) => Self::Locked,
             ("42501", _) => Self::Denied(describe(&error)),
             ("CS010", _) => Self::Cutover(answer.message().to_owned()),
             // The server rejected a setting of the login, such as a time zone that it lacks.
@@ -153,6 +156,7 @@ impl From<Fault> for StoreError {
             Fault::Again(what) | Fault::Pooled(what) | Fault::Unavailable(what) => {
                 Self::Unavailable(Cause::from(what))
             }
+            Fault::Locked => Self::Unavailable(Box::new(LockWait)),
             Fault::Denied(_) => fault.into_error(ANY_ROLE),
             Fault::Cutover(what) => Self::Unavailable(Box::new(Conflict(what))),
             Fault::Unknown(what) => Self::OutcomeUnknown(Cause::from(what)),

@@ -447,7 +447,9 @@ fn server_timeout_millis(deadline: Duration) -> u128 {
 
 fn limits(deadline: Duration) -> String {
     let limit = server_timeout_millis(deadline);
-    format!("SET LOCAL statement_timeout = {limit}; SET LOCAL lock_timeout = {limit}")
+    // A wait for a lock ends a little sooner, so that it has its own SQLSTATE.
+    let lock_limit = (limit * 9 / 10).max(1);
+    format!("SET LOCAL statement_timeout = {limit}; SET LOCAL lock_timeout = {lock_limit}")
 }
 
 pub(crate) fn late() -> sqlx::Error {

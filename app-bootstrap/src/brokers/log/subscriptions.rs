@@ -40,6 +40,8 @@ impl LogConsumers {
             reader: stores.inboxes.clone(),
             leases: stores.relay.clone(),
             watch: Arc::new(LogWatch::new(destinations, interval)),
+            losses: stores.relay.clone(),
+            delivered: Arc::default(),
             retention: profile.keep,
         };
 
@@ -55,7 +57,7 @@ impl LogConsumers {
         Self { members: Members { stores: stores.clone(), traces: traces.clone() }, logs }
     }
 
-    /// A consumer that posts the envelopes of the subscription's destination to `endpoint`.
+    /// A consumer that posts the envelopes of the subscription's destination to `webhook`.
     pub(crate) fn consumer(
         &self,
         profile: &Profile,
@@ -69,6 +71,9 @@ impl LogConsumers {
             contracts.add_unchecked(contract);
         }
 
+        let logs = Logs { delivered: Arc::default(), ..self.logs.clone() };
+        let webhook = logs.delivered.watch(webhook);
+
         let topic = LogTopic { destination: &subscription.destination }.to_string();
         let mut member =
             self.members.build(profile, subscription, &topic, contracts, webhook, observer);
@@ -79,7 +84,7 @@ impl LogConsumers {
         }
 
         let status = member.status.clone();
-        let consumer = LogConsumer { member, logs: self.logs.clone() };
+        let consumer = LogConsumer { member, logs };
         Opened { status, run: Box::pin(async move { consumer.run(stop).await }) }
     }
 }

@@ -146,3 +146,28 @@ async fn a_replica_leaves_a_peers_stored_record_in_backoff() {
     let retrying = "SELECT event_id FROM countersign.inbox_hold WHERE trouble IS NULL";
     assert_eq!(query_column(&app, retrying).await, ["paid"]);
 }
+
+/// A log has one partition, so a holder that waited for its peer would stop every key.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_holder_of_a_log_yields_to_a_canary_that_accepts_more() {
+    let app = super::log::app().await;
+    add_contract(&app, PAID, "");
+    app.run(&["contracts", "publish"]);
+    let billing = Billing::subscribe(&app, "").await;
+    let old = app.serve_fast();
+    old.logged("reading the log").await;
+
+    let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
+    std::fs::write(app.path().join("new.toml"), profile.replace(NARROW, WIDE)).unwrap();
+    let _canary = app.serve_with("new.toml", &[TestApp::SHORT_INTERVALS]);
+    await_row_count(&app, "inbox_filter", 2).await;
+
+    crate::receiver::append(&app, "order", 10, 5).await;
+    sql(&app, &format!("SELECT countersign.append('{PAID}', 'a', '{{}}')")).await;
+    crate::receiver::append(&app, "order", 10, 5).await;
+    billing.receives(21).await;
+
+    billing.assert_order();
+    await_healthy(&app).await;
+    assert_eq!(old.warnings(), "");
+}

@@ -3,6 +3,7 @@
 //! fields or headers but is not a valid event.
 
 use super::external::Reader;
+use crate::app::eventually;
 use crate::inbox::topics::fixture::query_column;
 use crate::wire::consumers::{accept_and_record_bodies, wait_for_offset};
 use Outcome::{Delivered, Held, Skipped};
@@ -110,4 +111,36 @@ async fn countersign_field_names_with_foreign_values_do_not_mark_an_outbox_recor
         ("{}", &[other, version, sequence, ("event-index", "0")], Held),
     ];
     assert_outcomes("", cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_notice_names_the_skipped_types_until_a_record_matches() {
+    let reader = Reader::new(&format!("id = 'offset'\n{SENT}")).await;
+    let app = &reader.app;
+    let notice = || {
+        let notices = crate::status::status(app)["notices"].as_array().unwrap().clone();
+        notices.into_iter().find(|notice| notice["code"] == "NOTHING_MATCHED")
+    };
+    for number in 10..25 {
+        reader.send(b"a", Some(b"{}"), &[("type", &format!("Shipped{number}"))]).await;
+    }
+
+    let serving = app.serve();
+    let text = eventually("the notice", async || notice()).await.to_string();
+    assert!(text.contains("parcel.sent") && text.matches("Shipped").count() == 10, "{text}");
+    serving.logged("Shipped19").await;
+
+    // It outlasts the process, and is not repeated after a match.
+    serving.stop().await;
+    let serving = app.serve();
+    assert!(notice().is_some());
+    reader.send(b"a", Some(b"{}"), &[("type", "Sent")]).await;
+    eventually("the notice is gone", async || notice().is_none().then_some(())).await;
+
+    serving.stop().await;
+    let serving = app.serve();
+    reader.send(b"a", Some(b"{}"), &[("type", "Lost")]).await;
+    wait_for_offset(app, 17).await;
+    assert_eq!(notice(), None);
+    assert!(!serving.log().contains("NOTHING_MATCHED"));
 }

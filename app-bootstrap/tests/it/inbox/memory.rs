@@ -6,7 +6,7 @@ use crate::receiver::Receiver;
 use crate::status::await_status_problems;
 use std::time::Duration;
 use testkit::service::backlog::{Backlog, app, database_load, fetches_behind_backlog};
-use testkit::service::billing::{await_row_count, query_column};
+use testkit::service::billing::{await_row_count, query_column, run_audited};
 
 /// About 100 records.
 const SMALL_BUDGET: &str = "consumer-memory = 500000";
@@ -151,4 +151,41 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
         (names.filter(|name| name == b"rdk:main\n").count() == 11).then_some(())
     })
     .await;
+}
+
+/// Each of four subscriptions may read about 125 records ahead, and one alone about 500. The key
+/// `slow-0-0` never gets an answer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_key_borrows_unused_memory_and_returns_it() {
+    let receivers = [(); 4].map(|()| Receiver::start(Duration::ZERO));
+    for receiver in &receivers {
+        receiver.answer(|key, _| if key.starts_with("slow") { Receiver::HANG } else { "200 OK" });
+    }
+    let addresses = receivers.each_ref().map(|receiver| receiver.address);
+    let app = app(1, &addresses, "consumer-memory = 8000000", "timeout = '5m'").await;
+    let slow_then_other = |records, other| {
+        Backlog { keys: 1, ..Backlog::new("slow", 0..1, records) }.write(&app);
+        Backlog::new(other, 0..1, 1).write(&app);
+    };
+    let on_owners = |action: &str| {
+        for owner in ["s1", "s2", "s3"] {
+            run_audited(&app, &format!("subscriptions {action} {owner}"));
+        }
+    };
+
+    let serving = app.serve_fast();
+    await_row_count(&app, "inbox_subscription", 4).await;
+    on_owners("pause");
+    await_row_count(&app, "inbox_partition WHERE reason IS NOT NULL", 3).await;
+
+    slow_then_other(300, "reached");
+    await_row_count(&app, "inbox_consumption", 1).await;
+
+    slow_then_other(400, "behind");
+    let paused = "SUBSCRIPTION_PAUSED";
+    let status = await_status_problems(&app, &["SLOW_KEY", paused, paused, paused]).await;
+    assert_eq!(status["problems"][0]["subscription"], "s0", "{status}");
+
+    on_owners("unpause");
+    serving.logged("returning borrowed memory").await;
 }

@@ -28,6 +28,7 @@ mod external_filters;
 pub(crate) mod external_metadata;
 mod external_records;
 mod external_topics;
+mod lag;
 mod liveness;
 mod log;
 mod memory;

@@ -1,5 +1,5 @@
 //! `contracts add` names a user's mistake, and a corrected command updates the version until it is
-//! locked. In the shell lines, `cs` is the binary. No command connects to a server.
+//! locked. In the shell lines, `cs` is the binary.
 
 use super::assert_mentions;
 use crate::limits::{assert_fails, project, run};
@@ -206,4 +206,39 @@ fn a_model_in_source_code_gets_the_call_that_exports_its_schema() {
             assert!(code != Some(0) && output.contains(export), "{line}: {output}");
         }
     }
+}
+
+#[test]
+fn a_deeply_nested_schema_names_the_limit_and_a_remedy() {
+    let project = project();
+    let folder = project.path();
+    let nest = |inner, _| json!({"type": "object", "properties": {"a": inner}});
+    let schema = (0..40).fold(json!({"type": "string"}), nest).to_string();
+    fs::write(folder.join("deep.json"), &schema).unwrap();
+
+    let add = format!("{ADD} --to shop-events --aggregate order");
+    let (_, added) = run(folder, &format!("{add} --schema deep.json"));
+    assert_succeeds(folder, &format!("{add} --sample order.json"));
+    fs::write(folder.join(SETTINGS.replace("toml", "schema.json")), &schema).unwrap();
+    let (_, checked) = run(folder, "cs contracts check");
+
+    for output in [added, checked] {
+        assert_mentions(&output, &["more than 64 levels", "`$defs`"]);
+        assert!(!output.contains("strict JSON"), "{output}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prepare_prints_the_verdicts_of_a_version_only_until_it_is_published() {
+    let app = crate::app::TestApp::ready().await;
+    for ending in ["toml", "schema.json"] {
+        let file = |version| format!("messaging/contracts/shop.order.placed.v{version}.{ending}");
+        fs::copy(app.path().join(file(1)), app.path().join(file(2))).unwrap();
+    }
+    app.run(&["contracts", "lock"]);
+
+    let verdict = "compatible with version 1";
+    assert!(app.run(&["prepare"]).contains(verdict));
+    assert!(!app.run(&["prepare"]).contains(verdict));
+    assert!(app.run(&["contracts", "check"]).contains(verdict));
 }

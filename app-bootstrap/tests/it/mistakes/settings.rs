@@ -18,7 +18,21 @@ fn a_wrong_setting_names_its_unit_or_its_key() {
         ("bootstrap_servers = \"a:1\"", "did you mean kafka.brokers?"),
         ("ssl.ca.location = \"ca.pem\"", "did you mean kafka.ca?"),
         ("[destinations.shop.events]\ntopic = \"a\"", "a destination's name has no dots"),
-        ("request-ids = \"strict\"", "did you mean request-ids?"),
+        ("request-ids = \"strict\"", "`request-ids` belongs at the top of the profile"),
+        (
+            "[subscriptions.a]\ntenants = \"required\"",
+            "`tenants` belongs at the top of the profile",
+        ),
+        ("poll-interval = \"1s\"", "`poll-interval` belongs in [relay]"),
+        (
+            "[subscriptions.a]\ncontracts = [\"a.b\", \"order.reminder_due\"]",
+            "\"order.reminder_due\" is not one",
+        ),
+        (
+            "[subscriptions.a]\ncontracts = [\"order.*\"]",
+            "letters, digits and hyphens, and no wildcards",
+        ),
+        ("[subscriptions.a]\ntypes = [\"a=b.c\", \"d e\"]", "entry 2 is not one"),
         ("linger.ms = 5", "unknown key; see docs/reference/configuration.md"),
     ] {
         fs::write(&file, profile.replace("[kafka]", &format!("[kafka]\n{line}"))).unwrap();

@@ -6,6 +6,8 @@ mod administration;
 mod progress;
 mod recovery;
 
+mod locks;
+
 use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;

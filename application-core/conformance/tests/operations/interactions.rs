@@ -461,3 +461,23 @@ fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices
         assert_eq!(harness.show_after(4 * LEASE_MS, &id).branches[0].attempt, 1, "{reconnects}");
     }
 }
+
+#[test]
+fn a_result_with_an_integer_beyond_64_bits_is_invalid_instead_of_rounded() {
+    let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
+    let id = harness.start("inspect", site_input());
+    let reply = |harness: &ExecutorHarness, request: usize, total: &str| {
+        let request = &harness.published("ask")[request];
+        let fields = answer(request, true).to_string();
+        let serial = lock(&harness.shared.broker).messages.len();
+        let payload = fields.replacen('{', &format!(r#"{{"serial":{serial},"total":{total},"#), 1);
+        let peer = request["peer"].as_str().expect("a peer");
+        harness.shared.send(&format!("crew.{peer}.answer"), payload);
+    };
+
+    reply(&harness, 0, "1180591620717411303425");
+    reply(&harness, 1, r#"[18446744073709551615, 1.18e21, "1180591620717411303425"]"#);
+
+    let accepted = states(&harness.wait(&id)).into_iter().map(|state| state == Succeeded);
+    assert_eq!(Vec::from_iter(accepted), [false, true, false]);
+}

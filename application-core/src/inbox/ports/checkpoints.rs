@@ -209,7 +209,7 @@ pub trait CheckpointStore: Send + Sync {
     fn is_paused(&self) -> bool;
 
     /// Records a problem that does not stall the subscription, or without `detail` its end.
-    /// It expires after 15 minutes.
+    /// Most expire unless they are repeated.
     async fn note_incident(&self, code: &str, detail: Option<&str>) -> Result<(), StoreError>;
 
     /// A replay's checkpoints by partition.

@@ -7,7 +7,7 @@
 
 use super::record::Record;
 use crate::store::StoreError;
-use domain_core::identity::ClaimToken;
+use domain_core::identity::{ClaimToken, EventId, TenantId};
 use domain_core::instant::DatabaseInstant;
 use std::time::Duration;
 
@@ -87,4 +87,27 @@ pub struct LogPage {
     pub records: Vec<Record>,
     /// Where the next read starts. It also passes the offsets of deleted events.
     pub next: i64,
+}
+
+/// An event of a log that a receiver has accepted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeliveredEvent {
+    pub id: EventId,
+    pub tenant: Option<TenantId>,
+    pub offset: i64,
+    /// When it was logged, in Unix milliseconds.
+    pub logged_millis: Option<i64>,
+}
+
+/// Notices that a log has lost events which were delivered.
+#[async_trait::async_trait]
+pub trait LogLosses: Send + Sync {
+    /// Reports and audits those of the events that are gone without having been erased or expired.
+    /// Returns how many of them were not known to be lost.
+    async fn record_lost(
+        &self,
+        destination: &str,
+        subscription: &str,
+        delivered: &[DeliveredEvent],
+    ) -> Result<u64, StoreError>;
 }

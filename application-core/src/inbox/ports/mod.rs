@@ -37,7 +37,9 @@ pub use groups::{
 pub use handler::{
     ApplyError, Consumer, FailedAttempt, Handler, Later, Response, Webhook, call_handler,
 };
-pub use log::{EventLog, LOG_LEASE, LeaseOutcome, LogPage, LogPosition, ReadLimit};
+pub use log::{
+    DeliveredEvent, EventLog, LOG_LEASE, LeaseOutcome, LogLosses, LogPage, LogPosition, ReadLimit,
+};
 pub use moves::{PreviousTopic, TopicMoveStore};
 pub use record::{Headers, Received, Record};
 pub use replay::{

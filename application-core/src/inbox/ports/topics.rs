@@ -83,7 +83,17 @@ pub trait TopicStore: Send + Sync {
         next_offsets: &[i64],
     ) -> Result<(), StoreError>;
 
-    /// The contracts besides `_accepted` that other members have recorded.
+    /// Whether the subscription is new, so that [`Self::save_initial_ends`] is still to be called.
+    async fn lacks_initial_ends(&self, topic: &str) -> Result<bool, StoreError>;
+
+    /// Saves each partition's end offset, unless that was done before. Until the subscription has
+    /// reached those offsets, its lag is not a problem.
+    async fn save_initial_ends(&self, topic: &str, ends: &[i64]) -> Result<(), StoreError>;
+
+    /// Whether the inbox has any event that the subscription has applied or skipped.
+    async fn has_consumed(&self) -> Result<bool, StoreError>;
+
+    /// The contracts besides `accepted` that other members have recorded.
     /// Their records MUST NOT be filtered out.
     async fn peer_contracts(
         &self,

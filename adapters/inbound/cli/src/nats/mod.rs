@@ -138,6 +138,10 @@ impl StartArgs {
         };
         let input = serde_json::from_str(&text)
             .map_err(|error| Error::Input(format!("--input is not JSON: {error}")))?;
+        if application_core::nats::has_oversized_integer(&text) {
+            let why = "--input has an integer beyond 64 bits, which would be rounded; pass it as a string";
+            return Err(Error::Input(why.to_owned()).into());
+        }
 
         if self.no_wait && !executor.is_durable(&self.name) {
             let why = format!(

@@ -300,6 +300,7 @@ impl Project<'_> {
     }
 
     /// Runs `contracts check` or `config check`, and compares registry schemas by `rules`.
+    /// It omits the compatibility of the `published` versions.
     /// `check_build` verifies that this build supports the profile.
     ///
     /// # Errors
@@ -307,9 +308,11 @@ impl Project<'_> {
     pub fn check(
         &self,
         rules: Option<EncodingRules>,
+        published: &[String],
         check_build: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let report = command::check(self.contracts, rules).map_err(one_per_line)?;
+        let report =
+            command::check_beside(self.contracts, rules, published).map_err(one_per_line)?;
         self.check_destinations(&load(self.contracts).map_err(one_per_line)?)?;
         print_line(report)?;
         check_build()?;

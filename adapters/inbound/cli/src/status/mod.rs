@@ -91,7 +91,7 @@ async fn read(session: &Session) -> anyhow::Result<Value> {
     session.get("status").await.map_err(|error| {
         let context = match &error {
             CallError::Refused(problem) if problem.code == code::STORE_AWAY => {
-                "the database is unavailable (runbook: runbooks/STORE_AWAY.md)"
+                "cannot read the status (runbook: runbooks/STORE_AWAY.md)"
             }
             CallError::Away { .. } => {
                 "cannot read the status; omit --server to read it from the database"

@@ -265,6 +265,9 @@ impl From<StoreError> for ApiError {
             {
                 Self::detailed(Code::NO_SUCH_STEP, format!("Nothing was changed: {cause}."))
             }
+            StoreError::Unavailable(cause) if cause.is::<application_core::store::LockWait>() => {
+                Self::detailed(Code::STORE_AWAY, format!("Nothing was changed: {cause}."))
+            }
             StoreError::Unavailable(cause) => {
                 // The response hides the cause, such as a rejected password, so the log must show
                 // it.

@@ -8,19 +8,21 @@
 //! Invariant: a member starts no request after its lease may have lapsed, unless its process was
 //! suspended in between. The inbox then still keeps each key's order.
 
+mod delivered;
 mod lease;
 mod reader;
 mod replay;
 mod source;
 mod watch;
 
+pub use delivered::Delivered;
 pub use watch::LogWatch;
 
 use crate::error::ConsumerError;
 use crate::member::Member;
 use crate::memory::Running;
 use crate::replay_requests::serve_replays;
-use application_core::inbox::ports::EventLog;
+use application_core::inbox::ports::{EventLog, LogLosses};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +37,9 @@ pub struct Logs {
     /// Holds the leases. It should not share connections with the inboxes, which can be busy.
     pub leases: Arc<dyn EventLog>,
     pub watch: Arc<LogWatch>,
+    pub losses: Arc<dyn LogLosses>,
+    /// Each subscription has its own.
+    pub delivered: Arc<Delivered>,
     /// Retention's default period.
     pub retention: Duration,
 }

@@ -1,22 +1,28 @@
-//! Runs one session on a log: waits for the lease, and delivers until it is told to stop or the
-//! lease lapses.
+//! Runs one session on a log: waits for the lease, and delivers until it is told to stop, the
+//! lease lapses, or it reaches an event that only another process accepts.
 
 use super::lease::Lease;
 use super::reader::Reader;
 use super::{Logs, PARTITION};
+use crate::attach::RETRY;
 use crate::error::ConsumerError;
+use crate::log::report;
 use crate::member::Member;
 use crate::partition::Worker;
 use crate::session::Session;
 use crate::shared::Shared;
 use crate::source::{Commits, SourceError, SourceFactory, TopicSource};
 use crate::start::Start;
+use crate::sync::lock;
+use crate::time::Sleep;
+use application_core::clock::Timer as _;
 use application_core::inbox::consume::{DeadLetters, chain};
 use application_core::inbox::ports::{AssignedPartition, LogPosition};
 use application_core::inbox::replay::Stop;
 use application_core::jobs::ports::PartitionOffsets;
 use application_core::store::StoreError;
 use domain_core::instant::DatabaseInstant;
+use domain_core::severity::code;
 use domain_core::topic::{LogTopic, TopicIdentity};
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
@@ -27,6 +33,20 @@ use tokio::time::timeout;
 
 /// How long a stopping member waits for its last checkpoint to be saved.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often the holder checks whether it waits for another process. It is also the least time for
+/// which it delivers.
+const YIELD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a holder that has yielded leaves the lease to the others, which ask every second.
+const YIELD_PAUSE: Duration = Duration::from_secs(3);
+
+/// Why a session has stopped reading.
+#[derive(PartialEq, Eq)]
+enum End {
+    Stopped,
+    /// The next event has a contract that only another process accepts.
+    Yielded,
+}
 
 struct LogSource {
     logs: Logs,
@@ -109,13 +129,16 @@ impl TopicSource for LogSource {
         None
     }
 
-    async fn run(&self, shared: Arc<Shared>, stop: Stop<'_>) -> Result<(), ConsumerError> {
+    async fn run(&self, shared: Arc<Shared>, mut stop: Stop<'_>) -> Result<(), ConsumerError> {
         let lease = Lease::new(&*self.logs.leases, &self.group);
-        let end = self.run_with(&lease, &shared, stop).await;
+        let end = self.run_with(&lease, &shared, &mut stop).await;
 
         shared.session.end();
         lease.release().await;
-        end.map_err(ConsumerError::Store)
+        if matches!(end, Ok(End::Yielded)) {
+            Sleep.sleep(YIELD_PAUSE).await;
+        }
+        end.map(drop).map_err(ConsumerError::Store)
     }
 }
 
@@ -124,23 +147,55 @@ impl LogSource {
         &self,
         lease: &Lease<'_>,
         shared: &Arc<Shared>,
-        mut stop: Stop<'_>,
-    ) -> Result<(), StoreError> {
+        stop: &mut Stop<'_>,
+    ) -> Result<End, StoreError> {
+        let start = async {
+            self.report_losses(shared).await?;
+            lease.acquire().await
+        };
         let valid_until = tokio::select! {
-            () = &mut stop => return Ok(()),
-            acquired = lease.acquire() => acquired?,
+            () = &mut *stop => return Ok(End::Stopped),
+            acquired = start => acquired?,
         };
 
         let mut lapse = pin!(lease.keep(valid_until));
         let first = tokio::select! {
-            () = &mut stop => None,
+            () = &mut *stop => None,
             () = &mut lapse => None,
             first = resume(shared) => first,
         };
+        let Some(first) = first else {
+            return Ok(End::Stopped);
+        };
 
-        if let Some(first) = first {
-            tracing::info!(subscription = self.group, offset = first, "reading the log");
-            self.deliver(shared, first, lapse, stop).await;
+        tracing::info!(subscription = self.group, offset = first, "reading the log");
+        Ok(self.deliver(shared, first, lapse, stop).await)
+    }
+
+    /// A failover ends the session, so each new one checks that the database still has the events
+    /// which were delivered. It retries until the database answers.
+    async fn report_losses(&self, shared: &Shared) -> Result<(), StoreError> {
+        let delivered = self.logs.delivered.events();
+        if delivered.is_empty() || shared.replay.is_some() {
+            return Ok(());
+        }
+
+        let lost = loop {
+            match self.logs.losses.record_lost(&self.destination, &self.group, &delivered).await {
+                Ok(lost) => break lost,
+                Err(error @ StoreError::Refused { .. }) => return Err(error),
+                // The poll of the logs reports an outage.
+                Err(_) => Sleep.sleep(RETRY).await,
+            }
+        };
+        if lost > 0 {
+            report!(
+                shared.status,
+                error,
+                code::UNEXPLAINED_RECORDS,
+                events = lost,
+                "the database has lost events that the receiver has accepted"
+            );
         }
         Ok(())
     }
@@ -152,8 +207,8 @@ impl LogSource {
         shared: &Arc<Shared>,
         first: i64,
         mut lapse: Pin<&mut impl Future<Output = ()>>,
-        stop: Stop<'_>,
-    ) {
+        stop: &mut Stop<'_>,
+    ) -> End {
         let grant = shared.ownership().assign(PARTITION);
         shared.status.assigned(PARTITION);
 
@@ -167,28 +222,47 @@ impl LogSource {
         let Self { logs, destination, group } = self;
         let reader = Reader { logs, destination, shared, grant, buffer: &buffer, ready: &ready };
         let finish = async {
-            tokio::select! {
-                () = stop => {}
+            let end = tokio::select! {
+                () = stop => End::Stopped,
+                () = waits_for_peer(shared) => {
+                    tracing::info!(
+                        subscription = group,
+                        "only another process accepts the next event; giving up the lease of the log"
+                    );
+                    End::Yielded
+                }
                 never = reader.run(first) => match never {},
-            }
+            };
 
             let until = Instant::now() + shared.grace_period();
             let stopping = worker.stop();
             let _ = tokio::task::spawn_blocking(move || stopping.wait(until)).await;
             let _ = timeout(SAVE_TIMEOUT, shared.save_checkpoints()).await;
+            end
         };
 
-        tokio::select! {
+        let end = tokio::select! {
             biased;
             () = &mut lapse => {
                 task.abort();
                 tracing::info!(subscription = group, "the lease of the log has lapsed");
+                End::Stopped
             }
-            () = finish => {}
-        }
+            end = finish => end,
+        };
 
         shared.ownership().revoke(PARTITION);
         shared.status.revoked(PARTITION);
+        end
+    }
+}
+
+async fn waits_for_peer(shared: &Shared) {
+    loop {
+        Sleep.sleep(YIELD_CHECK_INTERVAL).await;
+        if lock(&shared.session.waiting_for_peer).contains(&PARTITION) {
+            return;
+        }
     }
 }
 

@@ -5,15 +5,18 @@
 //! holds prefetched records, which the source can drop and fetch again. The rest holds the records
 //! that the partitions' workers have taken, and is divided by `pool`. An eighth of the share is
 //! reserved for *stored* records, which are read back from the inbox for a retry, because
-//! delivering those frees storage.
+//! delivering those frees storage. A worker that has to read past a slow key may also borrow
+//! (`loan`).
 //!
 //! Invariant: a worker never gives a record back, so a rewind repeats no record that is finished or
 //! in flight.
 
 mod buffer;
+mod loan;
 mod pool;
 
 pub use buffer::{Buffer, Position};
+pub(crate) use loan::Loan;
 pub(crate) use pool::{Account, Pool};
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -72,6 +75,11 @@ impl Share {
     fn eighths(&self, count: usize) -> usize {
         let parts = CONSUMERS.load(Relaxed).max(1) * self.sessions.load(Relaxed);
         (self.budget / parts / 8).max(1) * count
+    }
+
+    /// The budget of the whole process.
+    pub(crate) fn budget(&self) -> usize {
+        self.budget
     }
 
     pub fn prefetched(&self) -> usize {

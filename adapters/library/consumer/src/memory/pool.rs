@@ -50,6 +50,10 @@ impl Account {
         Self { pool: Arc::clone(pool), ready: Arc::clone(ready), bytes: 0 }
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes == 0
     }

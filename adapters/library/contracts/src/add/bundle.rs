@@ -170,7 +170,7 @@ impl Bundle {
         SCHEMA.admit(self.bytes).map_err(|error| format!("the total of all files {error}"))?;
 
         let schema = json::read(text.as_bytes(), json::MAXIMUM_DEPTH)
-            .map_err(|error| format!("{} is not strict JSON: {error}", path.display()))?;
+            .map_err(|error| format!("{} is {}", path.display(), error.in_schema()))?;
         self.opened.insert(identity, self.documents.len());
         self.documents.push(Document { path, schema });
         Ok(self.documents.len() - 1)

@@ -36,7 +36,7 @@ pub(crate) fn from_schema(
     open: bool,
 ) -> Result<Draft, Findings> {
     let schema = json::read(text.as_bytes(), json::MAXIMUM_DEPTH)
-        .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
+        .map_err(|error| Findings::from(format!("the schema is {}", error.in_schema())))?;
     let import = |bundle| Import { open, bundle, ..Import::default() };
 
     // A reference that looks like a file can name an `$id` within the schema, so other files are

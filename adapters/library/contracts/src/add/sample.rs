@@ -44,7 +44,7 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
             .map_err(|error| file_error(format!("the total of all files {error}")))?;
 
         let sample = json::read(sample.as_bytes(), MAXIMUM_DEPTH)
-            .map_err(|error| file_error(format!("the sample is not strict JSON: {error}")))?;
+            .map_err(|error| file_error(format!("the sample is {error}")))?;
         if sample.is_object() {
             Ok(sample)
         } else {

@@ -60,6 +60,10 @@ impl<'m, 'a> Replies<'m, 'a> {
         requester: &OperationRef<'_, 'a>,
         responder: &OperationRef<'_, 'a>,
     ) -> Result<(), Mismatch> {
+        correlation_ids(
+            (requester.name, &requester.operation.messages),
+            (responder.name, &responder.operation.messages),
+        )?;
         let Some(expected) = requester.reply() else {
             return Ok(());
         };
@@ -77,6 +81,10 @@ impl<'m, 'a> Replies<'m, 'a> {
 
         subjects(&expected, &declared)?;
         locations(&expected, &declared)?;
+        correlation_ids(
+            (declared.operation, &declared.messages),
+            (expected.operation, &expected.messages),
+        )?;
         self.messages(&expected, &declared)
     }
 
@@ -174,6 +182,37 @@ fn locations(expected: &Reply<'_, '_>, declared: &Reply<'_, '_>) -> Result<(), M
              `address.location`.",
             expected.operation, declared.operation
         ))),
+        (None, Some(theirs)) => Err(Mismatch::new(format!(
+            "{} reads the reply subject from {theirs}, but {} does not send one there; give both \
+             replies the same `address.location`, or neither.",
+            declared.operation, expected.operation
+        ))),
         _ => Ok(()),
     }
+}
+
+/// Compares where two operations, each with its messages, have their correlation ids. One that does
+/// not say so fits any other.
+fn correlation_ids(
+    (sender, sent): (&str, &[Node<'_>]),
+    (receiver, received): (&str, &[Node<'_>]),
+) -> Result<(), Mismatch> {
+    let expected: Vec<_> = received.iter().filter_map(correlation_location).collect();
+    let unexpected = sent.iter().filter_map(correlation_location).find(|it| !expected.contains(it));
+
+    match (unexpected, expected.first()) {
+        (Some(written), Some(read)) => Err(Mismatch::new(format!(
+            "{sender} puts its correlation id in {written}, but {receiver} reads it from {read}; \
+             give both messages the same `correlationId.location`."
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// A message's own setting overrides those of its traits, and a later trait an earlier one.
+fn correlation_location<'a>(message: &Node<'a>) -> Option<&'a str> {
+    let message = message.resolved().ok()?;
+    let traits = Vec::from_iter(message.get("traits").iter().flat_map(Node::items));
+    let mut holders = std::iter::once(message).chain(traits.into_iter().rev());
+    holders.find_map(|holder| holder.resolved().ok()?.get("correlationId")?.text("location"))
 }

@@ -147,3 +147,43 @@ fn a_bundle_with_a_wrong_reply_still_generates_provisions_and_runs() {
     bundle.resources(None, &BTreeMap::new(), &options).unwrap();
     bundle.runtime(None, &options).unwrap();
 }
+
+#[test]
+fn refuses_a_reply_address_that_the_requester_does_not_send() {
+    let in_header = "reply: {address: {location: '$message.header#/replyTo'}, ";
+    assert_refused(&[[PRICING, "reply: {", in_header]], "askPrice does not send one there");
+    assert_accepted(&[[PRICING, "reply: {", in_header], [TILL, "reply: {", in_header]]);
+}
+
+#[test]
+fn refuses_correlation_ids_in_different_places() {
+    let at = |field: &str| format!("correlationId: {{location: '$message.header#/{field}'}}");
+    let (ours, theirs) =
+        (format!("price: {{{}, ", at("ours")), format!("price: {{{}, ", at("theirs")));
+    let in_trait = format!("price: {{traits: [{{{}}}], ", at("theirs"));
+
+    for other in [&theirs, &in_trait] {
+        assert_refused(&[[TILL, "price: {", &ours], [PRICING, "price: {", other]], "#/theirs");
+    }
+    assert_accepted(&[[TILL, "price: {", &ours], [PRICING, "price: {", &ours]]);
+    assert_accepted(&[[PRICING, "price: {", &theirs]]);
+}
+
+#[test]
+fn a_multi_format_schema_equals_its_plain_form_wherever_it_stands() {
+    let wrapped = |schema: &str| {
+        format!("{{schemaFormat: 'application/schema+json;version=draft-07', schema: {schema}}}")
+    };
+    let headers = "{type: object, required: [currency]}";
+    assert_accepted(&[
+        [TILL, "price: {", &format!("price: {{headers: {headers}, ")],
+        [PRICING, "price: {", &format!("price: {{headers: {}, ", wrapped(headers))],
+    ]);
+
+    let named =
+        |schema| format!("components: {{schemas: {{cents: {}}}}}\nchannels:", wrapped(schema));
+    let referred =
+        [PRICING, "cents: {type: integer}", "cents: {$ref: '#/components/schemas/cents'}"];
+    assert_accepted(&[referred, [PRICING, "channels:", &named("{type: integer}")]]);
+    assert_refused(&[referred, [PRICING, "channels:", &named("{type: string}")]], "/cents/type");
+}

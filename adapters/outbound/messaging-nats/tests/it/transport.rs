@@ -153,3 +153,26 @@ async fn connects_in_the_background_and_hides_credentials() {
     eventually("the client connects", async || connection.is_connected()).await;
     assert!(!format!("{settings:?}{connection:?}").contains("hunter2"));
 }
+
+/// The user may not even use an inbox, as a publisher with the least privileges may not.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_denied_core_publication_is_refused() {
+    for (version, subscribe) in [(VERSIONS[0], json!({"deny": [">"]})), (VERSIONS[1], json!({}))] {
+        let permissions = json!({"publish": {"allow": ["open"]}, "subscribe": subscribe});
+        let users = json!([{"user": "ada", "password": "ada", "permissions": permissions}]);
+        let nats = Nats::configured(version, &format!("authorization {{ users: {users} }}"));
+        let servers = vec![nats.url().replace("//", "//ada:ada@")];
+        let connection =
+            Connection::open(&Settings { servers, ..Settings::default() }).await.unwrap();
+
+        let core = |subject| Outgoing { stream: None, ..message(subject, "1") };
+        for _ in 0..50 {
+            let outcomes = connection.publish(&[core("open"), core("closed"), core("open")]).await;
+            assert_refused(&outcomes[1], "may not publish to closed");
+            assert_eq!([&outcomes[0], &outcomes[2]], [&Published::Acknowledged; 2]);
+        }
+
+        let response = connection.request("closed", b"1", TIMEOUT).await;
+        assert!(matches!(&response, Response::Refused(text) if text.contains("may not publish")));
+    }
+}

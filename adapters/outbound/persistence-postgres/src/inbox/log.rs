@@ -6,11 +6,12 @@ use crate::columns::Columns;
 use crate::literal::text;
 use crate::store::Tx;
 use application_core::inbox::ports::{
-    EventLog, Headers, LOG_LEASE, LeaseOutcome, LogPage, LogPosition, ReadLimit, Record,
+    DeliveredEvent, EventLog, Headers, LOG_LEASE, LeaseOutcome, LogLosses, LogPage, LogPosition,
+    ReadLimit, Record,
 };
 use application_core::operator::ports::rows::Decoded;
 use application_core::store::StoreError;
-use domain_core::identity::ClaimToken;
+use domain_core::identity::{ClaimToken, SYSTEM_SCOPE};
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::LogTopic;
 use std::sync::Arc;
@@ -152,4 +153,30 @@ fn entry(topic: &Arc<str>, row: Columns<'_>) -> Decoded<(i64, Option<Record>)> {
         timestamp: row.get("logged_millis")?,
     };
     Ok((offset, Some(record)))
+}
+
+#[async_trait::async_trait]
+impl LogLosses for PostgresStore {
+    async fn record_lost(
+        &self,
+        destination: &str,
+        subscription: &str,
+        delivered: &[DeliveredEvent],
+    ) -> Result<u64, StoreError> {
+        let events = || delivered.iter();
+        let tenants = Vec::from_iter(
+            events().map(|event| event.tenant.as_ref().map_or(SYSTEM_SCOPE, |it| it.as_str())),
+        );
+        let record = || {
+            sqlx::query("SELECT countersign.record_lost_events($1, $2, $3, $4, $5, $6)")
+                .bind(subscription)
+                .bind(destination)
+                .bind(Vec::from_iter(events().map(|event| event.id.as_str())))
+                .bind(&tenants)
+                .bind(Vec::from_iter(events().map(|event| event.offset)))
+                .bind(Vec::from_iter(events().map(|event| event.logged_millis)))
+        };
+        let lost: i64 = self.run_query(record).await?.scalar()?;
+        Ok(lost.unsigned_abs())
+    }
 }

@@ -79,6 +79,27 @@ impl TopicStore for PostgresInbox {
         self.store.run_query(adopt).await.map(drop)
     }
 
+    async fn lacks_initial_ends(&self, topic: &str) -> Result<bool, StoreError> {
+        let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription \
+                                    WHERE (consumer_id, topic) = ($1, $2) AND initial_ends IS NULL)";
+        let find = || sqlx::query(find).bind(self.consumer.id.as_str()).bind(topic);
+        Ok(self.store.run_query(find).await?.scalar()?)
+    }
+
+    async fn save_initial_ends(&self, topic: &str, ends: &[i64]) -> Result<(), StoreError> {
+        let save = "SELECT countersign.save_initial_ends($1, $2, $3)";
+        let save = || sqlx::query(save).bind(self.consumer.id.as_str()).bind(topic).bind(ends);
+        self.store.run_query(save).await.map(drop)
+    }
+
+    async fn has_consumed(&self) -> Result<bool, StoreError> {
+        // The order makes this one step in an index.
+        let find = "SELECT (SELECT applied_at FROM countersign.inbox_consumption \
+                             WHERE consumer_id = $1 ORDER BY applied_at DESC LIMIT 1) IS NOT NULL";
+        let find = || sqlx::query(find).bind(self.consumer.id.as_str());
+        Ok(self.store.run_query(find).await?.scalar()?)
+    }
+
     async fn record_filter(
         &self,
         topic: &str,

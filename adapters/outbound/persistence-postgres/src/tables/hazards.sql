@@ -55,6 +55,24 @@ WITH relation AS MATERIALIZED (
                                                              WHERE oid = pg_partition_root(r.oid)))) END
 
     UNION ALL
+    -- A row filter may use only the replica identity's columns, and a column list must include them all. With the
+    -- identity FULL, every filter fits and no list does. The audit log is only inserted into.
+    SELECT r.oid, format('publication %I', pubname),
+           'has a row filter or a column list that does not fit the replica identity, so updates and deletes fail',
+           format('ALTER PUBLICATION %I DROP TABLE %s', pubname, r.oid::regclass)
+      FROM relation r JOIN pg_publication_rel ON prrelid = r.oid JOIN pg_publication p ON p.oid = prpubid,
+           LATERAL (SELECT ARRAY(SELECT unnest(indkey[:indnkeyatts - 1]) FROM pg_index
+                                  WHERE indrelid = r.oid
+                                    AND (relreplident = 'd' AND indisprimary OR relreplident = 'i' AND indisreplident))
+                               AS identity,
+                           ARRAY(SELECT found[1]::smallint
+                                   FROM regexp_matches(prqual::text, ':varattno ([0-9]+)', 'g') AS found) AS filtered)
+               AS columns
+     WHERE (pubupdate OR pubdelete) AND relname NOT IN ('outbox_audit', 'outbox_audit_turn')
+       AND CASE WHEN relreplident = 'f' THEN prattrs IS NOT NULL
+                ELSE NOT filtered <@ identity OR NOT identity <@ prattrs::smallint[] END
+
+    UNION ALL
     SELECT r.oid, NULL, format('also returns the rows of %s, which inherits from it', inhrelid::regclass),
            format('ALTER TABLE %s NO INHERIT %s', inhrelid::regclass, r.oid::regclass)
       FROM relation r JOIN pg_inherits ON inhparent = r.oid WHERE relkind = 'r'

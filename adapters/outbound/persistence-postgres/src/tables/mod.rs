@@ -19,7 +19,7 @@ use application_core::health::{About, Finding, Role};
 use application_core::store::StoreError;
 use change::summarize;
 use domain_core::severity::code;
-use object::{Object, is_ours};
+use object::{Object, expected_parts, is_ours};
 
 const SETTINGS: &str = include_str!("settings.sql");
 
@@ -59,7 +59,14 @@ impl PostgresStore {
         };
 
         let lines = self.look_up(&format!("{SETTINGS}{}", include_str!("objects.sql"))).await?;
-        let actual = Vec::from_iter(lines.scalars()?.into_iter().filter_map(Object::parse));
+        let mut actual = Vec::new();
+        for line in lines.scalars::<&str>()? {
+            match line.strip_prefix("locked\t") {
+                // It counts as unchanged until it can be read.
+                Some(relation) => actual.extend(expected_parts(relation)),
+                None => actual.extend(Object::parse(line)),
+            }
+        }
         let mut changes = compare::compare(&actual, server_version <= NEWEST_COMPARED_VERSION);
 
         let hazards = self.look_up(&format!("{SETTINGS}{}", include_str!("hazards.sql"))).await?;

@@ -11,6 +11,13 @@ pub(super) fn is_ours(relation: &str) -> bool {
     EXPECTED.iter().any(|object| object.is_relation() && object.name == relation)
 }
 
+/// A table with its parts, or a view, as the migrations create it.
+pub(super) fn expected_parts<'a>(relation: &str) -> impl Iterator<Item = Object<'a>> {
+    let belongs =
+        move |it: &Object<'_>| it.table == relation || it.kind == "view" && it.name == relation;
+    EXPECTED.iter().copied().filter(belongs)
+}
+
 /// Names are SQL identifiers, quoted where necessary, and without the schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Object<'a> {

@@ -2,10 +2,21 @@
 --
 -- The fields of a line are separated by tabs: the kind, the table, the name, and then those that each branch names.
 -- The lines omit what is harmless to change, such as storage settings. Their order is one in which they can be created.
-WITH relation AS MATERIALIZED (
-    SELECT oid, quote_ident(relname) AS name, relkind, reloptions, relpartbound
+--
+-- Printing a definition waits for an exclusive lock on its table, which `VACUUM FULL` holds for long. A locked table, and
+-- then every view, has one line of the kind `locked` instead.
+WITH locked AS MATERIALIZED (
+    SELECT coalesce(indrelid, c.oid) AS oid
+      FROM pg_locks l JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_index ON indexrelid = c.oid
+     WHERE l.mode = 'AccessExclusiveLock' AND c.relnamespace = to_regnamespace('countersign')
+       AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+), listed AS MATERIALIZED (
+    SELECT oid, quote_ident(relname) AS name, relkind, reloptions, relpartbound,
+           relkind <> 'S' AND oid IN (TABLE locked) OR relkind = 'v' AND EXISTS (TABLE locked) AS is_locked
       FROM pg_class
      WHERE relnamespace = to_regnamespace('countersign') AND relkind IN ('r', 'p', 'v', 'S')
+), relation AS MATERIALIZED (
+    SELECT * FROM listed WHERE NOT is_locked
 ), object (step, relation, number, fields) AS (
     -- A sequence: its options and, unless it belongs to an identity column, its first value.
     SELECT 1, '', 0::oid, ARRAY['sequence', '', r.name,
@@ -73,6 +84,9 @@ WITH relation AS MATERIALIZED (
                       WHERE option_name = 'security_invoker'), false)::text,
            rtrim(pg_get_viewdef(r.oid, true), ';')]
       FROM relation r WHERE r.relkind = 'v'
+
+    UNION ALL
+    SELECT 9, name, 0, ARRAY['locked', name] FROM listed WHERE is_locked
 )
 SELECT rtrim(array_to_string(ARRAY(SELECT btrim(regexp_replace(field, '[[:space:]]+', ' ', 'g') COLLATE "C")
                                      FROM unnest(fields) AS field), E'\t', ''), E'\t')

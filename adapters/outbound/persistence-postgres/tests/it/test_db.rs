@@ -101,8 +101,8 @@ impl TestDatabase {
         let mut session = self.session(Login::Owner).await;
         let waits = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                      WHERE datname = current_database() AND wait_event_type = 'Lock')";
-        // The stores of these tests wait for 54 seconds.
-        within(Duration::from_secs(50), "a session waits for a lock", async || {
+        // The stores of these tests wait for 48 seconds.
+        within(Duration::from_secs(45), "a session waits for a lock", async || {
             let found = sqlx::query_scalar::<_, bool>(waits).fetch_one(&mut session);
             found.await.expect("a database response").then_some(())
         })

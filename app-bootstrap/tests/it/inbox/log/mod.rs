@@ -2,6 +2,7 @@
 
 mod availability;
 mod copies;
+mod failover;
 mod moving;
 mod release_tier;
 mod retention;

@@ -10,6 +10,7 @@ pub use library_operator_api::findings::Finding;
 use application_core::debezium::cutover::Cutover;
 use application_core::health;
 use application_core::operator::Principal;
+use application_core::operator::mixes_destinations;
 use domain_core::severity::code;
 use std::sync::Arc;
 
@@ -18,8 +19,8 @@ pub type Findings = Arc<dyn Fn() -> Vec<(About, Finding)> + Send + Sync>;
 
 /// The findings that a principal may see.
 pub(crate) fn visible_to(who: &Principal, findings: &Findings) -> Vec<Finding> {
-    let visible = findings().into_iter().filter(|(about, _)| match about {
-        About::Whole(_) => true,
+    let visible = findings().into_iter().filter(|(about, finding)| match about {
+        About::Whole(_) => !who.is_limited() || !mixes_destinations(&finding.code),
         About::Destination(destination) => who.destinations.covers(destination),
         // A subscription's topic mixes destinations and tenants.
         About::Subscription(_) => !who.is_limited(),

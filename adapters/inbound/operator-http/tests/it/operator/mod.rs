@@ -8,6 +8,7 @@ mod console;
 mod consumers;
 mod database;
 mod described;
+mod limited;
 mod limits;
 mod messages;
 mod providers;

@@ -40,5 +40,5 @@ SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS at,
        (SELECT count(*) FROM (SELECT FROM scope LIMIT 1000) AS found) AS scopes,
        (extract(epoch FROM least((SELECT e.created_at FROM countersign.outbox_event e JOIN oldest USING (position)),
                                  (SELECT q.oldest FROM queued q))) * 1000000)::bigint AS oldest,
-       (SELECT coalesce(sum(pg_total_relation_size(oid)), 0)::bigint FROM pg_class
+       (SELECT coalesce(sum(countersign.table_bytes(oid)), 0)::bigint FROM pg_class
          WHERE relnamespace = 'countersign'::regnamespace AND relkind = 'r') AS store_bytes

@@ -333,3 +333,53 @@ fn compares_only_this_releases_schema() {
         }
     });
 }
+
+/// PostgreSQL itself decides which publications are harmful.
+#[test]
+fn names_a_publication_exactly_if_it_makes_deletes_fail() {
+    run(async |test_db| {
+        let mut administrator = Administrator::of(test_db).await;
+        let mut harmful = 0;
+        for identity in ["DEFAULT", "FULL"] {
+            for published in [
+                "WHERE (contract_id = 'a.b')",
+                "WHERE (position > 5)",
+                "(event_id, envelope_bytes)",
+                "(position, event_id)",
+                "(event_id) WHERE (contract_id = 'a.b') WITH (publish = 'insert')",
+            ] {
+                let create = format!(
+                    "ALTER TABLE outbox_event REPLICA IDENTITY {identity};
+                     CREATE PUBLICATION theirs FOR TABLE outbox_event {published}"
+                );
+                administrator.execute(&create).await;
+
+                let delete = administrator.session.execute("DELETE FROM outbox_event").await;
+                let changes = administrator.changes().await;
+                let is_named =
+                    changes.iter().any(|it| it.to_string().contains("publication theirs"));
+                assert_eq!(is_named, delete.is_err(), "{create}: {changes:?}");
+
+                harmful += usize::from(is_named);
+                administrator.undo(changes).await;
+                administrator.execute("DELETE FROM outbox_event; DROP PUBLICATION theirs").await;
+            }
+        }
+        assert_eq!(harmful, 4);
+    });
+}
+
+#[test]
+fn checks_the_other_tables_while_one_is_locked() {
+    run(async |test_db| {
+        let mut administrator = Administrator::of(test_db).await;
+        administrator.execute("DROP INDEX outbox_window_age").await;
+
+        for table in ["inbox_receipt", "inbox_hold", "outbox_event", "outbox_waiting_1"] {
+            administrator.execute(&format!("BEGIN; LOCK TABLE {table}")).await;
+            let changes = administrator.changes().await;
+            assert_eq!(changes.len(), 1, "{table}: {changes:?}");
+            administrator.execute("ROLLBACK").await;
+        }
+    });
+}

@@ -1,0 +1,66 @@
+//! A profile that does not fit a real broker's listener is told the address and the step that failed.
+
+use crate::deployment::Deployment;
+use crate::services::BROKER;
+
+#[derive(Debug, Clone, Copy)]
+enum Client {
+    Plaintext,
+    TlsAndCertificate,
+    TlsAndPassword,
+}
+
+const LOGIN: &str = "the login to Kafka failed";
+const PROTOCOL: &str = "the protocol exchange with Kafka failed";
+const TLS: &str = "the TLS handshake with Kafka failed";
+
+#[test]
+fn preflight_tells_each_mismatch_with_a_listener_apart() {
+    let deployment = &Deployment::new("listeners");
+    let plaintext = BROKER.admin.port();
+    let cases = [
+        (plaintext, Client::TlsAndCertificate, TLS, "TLS"),
+        (plaintext, Client::TlsAndPassword, TLS, "TLS"),
+        (BROKER.sasl_plaintext_port, Client::Plaintext, LOGIN, "may require a login"),
+        (BROKER.sasl_plaintext_port, Client::TlsAndPassword, TLS, "TLS"),
+        (BROKER.tls_port, Client::Plaintext, PROTOCOL, "turns TLS on"),
+        (BROKER.tls_port, Client::TlsAndPassword, LOGIN, "login"),
+        (BROKER.sasl_port, Client::Plaintext, PROTOCOL, "turns TLS on"),
+        (BROKER.sasl_port, Client::TlsAndCertificate, LOGIN, "may require a login"),
+        (BROKER.mutual_tls_port, Client::Plaintext, PROTOCOL, "turns TLS on"),
+        (BROKER.mutual_tls_port, Client::TlsAndPassword, TLS, "certificate"),
+    ];
+
+    let with_certificate = deployment.mutual_tls(&BROKER.ca);
+
+    // Production would reject the profiles without TLS or a login before it connects.
+    for (number, (port, client, ..)) in cases.iter().enumerate() {
+        let kafka = match client {
+            Client::Plaintext => format!("brokers = ['localhost:{port}']\n"),
+            Client::TlsAndCertificate => with_certificate
+                .replace(&format!(":{}", BROKER.mutual_tls_port), &format!(":{port}")),
+            Client::TlsAndPassword => deployment.listener(*port) + &deployment.user("scram512"),
+        };
+        deployment.configure(&format!("{kafka}timeout = '8s'\n"), "");
+        deployment.edit_profile("'production'", "'development'");
+        std::fs::copy(
+            deployment.path("countersign.toml"),
+            deployment.path(&format!("{number}.toml")),
+        )
+        .unwrap();
+    }
+
+    std::thread::scope(|scope| {
+        for (number, (port, client, step, hint)) in cases.iter().enumerate() {
+            scope.spawn(move || {
+                let (_, text) = deployment.output(&format!("--profile {number}.toml preflight"));
+                let text = Vec::from_iter(text.split_whitespace()).join(" ");
+                let diagnosis = format!("{step} (address localhost:{port}: ");
+                let (_, rest) = text
+                    .split_once(&diagnosis)
+                    .unwrap_or_else(|| panic!("case {number}, {client:?}: {text}"));
+                assert!(rest.contains(hint), "case {number}, {client:?}: {text}");
+            });
+        }
+    });
+}

@@ -190,6 +190,21 @@ tests:
               impact: Events arrive late, and unread ones are lost when the topic's retention passes.
               runbook: runbooks/CONSUMER_LAG.md
 
+  - name: a lag beyond the profile's limits opens a ticket after five minutes
+    interval: 1m
+    input_series:
+      - {series: 'countersign_reason_seconds{code="CONSUMER_LAG"}', values: '0+60x8'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: CountersignConsumerBacklog, exp_alerts: []}
+      - eval_time: 7m
+        alertname: CountersignConsumerBacklog
+        exp_alerts:
+          - exp_labels: {severity: ticket, code: CONSUMER_LAG}
+            exp_annotations:
+              summary: A subscription has exceeded the backlog's limits for five minutes
+              impact: Events arrive late, and unread ones are lost when the topic's retention passes.
+              runbook: runbooks/CONSUMER_LAG.md
+
   - name: a recreated topic opens a ticket, and a waiting handover pages
     interval: 1m
     input_series:

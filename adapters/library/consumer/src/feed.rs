@@ -88,7 +88,7 @@ impl Feed {
         }
 
         if self.has_more() {
-            self.shared.status.incidents.key_fills_memory(self.partition);
+            self.shared.incidents.key_fills_memory(self.partition);
         }
         Vec::new()
     }

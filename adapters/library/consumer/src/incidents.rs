@@ -22,8 +22,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 const LISTED_TYPES: usize = 10;
 const TYPE_CHARACTERS: usize = 60;
 
-#[derive(Debug, Default)]
-pub(crate) struct Incidents {
+#[derive(Default)]
+pub struct Incidents {
     /// The partitions that cannot read past their busy keys.
     full: Mutex<BTreeMap<i32, Period>>,
     has_matched: AtomicBool,
@@ -32,13 +32,11 @@ pub(crate) struct Incidents {
     saved: Mutex<BTreeMap<&'static str, Saved>>,
 }
 
-#[derive(Debug)]
 struct Period {
     since: Instant,
     until: Instant,
 }
 
-#[derive(Debug)]
 struct Saved {
     detail: Option<String>,
     at: Instant,

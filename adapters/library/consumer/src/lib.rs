@@ -26,7 +26,7 @@ mod error;
 pub mod event_log;
 mod feed;
 mod filter;
-mod incidents;
+pub mod incidents;
 mod log;
 pub mod member;
 pub mod memory;

@@ -1,5 +1,6 @@
 //! The settings and dependencies of one member of a consumer group, whatever its source.
 
+use crate::incidents::Incidents;
 use crate::mode::ByKey;
 use crate::start::Start;
 use crate::status::ConsumerStatus;
@@ -34,6 +35,7 @@ pub struct Member {
     /// Whether it reads another team's topic, where nothing checks the spelling of its contracts.
     pub reads_foreign_topic: bool,
     pub status: Arc<ConsumerStatus>,
+    pub incidents: Arc<Incidents>,
     pub observer: Option<Arc<dyn Observer>>,
     /// The consumer's running sessions (its own and a replay's), which divide its share of memory.
     pub sessions: Arc<AtomicUsize>,
@@ -64,6 +66,7 @@ impl Member {
             stores,
             subscription: Arc::new(subscription),
             reads_foreign_topic: false,
+            incidents: Arc::default(),
             observer: None,
             sessions: Arc::default(),
             start: Start::Earliest,
@@ -92,6 +95,7 @@ impl Member {
             consumer: replay.consumer.clone(),
             stores: (self.stores.for_replay)(replay),
             status: Arc::new(ConsumerStatus::named(replay.consumer.to_string())),
+            incidents: Arc::default(),
             start: Start::Earliest,
             ..self.clone()
         }

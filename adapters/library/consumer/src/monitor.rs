@@ -94,7 +94,7 @@ impl<'a> Monitor<'a> {
                 self.save_delivery_counts().await;
                 if let Some(store) = member.topic_store() {
                     // The next round repeats what fails.
-                    let _ = member.status.incidents.save(member, store).await;
+                    let _ = member.incidents.save(member, store).await;
                 }
             }
 

@@ -5,6 +5,7 @@
 use crate::changes::Changes;
 use crate::checkpoints::{CheckpointError, Checkpoints};
 use crate::error::ConsumerError;
+use crate::incidents::Incidents;
 use crate::member::Member;
 use crate::memory::{Pool, Share, Wakeup};
 use crate::mode::Mode;
@@ -59,6 +60,7 @@ pub struct Shared {
     pub consume: Arc<Consume>,
     pub subscription: Arc<Subscription>,
     pub status: Arc<ConsumerStatus>,
+    pub(crate) incidents: Arc<Incidents>,
     /// The offset after the last finished record of each owned partition.
     pub ownership: Mutex<Ownership>,
     /// Absent if the inbox keeps no checkpoints.
@@ -103,6 +105,7 @@ impl Shared {
             consume,
             subscription: Arc::clone(&member.subscription),
             status: Arc::clone(&member.status),
+            incidents: Arc::clone(&member.incidents),
             ownership: Mutex::default(),
             checkpoints: Checkpoints::new(Arc::clone(&member.stores.checkpoints), owner),
             failed,
@@ -237,7 +240,7 @@ fn use_case(
 ) -> Consume {
     let subscription = Arc::clone(&member.subscription);
     let session = Arc::clone(session);
-    let status = Arc::clone(&member.status);
+    let incidents = Arc::clone(&member.incidents);
     let is_replay = member.replay.is_some();
     let lists_skipped = member.reads_foreign_topic;
     let reader = move |record| {
@@ -246,10 +249,10 @@ fn use_case(
             Reading::NotSubscribed(record) if !is_replay => {
                 session.filtered.fetch_add(1, Ordering::Relaxed);
                 if lists_skipped {
-                    status.incidents.record_skipped(|| subscription.type_name(record));
+                    incidents.record_skipped(|| subscription.type_name(record));
                 }
             }
-            Reading::Event(_) => status.incidents.record_matched(),
+            Reading::Event(_) => incidents.record_matched(),
             _ => {}
         }
         reading

@@ -4,7 +4,6 @@
 //! Each reason is logged once, when it appears.
 
 use crate::delivery_counts::DeliveryCounts;
-use crate::incidents::Incidents;
 use crate::log::{Log, report};
 use crate::sync::lock;
 use crate::topic_status::TopicStatus;
@@ -43,7 +42,6 @@ pub struct ConsumerStatus {
     pub(crate) topic: Mutex<TopicStatus>,
     throttling: OnceLock<Throttling>,
     pub(crate) deliveries: Mutex<DeliveryCounts>,
-    pub(crate) incidents: Incidents,
 }
 
 /// Asks a source for its recent quota delay.

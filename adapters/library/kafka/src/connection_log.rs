@@ -245,7 +245,8 @@ mod tests {
 
     #[test]
     fn suspects_a_missing_login_only_if_the_disconnect_repeats() {
-        let text = "@@REAL@@";
+        let text = "Disconnected: connection closed by peer: receive 0 after POLLIN \
+ (after 3ms in state UP) (_TRANSPORT)";
         let (closed, up) = (("FAIL", text), ("STATE", "Broker changed state CONNECT -> UP"));
         let step = |lines: &[_]| log_of(lines).failure().map(|failure| failure.step());
 

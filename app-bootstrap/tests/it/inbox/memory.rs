@@ -153,7 +153,7 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
     .await;
 }
 
-/// Each of four subscriptions may read about 125 records ahead, and one alone about 500. The key
+/// Each of four subscriptions may read about 75 records ahead, and one alone about 300. The key
 /// `slow-0-0` never gets an answer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_key_borrows_unused_memory_and_returns_it() {
@@ -178,7 +178,7 @@ async fn a_slow_key_borrows_unused_memory_and_returns_it() {
     on_owners("pause");
     await_row_count(&app, "inbox_partition WHERE reason IS NOT NULL", 3).await;
 
-    slow_then_other(300, "reached");
+    slow_then_other(200, "reached");
     await_row_count(&app, "inbox_consumption", 1).await;
 
     slow_then_other(400, "behind");

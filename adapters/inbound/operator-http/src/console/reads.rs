@@ -54,7 +54,7 @@ fn responses(failed: &FailedAttempts, back: &str, subject: &Markup) -> Markup {
 pub(crate) fn attempts(failed: &FailedAttempts) -> Markup {
     html! {
         p.fine { "Failed attempts, newest first, each with up to 512 bytes of its response." }
-        ol.details { @for attempt in failed.attempts.iter().rev() { li {
+        ol.story { @for attempt in failed.attempts.iter().rev() { li {
             (timestamp(&attempt.at))
             p { (attempt.reason) }
             @match attempt.excerpt.as_deref() {

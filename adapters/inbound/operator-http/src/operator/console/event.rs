@@ -75,7 +75,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
             section aria-labelledby="details" { h2 #details { "Details" } (facts(&context.who, &event)) }
             section aria-labelledby="happened" {
                 h2 #happened { "Timeline" }
-                ol.details {
+                ol.story {
                     @for (place, group) in timeline.iter().enumerate() { (timeline_entry(group, Some(place) == latest)) }
                 }
             }

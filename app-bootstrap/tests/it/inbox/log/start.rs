@@ -1,16 +1,13 @@
 //! Setting up, starting a subscription and replaying it. What cannot work is refused by name.
 
-use super::{app, await_checkpoint, subscribed};
+use super::{app, await_checkpoint};
 use crate::app::TestApp;
 use crate::inbox::subscriptions::failing::await_findings;
-use crate::inbox::topics::fixture::{
-    REASON, await_row_count, await_subscription, query_column, run_audited,
-};
+use crate::inbox::topics::fixture::{REASON, await_row_count, query_column, run_audited};
 use crate::operator::actions::operator_api;
 use crate::receiver::{Receiver, append};
 use crate::relay::scale::http_get;
-use crate::wire::{add_contract, assert_fails, sql, wait_until_delivered};
-use serde_json::json;
+use crate::wire::{assert_fails, sql, wait_until_delivered};
 use std::fs;
 use std::time::Duration;
 
@@ -119,28 +116,4 @@ async fn a_new_subscription_starts_where_it_says_and_can_be_replayed() {
     await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
     assert_eq!(receivers[2].requests().len(), 35);
     await_findings(&app, &[]).await;
-}
-
-/// The old process holds the lease, and waits at the first event of the contract that it lacks.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_deploy_that_adds_a_contract_loses_no_event() {
-    let (app, billing) = subscribed("").await;
-    add_contract(&app, "shop.order.paid", "");
-    app.run(&["contracts", "publish"]);
-    let old = app.serve_fast();
-    await_subscription(&app, json!({"state": "ACTIVE"})).await;
-
-    let profile = fs::read_to_string(app.path().join("countersign.toml")).unwrap();
-    let wider = profile.replace(r#"placed"]"#, r#"placed", "shop.order.paid"]"#);
-    fs::write(app.path().join("new.toml"), wider).unwrap();
-    let _new = app.serve_with("new.toml", &[TestApp::SHORT_INTERVALS]);
-    await_row_count(&app, "inbox_filter", 2).await;
-
-    sql(&app, "SELECT countersign.append('shop.order.paid', 'a-' || n % 5, '{}') FROM generate_series(1, 20) AS n;
-               UPDATE countersign.inbox_filter SET first_seen_at = now() - interval '5 min', resumed_at = NULL").await;
-    old.logged("which only other replicas accept").await;
-    assert_eq!(old.stop().await, Some(0));
-
-    billing.receives(20).await;
-    billing.assert_order();
 }

@@ -21,6 +21,7 @@ pub mod nats;
 pub mod operator;
 pub mod relay;
 pub mod sessions;
+pub mod shell;
 pub mod signal;
 pub mod status;
 pub mod stop;

@@ -99,6 +99,7 @@ codes! {
     SECRETS_REFUSED: Ticket,
     SILENT: Page,
     SLOW_KEY: Ticket,
+    WORKER_MISSING: Ticket,
     STORE_AWAY: Page,
     STORE_REFUSED: Ticket,
     SUBSCRIPTION_FAILING: Page,

@@ -91,7 +91,9 @@ impl Cli {
     /// Like [`Parser::parse`], with a help text that groups the commands by task.
     pub fn parse_arguments() -> Self {
         let mut command = help::grouped(Self::command());
-        let parsed = Self::from_arg_matches(&command.get_matches_mut());
+        let arguments = command.get_matches_mut();
+        inbound_cli::remember_target(&arguments);
+        let parsed = Self::from_arg_matches(&arguments);
         parsed.unwrap_or_else(|error| error.format(&mut command).exit())
     }
 
@@ -267,4 +269,40 @@ fn print_cards(json: bool) -> anyhow::Result<()> {
 
     print_line(status)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use library_operator_api::target::{API_COMMANDS, DATABASE_COMMANDS};
+
+    /// The first one or two words of the commands that take a flag.
+    fn commands_with(flag: &str) -> Vec<String> {
+        let takes = |command: &clap::Command| {
+            command.get_arguments().any(|argument| argument.get_long() == Some(flag))
+        };
+        let mut found = Vec::new();
+        for group in Cli::command().get_subcommands() {
+            let name = group.get_name();
+            if takes(group) {
+                found.push(name.to_owned());
+            } else {
+                let members = group.get_subcommands().filter(|member| takes(member));
+                found.extend(members.map(|member| format!("{name} {}", member.get_name())));
+            }
+        }
+        found.sort();
+        found
+    }
+
+    #[test]
+    fn suggestions_know_which_commands_take_a_server_or_a_database() {
+        let mut with_server = commands_with("server");
+        // Its server is NATS.
+        with_server.retain(|command| command != "bundle provision");
+        assert_eq!(with_server, API_COMMANDS);
+        let mut with_database = [API_COMMANDS, DATABASE_COMMANDS].concat();
+        with_database.sort_unstable();
+        assert_eq!(commands_with("database"), with_database);
+    }
 }

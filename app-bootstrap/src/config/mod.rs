@@ -60,4 +60,4 @@ pub use secret::{Secret, SecretError};
 pub use show::reference;
 pub(crate) use show::{settings_as_json, settings_as_text};
 pub use value::{Kind, Value};
-pub use webhook::WebhookSettings;
+pub use webhook::{Delivery, WebhookSettings};

@@ -9,6 +9,7 @@ use super::{Profile, Setting, jetstream, keys};
 use application_core::BrokerKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::mem::discriminant;
 
 /// The keys of a subscription that describe its receiver.
 const WEBHOOK_KEYS: [&str; 12] = [
@@ -160,8 +161,10 @@ impl Profile {
                         own.find(|subscription| subscription.consumer.as_str() == name)
                         && let Some(newer) = newer.subscription(name)
                     {
-                        own.url.clone_from(&newer.url);
-                        own.secret = newer.secret.clone();
+                        // A change between a webhook and workers needs a restart.
+                        if discriminant(&own.delivery) == discriminant(&newer.delivery) {
+                            own.delivery = newer.delivery.clone();
+                        }
                         own.webhook = newer.webhook.clone();
                     }
                 }
@@ -215,6 +218,7 @@ impl Profile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Delivery, Subscription};
 
     /// Every address and secret contains `version`.
     fn profile(version: &str, subscriptions: &[&str], more: &str) -> Profile {
@@ -233,6 +237,13 @@ mod tests {
         super::super::parse(&text, "countersign.toml".as_ref()).unwrap()
     }
 
+    fn endpoint(subscription: &Subscription) -> (&str, &crate::config::Secret) {
+        match &subscription.delivery {
+            Delivery::Webhook { url, secret } => (url, secret),
+            Delivery::Worker => panic!("the subscription has no webhook"),
+        }
+    }
+
     #[test]
     fn takes_only_the_requested_parts_that_both_profiles_have() {
         let old = profile("old", &["kept", "removed"], "cdc.connect-url = 'http://old.invalid'");
@@ -246,16 +257,17 @@ mod tests {
 
         for (name, version) in [("kept", "new"), ("removed", "old")] {
             let subscription = merged.subscription(name).unwrap();
-            assert_eq!(subscription.url, format!("http://{version}.invalid"));
+            let (url, secret) = endpoint(subscription);
+            assert_eq!(url, format!("http://{version}.invalid"));
             assert_eq!(subscription.contracts, ["shop.old.placed"]);
             let login = merged.subscription_login(subscription);
             let password = login.secrets().find(|(key, ..)| *key == "password").unwrap().2;
             assert_eq!(password.to_string(), format!("secret://env/{version}"));
-            assert_eq!(subscription.secret, *password);
+            assert_eq!(secret, password);
         }
 
         let one = old.with_parts(&new, &[Part::Webhook("kept".to_owned())]);
-        assert_eq!(one.subscription("kept").unwrap().url, "http://new.invalid");
+        assert_eq!(endpoint(one.subscription("kept").unwrap()).0, "http://new.invalid");
         assert_eq!(one.kafka.brokers, old.kafka.brokers);
     }
 

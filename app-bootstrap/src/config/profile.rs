@@ -1,5 +1,6 @@
 //! A validated profile. [`super::load()`] reads every key into one of these fields.
 
+use super::Delivery;
 use super::cdc::Cdc;
 use super::formats::Records;
 use super::login::{Login, LoginTable};
@@ -150,10 +151,8 @@ pub struct Subscription {
     pub record_bytes: u32,
     /// The contracts to deliver; `*` stands for all.
     pub contracts: Vec<String>,
-    /// The webhook URL.
-    pub url: String,
-    /// The secret that signs requests.
-    pub secret: Secret,
+    /// Where its events go.
+    pub delivery: Delivery,
     /// The topic for rejected events. Without one, they are held.
     pub dead_letter_topic: Option<String>,
     /// That topic's declared, unverified settings, by Kafka's names.

@@ -32,8 +32,7 @@ pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
         record_bytes: record_bytes.map_or(Configuration::RECORD_BYTES, narrow),
         contracts: contracts
             .map_or_else(|| vec![contracts::Subscription::ANY.to_owned()], <[_]>::to_vec),
-        url: values.get(keys::SUBSCRIPTION_URL.of(name)).to_owned(),
-        secret: values.get(keys::SUBSCRIPTION_SECRET.of(name)).clone(),
+        delivery: super::Delivery::of(values, name),
         dead_letter_topic: values
             .find(keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name))
             .map(str::to_owned),
@@ -58,6 +57,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         if let Err(error) = ConsumerId::parse(name) {
             validation.reject(keys::SUBSCRIPTION_DESTINATION.of(name), error);
         }
+        super::webhook::check_delivery(validation, name);
         if values.is_written(keys::SUBSCRIPTION_TOPIC.of(name)) {
             check_topic(validation, name);
         } else {

@@ -3,7 +3,7 @@
 use super::database::Stores;
 use crate::config::{Profile, Subscription, WebhookSettings};
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{Consumer, Webhook};
+use application_core::inbox::ports::{Consumer, Receiver};
 use library_consumer::member::Member;
 use outbound_persistence_postgres::PostgresInbox;
 use outbound_telemetry::Traces;
@@ -17,7 +17,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// A member that reads `topic` as `contracts` says, delivers by key to `webhook`, and starts
+    /// A member that reads `topic` as `contracts` says, delivers by key to `receiver`, and starts
     /// where the profile says.
     pub(crate) fn build(
         &self,
@@ -25,13 +25,13 @@ impl Members {
         subscription: &Subscription,
         topic: &str,
         contracts: contracts::Subscription,
-        webhook: Arc<dyn Webhook>,
+        receiver: Receiver,
         observer: Arc<dyn Observer>,
     ) -> Member {
         let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
         let WebhookSettings { policy, timeout, .. } = subscription.webhook.clone();
         let inboxes = &self.stores.inboxes;
-        let inbox = inboxes.webhook_inbox(consumer.clone(), webhook, PostgresInbox::MOST_STORED);
+        let inbox = inboxes.receiver_inbox(consumer.clone(), receiver, PostgresInbox::MOST_STORED);
         let inbox = Arc::new(inbox.with_handler_timeout(timeout));
 
         let traces = self.traces.clone();

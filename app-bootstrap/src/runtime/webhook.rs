@@ -1,20 +1,47 @@
 //! Builds the HTTP clients of subscriptions and of Kafka Connect, and checks a subscription's
 //! contract names.
 
-use crate::config::{Profile, Secret, Subscription, keys};
+use crate::config::{Delivery, Profile, Secret, Subscription, keys};
 use anyhow::Context as _;
+use application_core::inbox::ports::{Received, Receiver, WorkerRequest, Workers};
 use application_core::relay::ports::PublishedContract;
 use outbound_kafka_connect::ConnectClient;
-use outbound_webhook_http::HttpWebhook;
+use outbound_webhook_http::{HttpWebhook, worker_request};
 use secrecy::{ExposeSecret as _, SecretString};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-/// Builds the client from the current values of its secrets.
-pub(crate) fn webhook(subscription: &Subscription) -> anyhow::Result<HttpWebhook> {
+/// The subscription's receiver, with the current values of its secrets.
+pub(crate) fn receiver(subscription: &Subscription) -> anyhow::Result<Receiver> {
+    Ok(match webhook(subscription)? {
+        Some(webhook) => Receiver::Webhook(Arc::new(webhook)),
+        None => Receiver::Workers(Arc::new(WorkersOf(subscription.clone()))),
+    })
+}
+
+struct WorkersOf(Subscription);
+
+impl Workers for WorkersOf {
+    fn contracts(&self) -> &[String] {
+        &self.0.contracts
+    }
+
+    fn request(&self, event: &Received) -> WorkerRequest {
+        worker_request(event, &self.0.destination, &self.0.forwarded_headers)
+    }
+
+    fn applied(&self, _: &Received) {}
+}
+
+/// Builds the client from the current values of its secrets. A subscription with workers has none.
+pub(crate) fn webhook(subscription: &Subscription) -> anyhow::Result<Option<HttpWebhook>> {
+    let Delivery::Webhook { url, secret } = &subscription.delivery else {
+        return Ok(None);
+    };
     let name = subscription.consumer.as_str();
     let read = |key: String, secret: &Secret| secret.read().context(key);
     let settings = &subscription.webhook;
-    let secret = signing_secret(subscription)?;
+    let secret = signing_secret(subscription, secret)?;
 
     let read_set =
         |key, secret: &Option<Secret>| secret.as_ref().map(|secret| read(key, secret)).transpose();
@@ -25,7 +52,7 @@ pub(crate) fn webhook(subscription: &Subscription) -> anyhow::Result<HttpWebhook
         certificate.zip(read_set(keys::SUBSCRIPTION_KEY.of(name).to_string(), &settings.key)?);
     let ca = ca.as_ref().map(|ca| ca.expose_secret());
 
-    let mut webhook = HttpWebhook::with_tls(&subscription.url, &secret, ca, identity)
+    let mut webhook = HttpWebhook::with_tls(url, &secret, ca, identity)
         .map_err(anyhow::Error::from_boxed)
         .with_context(|| format!("subscriptions.{name}"))?;
     if let Some(credentials) = &settings.basic_auth {
@@ -45,26 +72,28 @@ pub(crate) fn webhook(subscription: &Subscription) -> anyhow::Result<HttpWebhook
             .with_context(|| key.to_string())?;
     }
 
-    Ok(webhook
-        .with_timeout(settings.timeout)
-        .with_forwarded_headers(&subscription.forwarded_headers)
-        .with_destination(&subscription.destination))
+    Ok(Some(
+        webhook
+            .with_timeout(settings.timeout)
+            .with_forwarded_headers(&subscription.forwarded_headers)
+            .with_destination(&subscription.destination),
+    ))
 }
 
 /// What `serve` would say about each malformed secret that is written in the profile itself.
 /// References are not read, because they may resolve only where the relay runs.
 pub(crate) fn unusable_literal_secrets(profile: &Profile) -> impl Iterator<Item = String> {
-    let subscriptions = profile.subscriptions.iter();
-    let literal = subscriptions.filter(|one| matches!(one.secret, Secret::Literal(_)));
-    literal.filter_map(|one| signing_secret(one).err()).map(|error| format!("{error:#}"))
+    profile.subscriptions.iter().filter_map(|one| match &one.delivery {
+        Delivery::Webhook { secret: secret @ Secret::Literal(_), .. } => {
+            signing_secret(one, secret).err().map(|error| format!("{error:#}"))
+        }
+        _ => None,
+    })
 }
 
-fn signing_secret(subscription: &Subscription) -> anyhow::Result<SecretString> {
+fn signing_secret(subscription: &Subscription, secret: &Secret) -> anyhow::Result<SecretString> {
     let key = || keys::SUBSCRIPTION_SECRET.of(subscription.consumer.as_str()).to_string();
-    let secret = subscription.secret.read().with_context(key)?;
-
-    // Base64 has no spaces, so any around it are left from copying.
-    let secret = SecretString::from(secret.expose_secret().trim());
+    let secret = secret.read().with_context(key)?;
     HttpWebhook::check_secret(&secret).with_context(key)?;
     Ok(secret)
 }

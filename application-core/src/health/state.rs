@@ -489,7 +489,8 @@ fn failure_lines(
             event,
             format!(
                 "event {event} failed ({state}) and blocks later events of its aggregate: \
-                 {reason}. {advice} Details: `countersign events show {event}`"
+                 {reason}. {advice} Details: `{}`",
+                crate::shell::command("events show", event)
             ),
         )
     });

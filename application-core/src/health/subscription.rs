@@ -149,6 +149,12 @@ impl SubscriptionHealth {
                 code::NOTHING_MATCHED,
                 format!("{detail}. If one of those was meant, correct `contracts` or `types`"),
             ),
+            code::WORKER_MISSING if self.paused_seconds.is_none() && !self.is_stalled() => (
+                code::WORKER_MISSING,
+                format!(
+                    "no running worker has a handler for {detail}, so new events would wait. Start one"
+                ),
+            ),
             code::SLOW_KEY if self.paused_seconds.is_none() => (
                 code::SLOW_KEY,
                 format!("{detail}. Speed up the receiver for that key, or raise `consumer-memory`"),

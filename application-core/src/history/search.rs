@@ -5,12 +5,14 @@
 
 use super::History;
 use crate::history::ports::search::{
-    ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, TailBatch,
+    Compensations, ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundPage, TailBatch,
 };
 use crate::operator::access::{may_read, narrowed};
-use crate::operator::ports::PageRequest;
+use crate::operator::ports::{HeldRecord, PageRequest};
 use crate::operator::{Denial, Principal};
+use domain_core::identity::EventId;
 use domain_core::tail::TailCursor;
+use std::collections::BTreeMap;
 
 impl History {
     /// Searches the events that the principal may see, in all states.
@@ -71,6 +73,48 @@ impl History {
                 Ok(search.erasures(&visible(who, query)).await?)
             }
             _ => Ok(Vec::new()),
+        }
+    }
+
+    /// How an event that the principal has read relates to a compensation.
+    pub async fn compensations(
+        &self,
+        who: &Principal,
+        position: i64,
+    ) -> Result<Compensations, Denial> {
+        may_read(who)?;
+        match self.search.as_deref() {
+            Some(search) => Ok(search.compensations(position).await?),
+            None => Ok(Compensations::default()),
+        }
+    }
+
+    /// The type and id of the aggregates with these paused ordering keys, as far as they are known.
+    /// Empty for a limited principal.
+    pub async fn paused_aggregates(
+        &self,
+        who: &Principal,
+        keys: &[&str],
+    ) -> Result<BTreeMap<String, String>, Denial> {
+        may_read(who)?;
+        match self.search.as_deref() {
+            Some(search) if !who.is_limited() && !keys.is_empty() => {
+                Ok(search.paused_aggregates(keys).await?)
+            }
+            _ => Ok(BTreeMap::new()),
+        }
+    }
+
+    /// The event that was recently published at a record's offset. `None` for a limited principal.
+    pub async fn event_at(
+        &self,
+        who: &Principal,
+        record: &HeldRecord,
+    ) -> Result<Option<EventId>, Denial> {
+        may_read(who)?;
+        match self.search.as_deref() {
+            Some(search) if !who.is_limited() => Ok(search.event_at(record).await?),
+            _ => Ok(None),
         }
     }
 

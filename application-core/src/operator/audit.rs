@@ -7,10 +7,12 @@
 use super::access::{authorize, may_read};
 use super::approval::is_second_operator;
 use super::{Denial, Operators, Principal};
+use crate::inbox::ports::ReplayStatus;
 use crate::operator::ports::AuditCriteria;
 use crate::operator::ports::BulkStatus;
 use crate::operator::ports::PageRequest;
 use domain_core::audit::AuditRow;
+use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 use std::collections::BTreeSet;
 
@@ -68,8 +70,8 @@ impl Operators {
         Ok(approvals.collect())
     }
 
-    /// The audit rows of the requests for bulk actions that the principal has read, so that an
-    /// approver sees who asked and why.
+    /// The audit rows that requested bulk actions which the principal has read, so that a second
+    /// operator sees who asked and why.
     pub async fn bulk_requests(
         &self,
         who: &Principal,
@@ -78,6 +80,38 @@ impl Operators {
         may_read(who)?;
         let ids = bulks.iter().map(|bulk| bulk.id.as_str());
         self.rows_about(ids.collect(), SELECTING).await
+    }
+
+    /// Like [`Self::bulk_requests`], for replays. A row's `command` is its replay's id.
+    pub async fn replay_requests(
+        &self,
+        who: &Principal,
+        replays: &[ReplayStatus],
+    ) -> Result<Vec<AuditRow>, Denial> {
+        may_read(who)?;
+        let consumers = replays.iter().map(|replay| replay.consumer.id.as_str());
+        self.rows_about(consumers.collect(), &["replay"]).await
+    }
+
+    /// Like [`Self::bulk_requests`], for an erasure.
+    pub async fn erasure_request(
+        &self,
+        who: &Principal,
+        erasure: &CommandId,
+    ) -> Result<Option<AuditRow>, Denial> {
+        may_read(who)?;
+        Ok(self.rows_about([erasure.as_str()].into(), &["request_erasure"]).await?.pop())
+    }
+
+    /// Every approval of the bulk actions or replays with these ids, which the principal has read.
+    /// Newest first.
+    pub async fn approvals_of(
+        &self,
+        who: &Principal,
+        ids: BTreeSet<&str>,
+    ) -> Result<Vec<AuditRow>, Denial> {
+        may_read(who)?;
+        self.rows_about(ids, APPROVING).await
     }
 
     /// Newest first.

@@ -116,6 +116,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         code::SUBSCRIPTION_FAILING => format!("Many deliveries to {subject} are failing."),
         code::DELIVERY_RETRIED => format!("Some deliveries to {subject} keep failing."),
         code::CONSUMER_LAG => format!("Delivery to {subject} is far behind."),
+        code::WORKER_MISSING => format!("A worker is missing for {subject}."),
         code::SLOW_KEY => format!("A slow key delays the other keys of {subject}."),
         code::NOTHING_MATCHED => format!("No record has matched the contracts of {subject}."),
         code::DEAD_LETTER => format!("Records of {subject} were dead-lettered."),

@@ -17,7 +17,7 @@ use domain_core::severity::code;
 
 /// The codes that are always derived from the store.
 /// A relay's copy can be 15 seconds old, and only supplies the age.
-const DERIVED: [&str; 23] = [
+const DERIVED: [&str; 24] = [
     code::ADOPTION_QUARANTINE,
     code::ADOPTION_STALLED,
     code::ADOPTION_TRIGGER,
@@ -38,6 +38,7 @@ const DERIVED: [&str; 23] = [
     code::SUBSCRIPTION_PAUSED,
     code::SUBSCRIPTION_UNSERVED,
     code::TROUBLE,
+    code::WORKER_MISSING,
     code::UNEXPLAINED_RECORDS,
     code::UNVERIFIED_EVENTS,
     code::VERIFICATION_PENDING,

@@ -1,8 +1,9 @@
 //! Standard output and standard error. A closed pipe, as in `| head`, never interrupts a command.
 //!
 //! Invariant: text from events and users cannot control a terminal.
-//! Output to a pipe or file is never altered.
+//! Data that goes to a pipe or file is never altered.
 
+use crate::operator::suggestion::aimed_message;
 use std::fmt::{Display, Write as _};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,11 +20,19 @@ pub async fn divert_prose<T>(json: bool, step: impl Future<Output = T>) -> T {
     result
 }
 
-/// Prints a line to standard output. On a terminal, control characters are escaped.
+/// Prints a line of a report to standard output, and points the commands that it has in backticks
+/// at this deployment.
 ///
 /// # Errors
 /// Any write error except a closed pipe.
 pub fn print_line(text: impl Display) -> io::Result<()> {
+    let text = text.to_string();
+    let is_json = text.starts_with(['{', '[']);
+    print_data(if is_json { text } else { aimed_message(&text) })
+}
+
+/// Prints users' text to standard output. On a terminal, control characters are escaped.
+pub(crate) fn print_data(text: impl Display) -> io::Result<()> {
     if DIVERTED.load(Ordering::Relaxed) {
         print_stderr(text);
         return Ok(());
@@ -53,8 +62,9 @@ pub(crate) fn is_closed() -> bool {
 
 /// Prints a message to standard error, prefixed with the program's name. Write errors are ignored.
 pub fn print_stderr(text: impl Display) {
+    let text = aimed_message(&text.to_string());
     let _ = if io::stderr().is_terminal() {
-        writeln!(io::stderr(), "countersign: {}", escape(&text.to_string()))
+        writeln!(io::stderr(), "countersign: {}", escape(&text))
     } else {
         writeln!(io::stderr(), "countersign: {text}")
     };

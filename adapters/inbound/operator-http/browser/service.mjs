@@ -1,8 +1,8 @@
 // A relay of the test's own, with a few events in trouble, and its console.
-import { execFile, execFileSync, spawn } from "node:child_process";
+import { execFile, execFileSync, spawn, spawnSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { closeSync, mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -21,6 +21,23 @@ const sql = (where, text) => execFileSync("psql", ["-qAt", "-v", "ON_ERROR_STOP=
 /** Runs a command of the product. */
 export const run = (...words) =>
   execFileSync("countersign", words, { cwd: folder, env: { ...process.env, DATABASE_URL: url }, encoding: "utf8" });
+
+/** The profile's path. */
+export const profilePath = join(folder, "countersign.toml");
+
+/** Runs a shell command as an operator would paste it: in a directory whose own profile is of no use. */
+export function paste(command, variables = {}) {
+  const elsewhere = join(folder, "elsewhere");
+  mkdirSync(elsewhere, { recursive: true });
+  writeFileSync(join(elsewhere, "countersign.toml"), "this is another deployment's profile");
+  const env = { ...process.env, DATABASE_URL: url, ...variables };
+  const { status, stdout, stderr } = spawnSync("sh", ["-c", command], { cwd: elsewhere, env, encoding: "utf8" });
+  return { status, output: stdout + stderr };
+}
+
+/** Appends an event with an invalid payload under a given id. */
+export const appendInvalid = (order, id) =>
+  sql(url, `SELECT countersign.append('shop.order.placed', $id$${order}$id$, '{"total": 1}', event_id => '${id}')`);
 
 /** Runs Kafka's topic tool. */
 export const topics = (...words) =>

@@ -76,7 +76,7 @@ pub struct FailedAttempts {
 pub struct FailedAttempt {
     /// When it failed.
     pub at: String,
-    /// The HTTP status, if there was a response.
+    /// The HTTP status, or 0 if a worker's handler failed. Absent if there was no response.
     pub status: Option<u64>,
     /// Why it failed.
     pub reason: String,
@@ -140,5 +140,12 @@ impl FailedAttempts {
             }
         });
         Self { attempts: attempts.collect() }
+    }
+}
+
+impl FailedAttempt {
+    /// Whether a worker has reported it. Its excerpt is then the handler's error.
+    pub fn is_from_worker(&self) -> bool {
+        self.status == Some(application_core::inbox::ports::Response::WORKER.into())
     }
 }

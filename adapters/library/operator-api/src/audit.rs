@@ -2,6 +2,7 @@
 //!
 //! Invariant: a row is sent complete, so that the client can verify its seal.
 
+use crate::action_names::in_words;
 use crate::approvals::Approval;
 use crate::timestamp;
 use domain_core::audit::{AuditEntry, AuditRow};
@@ -81,7 +82,30 @@ impl From<AuditRow> for AuditLine {
     }
 }
 
+/// The details of a row whose action is `denied`.
+#[derive(Debug, Deserialize)]
+pub struct DeniedAction {
+    /// The stored name of the action that was attempted.
+    #[serde(rename = "act")]
+    pub attempted: String,
+    /// Why it was denied.
+    pub why: String,
+}
+
 impl AuditLine {
+    /// The request that was denied, if the row records a denial.
+    pub fn denial(&self) -> Option<DeniedAction> {
+        serde_json::from_str(&self.details).ok().filter(|_| self.act == "denied")
+    }
+
+    /// The action in words. A denial names what was attempted.
+    pub fn title(&self) -> String {
+        match self.denial() {
+            Some(denial) => format!("Denied: {}", in_words(&denial.attempted)),
+            None => in_words(&self.act),
+        }
+    }
+
     /// Converts it back for verification. Returns `None` if the timestamp or the seal is malformed.
     pub fn row(self) -> Option<AuditRow> {
         Some(AuditRow {

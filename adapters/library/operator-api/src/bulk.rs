@@ -140,6 +140,12 @@ pub struct BulkProgress {
     /// Who requested it, and why. Absent if Countersign created it, as a CDC backfill does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested: Option<Requested>,
+    /// Every approval, oldest first. The latest one counts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub approvals: Vec<Requested>,
+    /// For a retry of held records, the subscriptions that deliver nothing because they are paused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused_subscriptions: Vec<String>,
     /// Present if the requester listed the items instead of giving a filter: each one's id, `@` and its version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listed: Option<Vec<String>>,
@@ -181,6 +187,8 @@ impl From<BulkStatus> for BulkProgress {
             records: None,
             republish: None,
             requested: None,
+            approvals: Vec::new(),
+            paused_subscriptions: Vec::new(),
             listed: None,
             to_version: None,
         }
@@ -253,6 +261,40 @@ impl BulkProgress {
             && self.records.is_none()
             && self.republish.is_none()
             && self.needs_approval()
+    }
+
+    /// Whether it is finished or cancelled.
+    pub fn has_ended(&self) -> bool {
+        matches!(BulkState::from_name(&self.state), Some(BulkState::Done | BulkState::Cancelled))
+    }
+
+    /// Whether it retries held records.
+    pub fn retries_records(&self) -> bool {
+        self.records.is_some() && !self.needs_approval()
+    }
+
+    /// What has become of an item that it was applied to, such as "queued for retry".
+    pub fn result(&self) -> &'static str {
+        match Disposition::from_name(&self.disposition) {
+            _ if self.retries_records() => "queued for retry",
+            Some(Disposition::Requeue) => "queued for the relay",
+            Some(Disposition::Hold) => "put on hold",
+            Some(Disposition::Skip) => "skipped",
+            Some(Disposition::Compensate) => "compensated",
+            Some(Disposition::AcceptLegacy) => "accepted",
+            None => "applied",
+        }
+    }
+
+    /// What an operator should know before it starts or continues, or about its result.
+    pub fn warnings(&self) -> Vec<String> {
+        let republish = self.republish.iter().filter(|_| !self.has_ended());
+        let paused = self.paused_subscriptions.iter().map(|name| {
+            format!(
+                "the subscription {name} is paused, so nothing is delivered until you unpause it"
+            )
+        });
+        republish.flat_map(Republish::warnings).chain(paused).collect()
     }
 
     /// The plural noun for the selected items.

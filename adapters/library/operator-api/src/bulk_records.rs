@@ -26,12 +26,12 @@ pub struct RecordFilter {
     pub before: Option<String>,
 }
 
-/// The audited request that created a bulk action.
+/// The audited request that created or approved a bulk action or a replay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Requested {
     /// The operator.
     pub by: String,
-    /// When the preview was made.
+    /// When it was made.
     pub at: String,
     /// The operator's reason.
     pub reason: String,
@@ -47,6 +47,20 @@ impl From<&AuditRow> for Requested {
             reason: row.entry.reason.clone().unwrap_or_default(),
             reference: row.entry.reference.clone().unwrap_or_default(),
         }
+    }
+}
+
+impl Requested {
+    /// The approvals of the action with this id, oldest first. `rows` are newest first.
+    pub fn approvals(id: &str, rows: &[AuditRow]) -> Vec<Self> {
+        rows.iter().rev().filter(|row| row.entry.subject == id).map(Self::from).collect()
+    }
+}
+
+impl fmt::Display for Requested {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { by, at, reason, reference } = self;
+        write!(f, "by {by} at {at}: {reason} ({reference})")
     }
 }
 

@@ -83,6 +83,9 @@ pub struct Erasure {
     pub requested_at: String,
     /// The request's incident or ticket.
     pub reference: String,
+    /// The requester's reason. Absent in the list of erasures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     /// The second operator, who approved it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approved_by: Option<String>,
@@ -192,6 +195,7 @@ impl From<port::Erasure> for Erasure {
             requested_by: erasure.requested_by,
             requested_at: timestamp::format(erasure.requested_at),
             reference: erasure.reference,
+            reason: None,
             approved_by: erasure.approved_by,
             applied_by: erasure.applied_by,
             finished_at: erasure.finished_at.map(timestamp::format),

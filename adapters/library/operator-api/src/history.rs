@@ -2,13 +2,15 @@
 //!
 //! Invariant: none of these types carries a payload.
 
+use crate::action_names::in_words;
 use crate::approvals::Approval;
 use crate::attempts::RecordDetails;
+use crate::scheduled::ScheduledLine;
 use crate::schema::{one_of, query_parameters, sort_orders};
 use crate::timestamp;
 use crate::view::{EventDetails, HistoryEntry};
 use application_core::history::ports::search::{
-    ConsumerOutcome, ErasedEvents, FoundEvent, FoundPage, TailBatch,
+    Compensation, Compensations, ConsumerOutcome, ErasedEvents, FoundEvent, FoundPage, TailBatch,
 };
 use application_core::operator::ports;
 use application_core::operator::ports::notes::EventNotes;
@@ -34,6 +36,10 @@ pub struct HistoryQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 256)]
     pub aggregate: Option<String>,
+    /// Only events of aggregates of this type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_length = 64)]
+    pub aggregate_type: Option<String>,
     /// Only events of this contract.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 200)]
@@ -66,7 +72,7 @@ pub struct HistoryQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(pattern = "^[0-9]{1,18}$")]
     pub cursor: Option<String>,
-    /// The maximum number of events. The default is 100.
+    /// The maximum number of events, not counting those that a bulk compensation has replaced. The default is 100.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1000)]
     pub limit: Option<u32>,
@@ -115,7 +121,7 @@ pub struct TailPage {
 }
 
 /// A page of search results.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct HistoryPage {
     /// In the order of their appends. A page can be short or empty even when more pages follow.
     pub events: Vec<HistoryLine>,
@@ -125,6 +131,9 @@ pub struct HistoryPage {
     /// Erasures that removed events of the requested aggregate. Only on the first page.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub erasures: Vec<ErasureNote>,
+    /// The first 100 scheduled events of the requested aggregate. Only on the first page.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scheduled: Vec<ScheduledLine>,
 }
 
 /// An event in any state.
@@ -160,6 +169,38 @@ pub struct HistoryLine {
     /// The event's state at each subscription. Empty if the caller may not see subscriptions.
     #[serde(default)]
     pub subscriptions: Vec<SubscriptionDelivery>,
+    /// The failed event that an operator has replaced with this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<Replacement>,
+    /// The event that an operator has replaced this one with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<Replacement>,
+}
+
+/// A compensation, as seen from one of its two events.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Replacement {
+    /// The other event's id.
+    pub event_id: String,
+    /// The operator.
+    pub by: String,
+    /// When the operator replaced the failed event.
+    pub at: String,
+    /// The bulk action that appended the replacement. Absent if the application did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bulk_id: Option<String>,
+}
+
+impl From<Compensation> for Replacement {
+    fn from(compensation: Compensation) -> Self {
+        Self {
+            event_id: compensation.event_id,
+            by: compensation.operator,
+            at: timestamp::format(compensation.at),
+            bulk_id: compensation.bulk,
+        }
+    }
 }
 
 /// An event's state at one subscription.
@@ -177,7 +218,7 @@ pub struct SubscriptionDelivery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
     /// The latest failure, if it is retrying, held or dead-lettered. With `NOT_RECORDED`, it is `NOT_SUBSCRIBED` if the
-    /// subscription does not accept the event's contract.
+    /// subscription does not accept the event's contract, or `NOT_PUBLISHED` if the event is skipped or compensated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The stored record's id, for the inbox routes, while it is retrying, held or blocked.
@@ -242,6 +283,7 @@ impl HistoryPage {
             events: events.collect(),
             next_cursor: page.next.map(|next| next.to_string()),
             erasures: erased.into_iter().map(ErasureNote::from).collect(),
+            scheduled: Vec::new(),
         }
     }
 }
@@ -289,6 +331,8 @@ impl HistoryLine {
             aggregate_id: event.aggregate_id,
             sequence: event.sequence,
             subscriptions: own.map(SubscriptionDelivery::from).collect(),
+            replaces: event.compensations.replaces.map(Into::into),
+            replaced_by: event.compensations.replaced_by.map(Into::into),
         }
     }
 }
@@ -323,6 +367,12 @@ impl SubscriptionDelivery {
         self.state == Consumption::NotRecorded.as_str()
             && self.reason.as_deref() == Some("NOT_SUBSCRIBED")
     }
+
+    /// Whether there is no outcome because an operator has skipped or compensated the event.
+    pub fn is_unpublished(&self) -> bool {
+        self.state == Consumption::NotRecorded.as_str()
+            && self.reason.as_deref() == Some("NOT_PUBLISHED")
+    }
 }
 
 /// The state in words, with its reason.
@@ -330,6 +380,10 @@ impl fmt::Display for SubscriptionDelivery {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_unsubscribed() {
             return out.write_str("not subscribed to its contract");
+        }
+
+        if self.is_unpublished() {
+            return out.write_str("not published, because an operator skipped or replaced it");
         }
 
         out.write_str(match Consumption::from_name(&self.state) {
@@ -354,7 +408,32 @@ impl fmt::Display for SubscriptionDelivery {
     }
 }
 
+impl TimelineEntry {
+    /// `what`, with an operator action in words.
+    pub fn title(&self) -> String {
+        if self.stage == "operator" { in_words(&self.what) } else { self.what.clone() }
+    }
+}
+
 impl EventDetails {
+    /// Adds the event's compensations. A bulk compensation's replacement was appended by an
+    /// operator, and later than the event whose place it took.
+    #[must_use]
+    pub fn with_compensations(mut self, compensations: Compensations) -> Self {
+        self.replaces = compensations.replaces.map(Into::into);
+        self.replaced_by = compensations.replaced_by.map(Into::into);
+
+        let append = self.timeline.iter_mut().find(|step| step.stage == "append");
+        if let (Some(append), Some(original)) = (append, &self.replaces)
+            && original.bulk_id.is_some()
+        {
+            append.what = format!("re-appended in place of {}", original.event_id);
+            append.by = Some(original.by.clone());
+            append.at.clone_from(&original.at);
+        }
+        self
+    }
+
     /// Merges the append, delivery attempts, operator actions and consumers' outcomes. `records` has the
     /// attempts of the event's stored records, by id.
     pub fn with_timeline(

@@ -3,6 +3,7 @@
 //! The doc comments of these types are the descriptions in the OpenAPI document.
 #![forbid(unsafe_code)]
 
+pub mod action_names;
 pub mod approvals;
 pub mod attempts;
 pub mod audit;
@@ -24,9 +25,9 @@ pub mod replay;
 pub mod republish;
 pub mod scheduled;
 mod schema;
-pub mod shell;
 pub mod status;
 pub mod subscriptions;
+pub mod target;
 pub mod throughput;
 pub mod timestamp;
 pub mod verification;

@@ -1,8 +1,14 @@
 //! Replays: consuming part of a topic again.
 
-use application_core::inbox::ports::{Ignored, ReplayStatus};
+use crate::bulk::describe_filter;
+use crate::bulk_records::Requested;
+use crate::timestamp;
+use application_core::inbox::ports::{Ignored, ReplaySelection, ReplayStatus};
+use domain_core::audit::AuditRow;
 use domain_core::bulk::BulkState;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::fmt;
 use utoipa::ToSchema;
 
 /// The latest replays.
@@ -33,7 +39,7 @@ pub struct ReplayLine {
     /// A hash of the matching events. Two replays of the same events have the same hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
-    /// How many of the matching events it is going to deliver. Absent until they are counted, and once it is `DONE`.
+    /// How many of the matching events it is going to deliver. Absent until they are counted, and once it has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to_deliver: Option<u64>,
     /// How many of them it has delivered, once it is `DONE`.
@@ -55,9 +61,76 @@ pub struct ReplayLine {
     /// What the replay is waiting for, such as an approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
-    /// The operator who requested it. Absent in the list of replays.
+    /// The operator who requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_by: Option<String>,
+    /// Who requested it, and why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested: Option<Requested>,
+    /// The records that it selects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selection: Option<ReplayFilter>,
+    /// Every approval, oldest first. The latest one counts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub approvals: Vec<Requested>,
+}
+
+/// The records of a replay. An absent member matches every record.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ReplayFilter {
+    /// Written at or after this time.
+    pub since: Option<String>,
+    /// Written before this time.
+    pub until: Option<String>,
+    /// In this partition.
+    pub partition: Option<i32>,
+    /// At or after this offset.
+    pub begin: Option<i64>,
+    /// Before this offset.
+    pub end: Option<i64>,
+    /// Of this contract.
+    pub contract: Option<String>,
+    /// Of this payload version.
+    pub payload_version: Option<u64>,
+    /// With one of these event ids, unless there are none.
+    pub events: Vec<String>,
+}
+
+impl ReplayFilter {
+    /// Reads the selection in the audit row of a replay's request.
+    fn of_request(row: &AuditRow) -> Option<Self> {
+        let details: Value = serde_json::from_str(&row.entry.details).ok()?;
+        let stored = &details["scope"];
+        let selection = ReplaySelection::from_json(stored)?;
+        let part = selection.part;
+        Some(Self {
+            since: selection.since.map(timestamp::format),
+            until: selection.until.map(timestamp::format),
+            partition: part.map(|part| part.partition),
+            begin: part.map(|part| part.begin).filter(|begin| *begin > 0),
+            end: part.map(|part| part.end).filter(|end| *end < i64::MAX),
+            contract: stored["contract"].as_str().map(str::to_owned),
+            payload_version: stored["payloadVersion"].as_u64(),
+            events: selection.events.iter().map(ToString::to_string).collect(),
+        })
+    }
+}
+
+impl fmt::Display for ReplayFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let conditions = describe_filter(&[
+            ("written at or after", &self.since),
+            ("written before", &self.until),
+            ("partition", &self.partition.map(|number| number.to_string())),
+            ("from offset", &self.begin.map(|offset| offset.to_string())),
+            ("before offset", &self.end.map(|offset| offset.to_string())),
+            ("contract", &self.contract),
+            ("version", &self.payload_version.map(|version| version.to_string())),
+            ("events", &(!self.events.is_empty()).then(|| self.events.join(" "))),
+        ]);
+        f.write_str(if conditions.is_empty() { "the whole topic" } else { &conditions })
+    }
 }
 
 /// Events that a replay does not deliver.
@@ -71,6 +144,24 @@ pub struct IgnoredEvents {
 }
 
 impl ReplayLine {
+    /// A replay with its request and its approvals, which are among these audit rows.
+    pub fn new(status: ReplayStatus, requests: &[AuditRow], approvals: &[AuditRow]) -> Self {
+        let id = status.id.as_str();
+        let request = requests.iter().find(|row| row.entry.command.as_deref() == Some(id));
+        Self {
+            requested: request.map(Into::into),
+            selection: request.and_then(ReplayFilter::of_request),
+            approvals: Requested::approvals(id, approvals),
+            ..status.into()
+        }
+    }
+
+    /// The records that it still has to read. `None` before it starts and once it has ended.
+    pub fn remaining(&self) -> Option<u64> {
+        let state = BulkState::from_name(&self.state);
+        self.left.filter(|_| matches!(state, Some(BulkState::Running | BulkState::Paused)))
+    }
+
     /// One line for each thing that it will do, or has done, with the matching events.
     pub fn outcome(&self) -> Vec<String> {
         let mut lines = Vec::new();
@@ -118,7 +209,9 @@ impl From<ReplayStatus> for ReplayLine {
         };
 
         Self {
-            to_deliver: fates.filter(|_| !is_done).map(|fates| fates.undelivered),
+            to_deliver: fates
+                .filter(|_| !is_done && status.state != BulkState::Cancelled)
+                .map(|fates| fates.undelivered),
             delivered: fates.filter(|_| is_done).map(|fates| fates.delivered),
             ignored_as_applied: fates.and_then(|fates| ignored(&fates.applied)),
             ignored_as_erased: fates.and_then(|fates| ignored(&fates.erased)),
@@ -132,7 +225,10 @@ impl From<ReplayStatus> for ReplayLine {
             left: status.left,
             problem: status.problem,
             waits_for,
-            requested_by: None,
+            requested_by: Some(status.asked_by),
+            requested: None,
+            selection: None,
+            approvals: Vec::new(),
         }
     }
 }

@@ -45,7 +45,7 @@ impl From<LatestReceipt> for ReceiveOnlyLine {
     }
 }
 
-/// A webhook subscription or Rust consumer, as its processes last reported it.
+/// A subscription of `serve`, or a Rust consumer, as its processes last reported it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SubscriptionLine {
@@ -53,6 +53,9 @@ pub struct SubscriptionLine {
     pub name: String,
     /// Its topic.
     pub topic: String,
+    /// Whether it delivers to workers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub workers: bool,
     /// Its Kafka group.
     pub group: String,
     /// The cluster that its offsets belong to.
@@ -117,6 +120,7 @@ impl From<SubscriptionStatus> for SubscriptionLine {
         Self {
             name: status.consumer,
             topic: status.topic,
+            workers: status.has_workers,
             group: status.group,
             cluster_id: status.identity.cluster_id,
             topic_id: status.identity.topic_id,

@@ -3,7 +3,7 @@
 //! Invariant: none of these types carries a payload.
 
 use crate::findings::Finding;
-use crate::history::{SubscriptionDelivery, TimelineEntry};
+use crate::history::{Replacement, SubscriptionDelivery, TimelineEntry};
 use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use application_core::advice;
@@ -11,6 +11,7 @@ use application_core::operator::ports;
 use application_core::operator::ports::{
     Attempt, AttemptEnd, EventHistory, EventSummary, Page, PauseTarget,
 };
+use application_core::shell;
 use domain_core::audit::AuditRow;
 use domain_core::delivery::State;
 use domain_core::failure::FailureClass;
@@ -220,6 +221,12 @@ pub struct EventDetails {
     /// The id of the event that an operator replaced it with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compensating_event_id: Option<String>,
+    /// The failed event that an operator has replaced with this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<Replacement>,
+    /// The event that an operator has replaced this one with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<Replacement>,
     /// Delivery attempts and operator actions, oldest first.
     pub history: Vec<HistoryEntry>,
     /// The aggregate's id, without its type.
@@ -349,17 +356,41 @@ pub struct PauseLine {
     pub kind: String,
     /// The destination, or the aggregate's ordering key. Empty for `EVERYTHING`.
     pub name: String,
+    /// The aggregate's type and id. Absent if none of its events is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub aggregate: Option<String>,
 }
 
 impl PauseLine {
-    /// The CLI command that sets this pause (`raised`) or removes it.
-    pub fn command(&self, paused: bool) -> String {
-        let Self { kind, name } = self;
-        let word = if paused { "pause" } else { "unpause" };
-        match kind.as_str() {
-            "SCOPE" => format!("countersign aggregates {word} {name}"),
-            "EVERYTHING" => format!("countersign outbox {word} --all"),
-            _ => format!("countersign outbox {word} --destination {name}"),
+    /// The CLI command that sets this pause.
+    pub fn pause_command(&self) -> String {
+        self.command("pause")
+    }
+
+    /// The CLI command that removes this pause.
+    pub fn unpause_command(&self) -> String {
+        self.command("unpause")
+    }
+
+    fn command(&self, verb: &str) -> String {
+        match self.kind.as_str() {
+            "SCOPE" => shell::command(&format!("aggregates {verb}"), &self.name),
+            "EVERYTHING" => format!("countersign outbox {verb} --all"),
+            _ => {
+                format!("countersign outbox {verb} {}", shell::option("--destination", &self.name))
+            }
+        }
+    }
+}
+
+/// What is paused, in words.
+impl std::fmt::Display for PauseLine {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match (self.kind.as_str(), &self.aggregate) {
+            ("EVERYTHING", _) => out.write_str("the whole outbox"),
+            ("SCOPE", Some(aggregate)) => write!(out, "the aggregate {aggregate}"),
+            ("SCOPE", None) => write!(out, "the aggregate with key {}", self.name),
+            _ => write!(out, "destination {}", self.name),
         }
     }
 }
@@ -367,7 +398,7 @@ impl PauseLine {
 impl From<&PauseTarget> for PauseLine {
     fn from(pause: &PauseTarget) -> Self {
         let (kind, name) = pause.parts();
-        Self { kind: kind.to_owned(), name: name.to_owned() }
+        Self { kind: kind.to_owned(), name: name.to_owned(), aggregate: None }
     }
 }
 
@@ -419,6 +450,11 @@ impl EventDetails {
         let paused_by = history.paused_by.filter(|_| is_pending);
         let failure = details.failure.as_ref().filter(|_| details.delivery.state.needs_operator());
 
+        let paused_by = paused_by.as_ref().map(|pause| PauseLine {
+            aggregate: matches!(pause, PauseTarget::Aggregate(_))
+                .then(|| details.aggregate.clone()),
+            ..pause.into()
+        });
         Self {
             event_id: event_id.to_string(),
             state: details.delivery.state.to_string(),
@@ -439,7 +475,7 @@ impl EventDetails {
             delivery_generation: details.delivery.generation,
             row_version: details.delivery.row_version,
             waits_for: history.waits_for.map(|event| event.to_string()),
-            paused_by: paused_by.as_ref().map(PauseLine::from),
+            paused_by,
             compensating_event_id: compensating,
             history: entries.into_iter().map(|(_, entry)| entry).collect(),
             ..Self::default()

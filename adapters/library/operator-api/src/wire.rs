@@ -218,9 +218,9 @@ requests! {
         /// The target: `EVERYTHING`, a `DESTINATION`, or one aggregate (`SCOPE`).
         #[schema(schema_with = pause_kinds)]
         kind: String,
-        /// The destination, or the aggregate's ordering key. Omit it for `EVERYTHING`.
+        /// The destination, or an aggregate's id, its type and id, or its ordering key. Empty for `EVERYTHING`.
         #[serde(default)]
-        #[schema(max_length = 96)]
+        #[schema(max_length = 321)]
         name: String,
         /// `true` pauses; `false` unpauses.
         #[serde(rename = "raised")]
@@ -347,6 +347,9 @@ pub struct Current {
     /// The current epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<i64>,
+    /// The event of a record that is no longer stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event_id: Option<String>,
 }
 
 impl Current {

@@ -65,26 +65,45 @@ BEGIN
      ORDER BY 1, 2;
 END $$;
 
+-- Returns whether a failed event is within a bulk action's `filter`, whose members are optional: `aggregate`, `tenants`,
+-- and `before` in Unix microseconds.
+CREATE OR REPLACE FUNCTION is_within_filter(failed outbox_delivery, filter jsonb) RETURNS boolean LANGUAGE sql STABLE
+RETURN (filter ->> 'aggregate' IS NULL OR failed.aggregate_id = filter ->> 'aggregate')
+   AND (filter ->> 'tenants' IS NULL OR filter -> 'tenants' ? failed.tenant_scope)
+   AND (filter ->> 'before' IS NULL OR extract(epoch FROM failed.written_at) * 1000000 < (filter ->> 'before')::bigint);
+
 -- Lists a contract's events below `version` that have `failed` validation, and then those that may fail it once the
--- relay checks them: the parked and pending ones that are not vouched. It reads up to `most` rows of each of the three
--- tables. `maybe_sent` marks an event that consumers may already have.
-CREATE OR REPLACE FUNCTION compensation_candidates(contract text, version integer, most integer) RETURNS TABLE (
-    event_position bigint, failed boolean, maybe_sent boolean, bytes integer, delivery_generation bigint,
-    row_version bigint
-) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+-- relay checks them: the parked and pending ones that are not vouched. If the filter of the action `bulk` narrows the
+-- failed events, the others are limited to their ordering keys. It reads up to `most` rows of each of the three tables.
+-- `maybe_sent` marks an event that consumers may already have.
+CREATE OR REPLACE FUNCTION compensation_candidates(contract text, version integer, most integer, bulk text DEFAULT NULL)
+    RETURNS TABLE (event_position bigint, failed boolean, maybe_sent boolean, bytes integer, delivery_generation bigint,
+                   row_version bigint)
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
+    WITH wanted AS MATERIALIZED (
+        SELECT filter, num_nonnulls(filter ->> 'aggregate', filter ->> 'tenants', filter ->> 'before') > 0 AS is_narrow
+          FROM (SELECT (SELECT filter::jsonb FROM outbox_bulk WHERE bulk_id = bulk)) AS stored (filter)
+    ), invalid AS MATERIALIZED (
+        SELECT position FROM outbox_delivery d
+         WHERE state = 'HOLD' AND failure_class = 'INVALID_PAYLOAD' AND contract_id = contract
+           AND is_within_filter(d, (SELECT filter FROM wanted))
+         ORDER BY position LIMIT most
+    ), keys AS MATERIALIZED (
+        SELECT DISTINCT partition_key_text FROM invalid JOIN outbox_event USING (position)
+    )
     SELECT e.position, c.failed, e.lane IS NULL OR d.resent_at IS NOT NULL, octet_length(e.envelope_bytes),
            coalesce(d.delivery_generation, 1), coalesce(d.row_version, 0)
-      FROM ((SELECT position, true FROM outbox_delivery
-              WHERE state = 'HOLD' AND failure_class = 'INVALID_PAYLOAD' AND contract_id = contract
-              ORDER BY position LIMIT most)
-             UNION ALL
-            (SELECT position, false FROM outbox_parked LIMIT most)
-             UNION ALL
+      FROM (SELECT position, true FROM invalid
+            UNION ALL
+            (SELECT position, false FROM outbox_parked
+              WHERE NOT (SELECT is_narrow FROM wanted) OR partition_key_text IN (TABLE keys) LIMIT most)
+            UNION ALL
             (SELECT position, false FROM outbox_waiting LIMIT most)) AS c (position, failed)
       JOIN outbox_event e USING (position) LEFT JOIN outbox_delivery d USING (position)
      WHERE e.contract_id = contract AND e.payload_version < version
        AND (c.failed OR NOT e.vouched AND coalesce(d.state, 'READY') = 'READY')
+       AND (NOT (SELECT is_narrow FROM wanted) OR e.partition_key_text IN (TABLE keys))
      ORDER BY c.failed DESC, e.position
 $$;
 
@@ -131,8 +150,10 @@ CREATE OR REPLACE FUNCTION select_expired(
 ) LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
 AS $$
     WITH failed AS MATERIALIZED (
-        SELECT position FROM outbox_delivery
-         WHERE state = 'EXHAUSTED' AND failure_class = 'TOO_OLD' AND contract_id = contract ORDER BY position LIMIT most
+        SELECT position FROM outbox_delivery d
+         WHERE state = 'EXHAUSTED' AND failure_class = 'TOO_OLD' AND contract_id = contract
+           AND is_within_filter(d, (SELECT filter::jsonb FROM outbox_bulk WHERE bulk_id = bulk))
+         ORDER BY position LIMIT most
     ), successors AS MATERIALIZED (
         SELECT s.position
           FROM (SELECT partition_key_text AS key, min(position) AS first FROM failed JOIN outbox_event USING (position)

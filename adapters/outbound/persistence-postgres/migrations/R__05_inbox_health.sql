@@ -20,7 +20,7 @@
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Held and retrying records, without payloads and response bodies. `cause` is a held record's `trouble`, or a retrying
--- one's last HTTP status. `came` is the order of arrival.
+-- one's last HTTP status, for which a worker's failure has 0. `came` is the order of arrival.
 -- A record without a contract (event type) header has the contract of its event, if that is in this outbox. Each
 -- branch of the union can use a partial index.
 CREATE OR REPLACE VIEW inbox_failed_record AS
@@ -30,7 +30,7 @@ SELECT listed_as_held AS is_held, cause, consumer_id, effect_generation, topic, 
          AS contract_id
   FROM (SELECT true AS listed_as_held, trouble AS cause, * FROM inbox_stored_record WHERE is_held
          UNION ALL
-        SELECT false, coalesce('HTTP_' || last_status, 'HANDLER_FAILED'), * FROM inbox_stored_record
+        SELECT false, coalesce('HTTP_' || nullif(last_status, '0'), 'HANDLER_FAILED'), * FROM inbox_stored_record
          WHERE is_retrying) AS h;
 
 -- Returns whether an incident is still shown. A dead letter is shown for an hour, and NOTHING_MATCHED until a member
@@ -154,16 +154,20 @@ AS $$
        AND p.reported_at > statement_timestamp() - interval '1 minute'
 $$;
 
--- Returns a subscription's current incidents. A change of its contracts outdates NOTHING_MATCHED.
-CREATE OR REPLACE FUNCTION current_incidents(consumer text) RETURNS json LANGUAGE sql STABLE
+-- Returns a subscription's current incidents. A change of its contracts outdates NOTHING_MATCHED. WORKER_MISSING is not
+-- stored, and has the contracts that lack a worker as its `detail`.
+CREATE OR REPLACE FUNCTION current_incidents(consumer text) RETURNS json LANGUAGE plpgsql STABLE
 AS $$
-    SELECT coalesce(json_agg(json_build_object('code', code, 'detail', detail, 'occurrences', occurrences)
-                             ORDER BY code), '[]')
-      FROM inbox_incident
-     WHERE consumer_id = consumer AND is_current_incident(code, noted_at)
-       AND (code <> 'NOTHING_MATCHED'
-            OR noted_at > ALL (SELECT first_seen_at FROM inbox_filter f WHERE f.consumer_id = consumer))
-$$;
+BEGIN
+    RETURN (SELECT coalesce(json_agg(incident ORDER BY code), '[]') FROM (
+        SELECT code, detail, occurrences FROM inbox_incident
+         WHERE consumer_id = consumer AND is_current_incident(code, noted_at)
+           AND (code <> 'NOTHING_MATCHED'
+                OR noted_at > ALL (SELECT first_seen_at FROM inbox_filter f WHERE f.consumer_id = consumer))
+        UNION ALL
+        SELECT 'WORKER_MISSING', string_agg(contract, ', ' ORDER BY contract), 1
+          FROM missing_workers(consumer) AS contract HAVING count(*) > 0) AS incident);
+END $$;
 
 -- Returns a JSON array with the measurements of each subscription. The Rust type
 -- `application_core::health::SubscriptionHealth` compares them with the alert thresholds. A failing key is one with an

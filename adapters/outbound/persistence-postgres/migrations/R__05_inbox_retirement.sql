@@ -135,6 +135,9 @@ DECLARE
     unread      bigint := (SELECT sum(abandoned_events(consumer, topic, successor)) FROM inbox_subscription
                             WHERE consumer_id = consumer AND moved_to IS NULL);
 BEGIN
+    DELETE FROM inbox_request WHERE consumer_id = consumer;
+    DELETE FROM inbox_handler WHERE consumer_id = consumer;
+
     -- All stored events count as skipped under the old name, so a subscription that reuses it does not apply them.
     INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash,
                                    skipped)

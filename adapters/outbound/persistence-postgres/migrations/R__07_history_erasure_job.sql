@@ -152,6 +152,8 @@ BEGIN
         job.waiting_for := format('the requests in flight to end, which takes up to %s seconds',
                                   ceil(extract(epoch FROM job.request_timeout)));
     ELSIF job.phase = 'REQUESTS' THEN
+        -- `serve` may have offered an event that it had screened just before the erasure.
+        PERFORM erase_requests(job);
         job.phase := 'SOURCES';
     END IF;
 

@@ -39,6 +39,13 @@ BEGIN
     GET DIAGNOSTICS listed = ROW_COUNT;
 END $$;
 
+-- Deletes the requests that pass the job's events to workers. A handler that is running can then no longer commit.
+CREATE OR REPLACE FUNCTION erase_requests(job outbox_erasure) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+BEGIN
+    DELETE FROM inbox_request WHERE erasure_covers(job, head(body)::json);
+END $$;
+
 -- Ends the phase. From now on no subscription delivers an erased event, but a webhook request may still be in flight.
 -- If so, the phase REQUESTS waits for it until `settles_at`.
 CREATE OR REPLACE FUNCTION await_requests(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
@@ -73,6 +80,7 @@ BEGIN
 
     job.erased := add_counts(job.erased, jsonb_build_object('heldRecords', deleted));
     IF deleted < page_size THEN
+        PERFORM erase_requests(job);
         job := await_requests(job);
     END IF;
 END $$;

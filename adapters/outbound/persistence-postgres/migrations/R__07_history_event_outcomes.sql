@@ -72,7 +72,8 @@ END $$;
 --   2     HELD, RETRYING, BLOCKED   inbox_hold         when stored    the failure
 --   3     DEAD_LETTERED             inbox_dead_letter  when sent      the failure's class
 --   4     APPLIED                   inbox_receipt      when received
---   5     NOT_RECORDED              the subscriptions                 NOT_SUBSCRIBED if no filter accepts the event
+--   5     NOT_RECORDED              the subscriptions                 NOT_SUBSCRIBED if no filter accepts the event,
+--                                                                    or NOT_PUBLISHED if it is skipped or compensated
 --
 -- Only rank 2 has a topic, partition, offset, attempts and `retry_at`. Receipts come from applications
 -- that call `receive`.
@@ -155,8 +156,12 @@ AS $$
     -- Every subscription of the destination gets this row. A former filter counts too, because it may have
     -- applied to the event. Without any filter, `bool_or` is null, and so is the reason.
     SELECT event.position, reader.consumer_id, 0 AS effect_generation, 5 AS rank, 'NOT_RECORDED' AS state, NULL AS at,
-           (SELECT 'NOT_SUBSCRIBED' FROM inbox_filter WHERE (consumer_id, topic) = (reader.consumer_id, reader.topic)
-            HAVING NOT bool_or(filter_accepts(contracts, event.contract_id))) AS reason,
+           coalesce((SELECT 'NOT_SUBSCRIBED' FROM inbox_filter
+                      WHERE (consumer_id, topic) = (reader.consumer_id, reader.topic)
+                     HAVING NOT bool_or(filter_accepts(contracts, event.contract_id))),
+                    (SELECT 'NOT_PUBLISHED' FROM outbox_delivery d
+                      WHERE d.position = event.position AND d.state IN ('SKIPPED', 'COMPENSATED')
+                        AND d.resent_at IS NULL)) AS reason,
            NULL AS topic, NULL AS partition, NULL AS record_offset, 0 AS attempts, NULL AS retry_at
       FROM event JOIN outbox_destination bound ON bound.destination = event.destination
       -- Under `countersign dev`, subscriptions read the log in PostgreSQL (`@destination`) whatever the topic is.

@@ -238,6 +238,7 @@ DECLARE
 BEGIN
     PERFORM refresh_statistics();
     PERFORM prune_delivery_counts();
+    PERFORM delete_stale_requests();
 
     -- Return more parked events to the queue, for ordering keys that had too many to release at once. `budget` counts
     -- events. A destination is skipped while the lanes of its former topic or partitions still have pending events.

@@ -214,6 +214,8 @@ GRANT EXECUTE ON FUNCTION subscription_health, stall_kind
 GRANT EXECUTE ON FUNCTION note_incident, save_initial_ends, change_group_prefix, enter_default_group
    TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION save_delivery_counts TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION offer_requests, collect_requests, claim_requests, start_request, finish_request, fail_request
+   TO countersign_consumer;
 GRANT SELECT ON inbox_delivery_count TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record, skip_record TO countersign_operator;
 GRANT SELECT ON inbox_decision TO countersign_consumer;

@@ -11,9 +11,11 @@ mod metadata;
 mod redirect;
 mod response;
 mod tls;
+mod workers;
 
 pub use headers::HeaderError;
 pub use tls::HandshakeError;
+pub use workers::worker_request;
 
 use application_core::Cause;
 use application_core::inbox::ports::{ApplyError, FailedAttempt, Later, Received, Webhook};
@@ -42,7 +44,7 @@ pub enum WebhookError {
     Url,
     /// The signing secret is malformed.
     #[error(
-        "the signing secret must be 24 to 64 bytes in base64, optionally prefixed with `whsec_`; \
+        "each line of the signing secret must be 24 to 64 bytes in base64, optionally prefixed with `whsec_`; \
          generate one with `openssl rand -base64 32`"
     )]
     Secret,
@@ -55,7 +57,8 @@ pub enum WebhookError {
 pub struct HttpWebhook {
     client: Client,
     url: Uri,
-    key: hmac::Key,
+    /// One for each line of the secret.
+    keys: Vec<hmac::Key>,
     headers: HeaderMap,
     timeout: Duration,
     destination: String,
@@ -82,12 +85,12 @@ impl HttpWebhook {
             .map_or_else(Client::from_environment, Ok)
             .map_err(|_| WebhookError::Authorities)?;
 
-        let key = key(secret.expose_secret()).ok_or(WebhookError::Secret)?;
+        let keys = keys(secret)?;
         let (url, headers) = headers::defaults(url).ok_or(WebhookError::Url)?;
         Ok(Self {
             client,
             url,
-            key,
+            keys,
             headers,
             timeout: TIMEOUT,
             destination: "external".to_owned(),
@@ -97,7 +100,7 @@ impl HttpWebhook {
 
     /// Checks a signing secret's format.
     pub fn check_secret(secret: &SecretString) -> Result<(), WebhookError> {
-        key(secret.expose_secret()).map(drop).ok_or(WebhookError::Secret)
+        keys(secret).map(drop)
     }
 
     /// Sets how long a request may wait for its response.
@@ -176,12 +179,13 @@ impl HttpWebhook {
             .expect("the URL is valid");
         request.headers_mut().clone_from(&self.headers);
         metadata::add(request.headers_mut(), event, &self.forwarded);
+        let signatures = Vec::from_iter(self.keys.iter().map(|key| sign(key, id, time, &body)));
 
         for (name, value) in [
             ("content-type", Some("application/json")),
             ("webhook-id", Some(id)),
             ("webhook-timestamp", Some(&time.to_string())),
-            ("webhook-signature", Some(&sign(&self.key, id, time, &body))),
+            ("webhook-signature", Some(&signatures.join(" "))),
             ("traceparent", record.headers.traceparent.as_deref()),
             ("tracestate", record.headers.tracestate.as_deref()),
         ] {
@@ -231,6 +235,14 @@ impl Webhook for HttpWebhook {
     }
 }
 
+/// The key on each line of a secret. A request is signed with all of them, so that a receiver can
+/// change from one to another.
+fn keys(secret: &SecretString) -> Result<Vec<hmac::Key>, WebhookError> {
+    let lines = secret.expose_secret().lines().map(str::trim).filter(|line| !line.is_empty());
+    let keys: Option<Vec<_>> = lines.map(key).collect();
+    keys.filter(|keys| !keys.is_empty()).ok_or(WebhookError::Secret)
+}
+
 fn key(secret: &str) -> Option<hmac::Key> {
     let secret = secret.strip_prefix("whsec_").unwrap_or(secret);
     let bytes = STANDARD.decode(secret).ok()?;
@@ -276,6 +288,23 @@ mod tests {
         ] {
             assert_eq!(HttpWebhook::new(url, &secret.into()).err(), Some(wrong));
         }
+    }
+
+    #[test]
+    fn signs_with_each_line_of_the_secret() {
+        let newer = STANDARD.encode([7; 32]);
+        let signed = |secret: &str| {
+            let request =
+                HttpWebhook::new("http://billing/", &secret.into())?.request(&event("e-1", "k", 1));
+            let header = |name| request.headers()[name].to_str().expect("ASCII").to_owned();
+            let time = header("webhook-timestamp").parse().expect("seconds");
+            let expected = [SECRET, &newer]
+                .map(|line| sign(&key(line).expect("a key"), "e-1", time, request.body()));
+            Ok(header("webhook-signature") == expected.join(" "))
+        };
+        assert_eq!(signed(&format!("{SECRET}\r\n\r\n {newer} \n")), Ok(true));
+        assert_eq!(signed(&format!("{SECRET}\nhunter2")), Err(WebhookError::Secret));
+        assert_eq!(signed("\n"), Err(WebhookError::Secret));
     }
 
     /// Answers one request with a status; returns the request.

@@ -4,7 +4,7 @@ use crate::brokers::kafka::login::connection;
 use crate::config::{Profile, Subscription};
 use crate::runtime::member::Members;
 use crate::runtime::subscriptions::{Consumers, Opened};
-use crate::runtime::webhook::{unknown, webhook};
+use crate::runtime::webhook::{receiver, unknown};
 use application_core::inbox::consume::Observer;
 use application_core::inbox::replay::Stop;
 use inbound_messaging_kafka::{Configuration, KafkaConsumer};
@@ -39,7 +39,7 @@ async fn consumer(
     observer: Arc<dyn Observer>,
 ) -> anyhow::Result<KafkaConsumer> {
     let stores = &members.stores;
-    let webhook = Arc::new(webhook(subscription)?);
+    let receiver = receiver(subscription)?;
     let reader = connection(profile, &profile.subscription_login(subscription))?;
     let dead_letters = connection(profile, &profile.dead_letter_login(subscription))?;
     let mut configuration = Configuration::new(reader, &subscription.topic);
@@ -73,7 +73,7 @@ async fn consumer(
     )?;
 
     let member =
-        members.build(profile, subscription, &subscription.topic, contracts, webhook, observer);
+        members.build(profile, subscription, &subscription.topic, contracts, receiver, observer);
     let mut consumer = KafkaConsumer::new(configuration, member)?;
     if subscription.group_prefix.as_deref().is_none() {
         let default = super::topics::default_group(&stores.relay, subscription).await?;

@@ -4,11 +4,11 @@ use crate::config::{Profile, Subscription};
 use crate::runtime::database::Stores;
 use crate::runtime::member::Members;
 use crate::runtime::subscriptions::{Consumers, Opened};
-use crate::runtime::webhook::{unknown, webhook};
+use crate::runtime::webhook::{receiver, unknown};
 use crate::runtime::{RelayOptions, Runtime};
 use application_core::BrokerKind;
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::Webhook;
+use application_core::inbox::ports::Receiver;
 use application_core::inbox::replay::Stop;
 use application_core::relay::Polling;
 use domain_core::topic::LogTopic;
@@ -57,12 +57,12 @@ impl LogConsumers {
         Self { members: Members { stores: stores.clone(), traces: traces.clone() }, logs }
     }
 
-    /// A consumer that posts the envelopes of the subscription's destination to `webhook`.
+    /// A consumer that posts the envelopes of the subscription's destination to `receiver`.
     pub(crate) fn consumer(
         &self,
         profile: &Profile,
         subscription: &Subscription,
-        webhook: Arc<dyn Webhook>,
+        receiver: Receiver,
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> Opened {
@@ -72,11 +72,15 @@ impl LogConsumers {
         }
 
         let logs = Logs { delivered: Arc::default(), ..self.logs.clone() };
-        let webhook = logs.delivered.watch(webhook);
+        let receiver = match receiver {
+            Receiver::Webhook(webhook) => Receiver::Webhook(logs.delivered.watch(webhook)),
+            // A failover that loses an event loses a worker's writes too.
+            workers @ Receiver::Workers(_) => workers,
+        };
 
         let topic = LogTopic { destination: &subscription.destination }.to_string();
         let mut member =
-            self.members.build(profile, subscription, &topic, contracts, webhook, observer);
+            self.members.build(profile, subscription, &topic, contracts, receiver, observer);
 
         // Under `dev`, a Kafka profile's `start` is meant for its topic.
         if profile.broker() != BrokerKind::PostgreSql {
@@ -98,12 +102,12 @@ impl Consumers for LogConsumers {
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> anyhow::Result<Opened> {
-        let webhook = Arc::new(webhook(subscription)?);
+        let receiver = receiver(subscription)?;
         let published = self.members.stores.relay.contracts().await?;
         if let Some(unknown) = unknown(subscription, &published) {
             anyhow::bail!(unknown);
         }
 
-        Ok(self.consumer(profile, subscription, webhook, observer, stop))
+        Ok(self.consumer(profile, subscription, receiver, observer, stop))
     }
 }

@@ -2,19 +2,18 @@
 //! them.
 
 use super::printable;
-use crate::config::DEFAULT_FILE;
 use crate::runtime::process::ProcessTimer;
 use application_core::clock::Timer as _;
 use application_core::history::ports::search::{EventQuery, EventSearch as _};
 use application_core::operator::ports::PageRequest;
 use application_core::operator::ports::{EventSummary, OperatorView as _};
+use application_core::shell;
 use application_core::store::StoreError;
 use domain_core::delivery::State;
 use domain_core::identity::EventId;
-use inbound_cli::{print_stderr, shell_word};
+use inbound_cli::{aimed, print_stderr};
 use outbound_persistence_postgres::PostgresStore;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,22 +22,14 @@ const PAGE: u32 = 1_000;
 
 struct Reporter {
     store: Arc<PostgresStore>,
-    /// The start of a command that reaches this database.
-    program: String,
     /// The first event of each blocked aggregate, as last reported.
     failed: Vec<EventSummary>,
     /// The positions of the parked events that were printed.
     parked: BTreeSet<i64>,
 }
 
-pub(super) async fn report(store: Arc<PostgresStore>, profile: PathBuf) {
-    let program = if profile == Path::new(DEFAULT_FILE) {
-        "countersign".to_owned()
-    } else {
-        format!("countersign --profile {}", shell_word(&profile.to_string_lossy()))
-    };
-
-    let mut reporter = Reporter { store, program, failed: Vec::new(), parked: BTreeSet::new() };
+pub(super) async fn report(store: Arc<PostgresStore>) {
+    let mut reporter = Reporter { store, failed: Vec::new(), parked: BTreeSet::new() };
     loop {
         // The relay reports an outage, and the next poll catches up.
         drop(reporter.poll().await);
@@ -64,7 +55,7 @@ impl Reporter {
                 let id = &event.event_id;
                 print_stderr(format_args!(
                     "{aggregate} is blocked by the failed event {id}. {}",
-                    self.remedies(id)
+                    remedies(id)
                 ));
             }
         }
@@ -89,7 +80,7 @@ impl Reporter {
                         event.contract,
                         printable(&event.aggregate_id),
                         event.event_id,
-                        self.remedies(&failed)
+                        remedies(&failed)
                     ));
                 }
             }
@@ -100,14 +91,13 @@ impl Reporter {
             }
         }
     }
+}
 
-    fn remedies(&self, failed: &EventId) -> String {
-        let program = &self.program;
-        format!(
-            "To drop that event and send the later ones:\n  \
-             {program} events skip {failed}\n\
-             To send it too, fix the cause, such as the schema, and run:\n  \
-             {program} events requeue {failed}"
-        )
-    }
+fn remedies(failed: &EventId) -> String {
+    format!(
+        "To drop that event and send the later ones:\n  {}\n\
+         To send it too, fix the cause, such as the schema, and run:\n  {}",
+        aimed(&shell::command("events skip", failed)),
+        aimed(&shell::command("events requeue", failed))
+    )
 }

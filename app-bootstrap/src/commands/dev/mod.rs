@@ -73,7 +73,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     webhooks::check(&profile)?;
     let signals = Signals::listen().context("cannot install signal handlers")?;
     let descriptor = Descriptor::new(&profile, &Tuple::of(&profile), &runtime.worker);
-    let installation = profile.installation().for_development(store.clone());
+    let installation = profile.installation().for_development(store.clone(), &profile.file);
     let console = operator_endpoint::start(&profile, &store, &runtime, installation).await;
     let console = console.context("cannot start the console; choose another port with --port")?;
     audit::settings(&store, &runtime.worker, &descriptor).await;
@@ -100,7 +100,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     runtime.spawn_jobs(&live, &stores, uses_logs.then(|| log::watch(&live, &stores)));
     runtime.supervisor.spawn_background("contract reload", reloader.run());
 
-    let blocked = blocked::report(store.clone(), profile.file.clone());
+    let blocked = blocked::report(store.clone());
     runtime.supervisor.spawn_background("blocked aggregates", blocked);
     print_stderr("waiting for events; press Ctrl-C to stop");
     runtime.run_until(signals, SHUTDOWN_TIMEOUT, || (), real_relay::appears(&store)).await

@@ -6,13 +6,14 @@
 use crate::brokers::log::LogConsumers;
 use crate::config::{Profile, Subscription};
 use crate::runtime::subscriptions::{AwaitsContracts, Consumers, Opened};
-use crate::runtime::webhook::{unpublished, webhook};
+use crate::runtime::webhook::{receiver, unpublished};
 use application_core::inbox::consume::{Observation, Observer};
-use application_core::inbox::ports::{FailedAttempt, Received, Webhook};
+use application_core::inbox::ports::{
+    FailedAttempt, Received, Receiver, Webhook, WorkerRequest, Workers,
+};
 use application_core::inbox::replay::Stop;
 use inbound_cli::print_stderr;
 use outbound_persistence_postgres::PostgresStore;
-use outbound_webhook_http::HttpWebhook;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -44,7 +45,7 @@ pub(super) fn check(profile: &Profile) -> anyhow::Result<()> {
                 subscription.consumer
             ));
         } else {
-            webhook(subscription)?;
+            receiver(subscription)?;
         }
     }
     Ok(())
@@ -83,17 +84,19 @@ impl Consumers for DevConsumers {
             print(name, "starting, because all its contracts exist now");
         }
 
-        let webhook = webhook(subscription)?;
-        let printer = Arc::new(Printer { name: name.to_owned(), webhook, stall: Mutex::default() });
+        let printer = Arc::new(Printer { name: name.to_owned(), stall: Mutex::default() });
         let observer = Arc::new((printer.clone(), observer));
-        Ok(self.logs.consumer(profile, subscription, printer, observer, stop))
+        let receiver = match receiver(subscription)? {
+            Receiver::Webhook(inner) => Receiver::Webhook(Arc::new(Printed { inner, printer })),
+            Receiver::Workers(inner) => Receiver::Workers(Arc::new(Printed { inner, printer })),
+        };
+        Ok(self.logs.consumer(profile, subscription, receiver, observer, stop))
     }
 }
 
 /// Reports a subscription's deliveries and failures on standard error.
 struct Printer {
     name: String,
-    webhook: HttpWebhook,
     /// The last reason for a stall, which the scheduler repeats on every poll.
     stall: Mutex<String>,
 }
@@ -116,21 +119,40 @@ impl Observer for Printer {
     }
 }
 
-#[async_trait::async_trait]
-impl Webhook for Printer {
-    async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
-        self.webhook.send(event).await?;
+impl Printer {
+    fn delivered(&self, event: &Received) {
         self.stall.lock().unwrap_or_else(PoisonError::into_inner).clear();
-        print(
-            &self.name,
-            &format!(
-                "delivered {} v{}, event {}",
-                event.contract_id,
-                event.payload_version.value(),
-                event.event_id
-            ),
-        );
+        let Received { contract_id, payload_version, event_id, .. } = event;
+        print(&self.name, &format!("delivered {contract_id} v{payload_version}, event {event_id}"));
+    }
+}
+
+/// A receiver whose deliveries are printed.
+struct Printed<R: ?Sized> {
+    inner: Arc<R>,
+    printer: Arc<Printer>,
+}
+
+#[async_trait::async_trait]
+impl Webhook for Printed<dyn Webhook> {
+    async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
+        self.inner.send(event).await?;
+        self.printer.delivered(event);
         Ok(())
+    }
+}
+
+impl Workers for Printed<dyn Workers> {
+    fn contracts(&self) -> &[String] {
+        self.inner.contracts()
+    }
+
+    fn request(&self, event: &Received) -> WorkerRequest {
+        self.inner.request(event)
+    }
+
+    fn applied(&self, event: &Received) {
+        self.printer.delivered(event);
     }
 }
 

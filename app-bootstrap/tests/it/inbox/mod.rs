@@ -43,6 +43,7 @@ pub(crate) mod subscriptions;
 pub(crate) mod topics;
 mod twins;
 mod webhooks;
+mod workers;
 
 use crate::app::TestApp;
 

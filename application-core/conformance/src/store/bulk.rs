@@ -106,6 +106,10 @@ impl BulkTransaction for Tx<'_> {
         context: &ActionContext,
     ) -> Result<()> {
         let now = self.now;
+        let mut entries = self.tables.audit.iter().map(|row| &row.entry);
+        let request = entries
+            .find(|entry| entry.subject == id.as_str() && entry.act.starts_with("select_"))
+            .cloned();
         let bulk = self.bulk(id);
         bulk.status.state = state;
         bulk.paced_to = now;
@@ -114,6 +118,11 @@ impl BulkTransaction for Tx<'_> {
             BulkStep::Approve => bulk.status.approver = Some(context.operator.to_string()),
             BulkStep::Apply => {
                 bulk.audit = context.entry("", "", &Value::Null);
+                if let Some(request) = request {
+                    bulk.audit.reason_code = request.reason_code;
+                    bulk.audit.reason = request.reason;
+                    bulk.audit.reference = request.reference;
+                }
                 bulk.audit.approval = bulk.audit.approval.take().or(bulk.status.approver.clone());
             }
             // Resuming confirms the canary.

@@ -11,11 +11,13 @@ use domain_core::failure::Failure;
 use domain_core::identity::{ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
 use domain_core::tail::TailCursor;
+use std::collections::BTreeMap;
 
 /// Searches stored events. Each method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait EventSearch: Send + Sync {
-    /// A page of matching events.
+    /// A page of matching events. One that a bulk compensation has replaced directly precedes its
+    /// replacement, and does not count towards the limit.
     /// The store MUST bound the call's duration, and MAY return a short page for that.
     async fn search(&self, filter: &EventQuery, page: PageRequest)
     -> Result<FoundPage, StoreError>;
@@ -23,6 +25,19 @@ pub trait EventSearch: Send + Sync {
     /// The outcomes of the events at these positions in the consumers that use this store: one
     /// entry per event and consumer.
     async fn outcomes(&self, positions: &[i64]) -> Result<Vec<ConsumerOutcome>, StoreError>;
+
+    /// How the event at this position relates to a compensation.
+    async fn compensations(&self, position: i64) -> Result<Compensations, StoreError>;
+
+    /// The type and id of the aggregates whose ordering keys are paused, by key. It MAY omit one that
+    /// has no stored event.
+    async fn paused_aggregates(
+        &self,
+        keys: &[&str],
+    ) -> Result<BTreeMap<String, String>, StoreError>;
+
+    /// The event that this outbox published at a record's offset. It MAY search only recent batches.
+    async fn event_at(&self, record: &HeldRecord) -> Result<Option<EventId>, StoreError>;
 
     /// The erasures that removed events with the query's aggregate or event id, oldest first. Only
     /// the query's ids, destinations and tenants apply.
@@ -106,6 +121,30 @@ pub struct FoundEvent {
     pub aggregate_id: String,
     /// The aggregate's version.
     pub sequence: u64,
+    /// The event that it replaces, and the one that replaces it.
+    pub compensations: Compensations,
+}
+
+/// An event's neighbours in a chain of compensations.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Compensations {
+    /// The failed event that this one replaces.
+    pub replaces: Option<Compensation>,
+    /// The event that replaces this one.
+    pub replaced_by: Option<Compensation>,
+}
+
+/// An operator's replacement of one event by another.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Compensation {
+    /// The other event.
+    pub event_id: String,
+    /// The operator.
+    pub operator: String,
+    /// When it was replaced.
+    pub at: DatabaseInstant,
+    /// The bulk action that appended the replacement. `None` if the application did.
+    pub bulk: Option<String>,
 }
 
 /// The matching events that one erasure removed.

@@ -98,6 +98,36 @@ pub trait Webhook: Send + Sync {
     async fn send(&self, event: &Received) -> Result<(), FailedAttempt>;
 }
 
+/// A subscription's workers: processes that take events from the inbox's database, and apply each in
+/// the transaction that records it.
+pub trait Workers: Send + Sync {
+    /// The contracts that they must handle. `*` stands for all.
+    fn contracts(&self) -> &[String];
+
+    /// The event as a worker gets it.
+    fn request(&self, event: &Received) -> WorkerRequest;
+
+    /// Reports that a worker has applied an event.
+    fn applied(&self, event: &Received);
+}
+
+/// What a webhook request for an event would have, without the signature.
+pub struct WorkerRequest {
+    /// The headers, as a JSON object.
+    pub headers: String,
+    /// The envelope.
+    pub body: Vec<u8>,
+}
+
+/// Where a subscription of `serve` delivers its events.
+#[derive(Clone)]
+pub enum Receiver {
+    /// An HTTP endpoint.
+    Webhook(Arc<dyn Webhook>),
+    /// Processes that have only a database connection.
+    Workers(Arc<dyn Workers>),
+}
+
 /// Why a batch was not applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
@@ -131,7 +161,7 @@ pub struct FailedAttempt {
 /// An unsuccessful response.
 #[derive(Clone)]
 pub struct Response {
-    /// The HTTP status.
+    /// The HTTP status, or [`Self::WORKER`].
     pub status: u16,
     /// How the retry scheduler treats this response.
     pub kind: FailureKind,
@@ -143,6 +173,11 @@ impl<E: Into<ApplyError>> From<E> for FailedAttempt {
     fn from(error: E) -> Self {
         Self { error: error.into(), response: None }
     }
+}
+
+impl Response {
+    /// The status of a failure that a worker has reported. Its excerpt is the handler's error.
+    pub const WORKER: u16 = 0;
 }
 
 impl fmt::Debug for Response {

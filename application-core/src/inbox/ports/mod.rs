@@ -35,7 +35,8 @@ pub use groups::{
     CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
 };
 pub use handler::{
-    ApplyError, Consumer, FailedAttempt, Handler, Later, Response, Webhook, call_handler,
+    ApplyError, Consumer, FailedAttempt, Handler, Later, Receiver, Response, Webhook,
+    WorkerRequest, Workers, call_handler,
 };
 pub use log::{
     DeliveredEvent, EventLog, LOG_LEASE, LeaseOutcome, LogLosses, LogPage, LogPosition, ReadLimit,

@@ -201,7 +201,9 @@ impl ReplayStatus {
                 format!("approval by an operator other than {}", self.asked_by)
             }
             BulkState::Previewed => {
-                "an operator to start it (`countersign replay begin`)".to_owned()
+                let approver = self.approver.iter().filter(|_| self.reprocesses());
+                let other: String = approver.map(|name| format!(" other than {name}")).collect();
+                format!("an operator{other} to start it (`countersign replay begin`)")
             }
             BulkState::Running if self.left.is_none() => {
                 format!(

@@ -2,6 +2,7 @@
 //! contract version, or expired events under new ids.
 
 use super::{Descriptor, Format, Parameter};
+use crate::shell::{command, with_flags};
 use domain_core::permission::Permission;
 use serde_json::Value;
 
@@ -36,6 +37,30 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
             label: "Failure class",
             help: "INVALID_PAYLOAD by default. TOO_OLD selects expired events that were never sent, and keeps their versions",
             format: Format::Id,
+            required: false,
+        },
+        Parameter {
+            name: "aggregate",
+            cli: "--aggregate",
+            label: "Aggregate id",
+            help: "Only the events of this aggregate",
+            format: Format::Aggregate,
+            required: false,
+        },
+        Parameter {
+            name: "tenant",
+            cli: "--tenant",
+            label: "Tenant",
+            help: "Only the events of this tenant",
+            format: Format::Id,
+            required: false,
+        },
+        Parameter {
+            name: "before",
+            cli: "--before",
+            label: "Failed before",
+            help: "Only the events that failed before this time",
+            format: Format::Time,
             required: false,
         },
         Parameter {
@@ -79,10 +104,11 @@ fn success(contract: &str, outcome: &Value) -> String {
         );
     }
 
-    let flags = "--reference INCIDENT --reason TEXT";
+    let step = |words| with_flags(&command(words, id), "--reference INCIDENT --reason TEXT");
     lines.push(format!(
-        "Nothing was changed yet. Another operator must approve it: `countersign bulk approve {id} {flags}`\n\
-         Then start it: `countersign bulk apply {id} {flags}`"
+        "Nothing was changed yet. One operator approves it: `{}`\nA different one starts it: `{}`",
+        step("bulk approve"),
+        step("bulk apply")
     ));
     lines.join("\n")
 }

@@ -1,6 +1,6 @@
 //! The description of an action, from which its route, its command and its console form are built.
 
-use domain_core::identity::{ConsumerId, LogicalDestinationId, ReasonText};
+use domain_core::identity::{AggregateId, ConsumerId, LogicalDestinationId, ReasonText};
 use domain_core::permission::Permission;
 use serde_json::Value;
 
@@ -85,6 +85,10 @@ pub enum Format {
     Id,
     /// One line of up to 1,000 bytes.
     Text,
+    /// An aggregate's id.
+    Aggregate,
+    /// An RFC 3339 timestamp. The API checks its syntax.
+    Time,
     /// A whole number of up to nine digits.
     Number,
     /// `true`, or on the command line no value.
@@ -97,7 +101,8 @@ impl Format {
         match self {
             Self::Destination => LogicalDestinationId::parse(value).is_ok(),
             Self::Id => ConsumerId::parse(value).is_ok(),
-            Self::Text => ReasonText::parse(value).is_ok(),
+            Self::Text | Self::Time => ReasonText::parse(value).is_ok(),
+            Self::Aggregate => AggregateId::parse(value).is_ok(),
             Self::Flag => value == "true",
             Self::Number => {
                 (1..=9).contains(&value.len()) && value.bytes().all(|byte| byte.is_ascii_digit())
@@ -113,6 +118,8 @@ impl Format {
                 "1 to 128 letters, digits or `._:-` characters, starting with a letter or digit"
             }
             Self::Text => "a single, non-blank line of at most 1,000 bytes",
+            Self::Aggregate => "an aggregate's id, without its type",
+            Self::Time => "a time, such as 2026-01-31T03:00:00Z",
             Self::Flag => "true, or absent",
             Self::Number => "a whole number of at most nine digits",
         }

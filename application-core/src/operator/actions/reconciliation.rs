@@ -96,7 +96,8 @@ fn repaired(outcome: &Value) -> String {
     )];
     if let Some(bulk) = outcome["bulkId"].as_str() {
         lines.push(format!(
-            "later events of their aggregates follow; see `countersign bulk follow {bulk}`"
+            "later events of their aggregates follow; see `{}`",
+            crate::shell::command("bulk follow", bulk)
         ));
     }
 

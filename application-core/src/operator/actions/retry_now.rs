@@ -29,6 +29,9 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
 
 /// The line to append to a retry's result if it sends nothing yet.
 pub fn retry_warning(outcome: &Value) -> &'static str {
+    if outcome["paused"] == true {
+        return "\nwarning: the subscription is paused, so nothing is delivered until you unpause it";
+    }
     if outcome["throttled"] != true {
         return "";
     }

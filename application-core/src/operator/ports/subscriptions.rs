@@ -67,10 +67,16 @@ pub struct SubscriptionStatus {
     /// `ACTIVE`, `STALLED`, `PAUSE_PENDING`, `PAUSED`, `INACTIVE`, `LOG_TRUNCATED` or
     /// `CLUSTER_CHANGED`.
     pub state: String,
+    /// Whether it delivers to workers.
+    pub has_workers: bool,
+    /// Whether an operator has paused it, whatever its state.
+    pub is_paused: bool,
     /// Why it is stalled or stopped.
     pub reason: Option<String>,
     /// The kinds of stall that `reason` describes, if it comes from its members' reports.
     pub stalls: Vec<StallKind>,
+    /// The topic's partitions, as far as its members have reported them.
+    pub partitions: u64,
     /// Offsets in the topic that the group has not committed.
     pub unread: u64,
     /// Records stored in the database, including held ones.

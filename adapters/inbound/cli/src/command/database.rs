@@ -16,6 +16,6 @@ pub trait SecretRef: Clone + Send + Sync + 'static {
 pub struct Database<S: SecretRef> {
     /// Connect as another database user: secret://env/NAME or secret://file/PATH holding the
     /// connection URL
-    #[arg(long, value_name = "SECRET", value_parser = S::parse)]
+    #[arg(long, global = true, value_name = "SECRET", value_parser = S::parse)]
     pub database: Option<S>,
 }

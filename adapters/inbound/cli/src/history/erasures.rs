@@ -1,9 +1,9 @@
 //! `countersign events erase` and `countersign erasures`: erases an aggregate or a tenant, with two
 //! operators.
 
-use crate::operator::action::{Justification, after_acceptance, with_retry_hint};
+use crate::operator::action::{Justification, after_acceptance, review, with_retry_hint};
 use crate::operator::session::{Session, segment};
-use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
+use crate::operator::suggestion;
 use crate::{Exit, print_stderr};
 use clap::{ArgGroup, Args, Subcommand};
 use domain_core::erasure::ErasureStep;
@@ -134,6 +134,13 @@ impl Step {
         step: ErasureStep,
         discard_undelivered: bool,
     ) -> anyhow::Result<Exit> {
+        if step != ErasureStep::Cancel
+            && let Ok(erasure) = session.get::<Erasure>(&path(&self.id)).await
+            && !review(session, &details(&erasure))?
+        {
+            return Ok(Exit::Rejected);
+        }
+
         let path = path(&self.id) + "/steps";
         let key = self.why.key();
         let request = ErasureStepRequest {
@@ -197,6 +204,7 @@ fn details(erasure: &Erasure) -> String {
     lines.extend(erasure.warning.iter().map(|warning| format!("! WARNING: {warning}")));
     lines.push(format!("  requested by {} at {}", erasure.requested_by, erasure.requested_at));
     for (label, value) in [
+        ("reason:", &erasure.reason),
         ("approved by", &erasure.approved_by),
         ("applied by", &erasure.applied_by),
         ("finished at", &erasure.finished_at),
@@ -221,15 +229,18 @@ fn details(erasure: &Erasure) -> String {
     lines.extend(match state {
         "PREVIEWED" => Some(format!(
             "Nothing was deleted. A second operator must approve: \
-             countersign erasures approve {id} {AUDIT_FLAGS}"
+             {}",
+            suggestion::action_on("erasures approve", id)
         )),
         "APPROVED" => Some(format!(
             "To delete, an operator other than the approver runs: \
-             countersign erasures apply {id} {AUDIT_FLAGS}"
+             {}",
+            suggestion::action_on("erasures apply", id)
         )),
-        "DONE" if erasure.offsets > 0 => {
-            Some(format!("To list the records in Kafka: countersign erasures offsets {id}{SERVER}"))
-        }
+        "DONE" if erasure.offsets > 0 => Some(format!(
+            "To list the records in Kafka: {}",
+            suggestion::read_of("erasures offsets", id)
+        )),
         _ => None,
     });
     lines.join("\n")

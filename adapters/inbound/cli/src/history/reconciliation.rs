@@ -4,7 +4,7 @@
 
 use crate::Exit;
 use crate::operator::session::Session;
-use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
+use crate::operator::suggestion;
 use application_core::history::ports::reconciliation as port;
 use clap::Subcommand;
 use library_operator_api::reconciliation::{
@@ -75,16 +75,16 @@ fn summary(status: &ReconciliationStatus) -> String {
     }
     if status.missing > 0 {
         lines.push(format!(
-            "To list and resend the missing events:\n  countersign reconciliation list{SERVER}\n  \
-             countersign reconciliation repair {AUDIT_FLAGS}"
+            "To list and resend the missing events:\n  {}\n  {}",
+            suggestion::read("reconciliation list"),
+            suggestion::action("reconciliation repair")
         ));
     }
 
     if status.unexplained > 0 {
         lines.push(format!(
             "To list the unexplained records, and acknowledge them after following runbooks/UNEXPLAINED_RECORDS.md:\n  \
-             countersign reconciliation list --kind UNEXPLAINED{SERVER}\n  \
-             countersign reconciliation acknowledge --kind UNEXPLAINED {AUDIT_FLAGS}"
+             {}\n  {}", suggestion::read("reconciliation list --kind UNEXPLAINED"), suggestion::action("reconciliation acknowledge --kind UNEXPLAINED")
         ));
     }
     lines.join("\n")

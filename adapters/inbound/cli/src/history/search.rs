@@ -2,9 +2,9 @@
 
 use crate::operator::render;
 use crate::operator::session::{Session, query_string};
-use crate::operator::suggestion::SERVER;
+use crate::operator::{scheduled, suggestion};
 use crate::output::is_closed;
-use crate::{Exit, print_stderr};
+use crate::{Exit, print_line, print_stderr};
 use clap::Args;
 use library_operator_api::CallError;
 use library_operator_api::history::{HistoryPage, HistoryQuery, TailPage, TailQuery};
@@ -21,6 +21,9 @@ pub struct History {
     id: Option<String>,
     #[command(flatten)]
     filter: EventsOf,
+    /// Filter by aggregate type
+    #[arg(long, value_name = "TYPE")]
+    aggregate_type: Option<String>,
     /// Filter by state, such as READY, DELIVERY_RECORDED or HOLD
     #[arg(long)]
     state: Option<String>,
@@ -67,6 +70,7 @@ impl History {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         let query = HistoryQuery {
             id: self.id,
+            aggregate_type: self.aggregate_type,
             aggregate: self.filter.aggregate,
             contract: self.filter.contract,
             destination: self.filter.destination,
@@ -79,24 +83,36 @@ impl History {
         };
 
         let mut erased = false;
+        let mut scheduled = Vec::new();
         let print = |page| {
             let page: HistoryPage = serde_json::from_value(page)?;
             for erasure in &page.erasures {
                 erased = true;
                 print_stderr(format_args!(
-                    "erased events are not listed: {} erased at {}; see `countersign erasures show {}{SERVER}`",
-                    erasure.events, erasure.erased_at, erasure.erasure_id
+                    "erased events are not listed: {} erased at {}; see `{}`",
+                    erasure.events,
+                    erasure.erased_at,
+                    suggestion::read_of("erasures show", &erasure.erasure_id)
                 ));
             }
 
             for event in &page.events {
                 session.print(event, render::history_line)?;
             }
+            scheduled.extend(page.scheduled);
             Ok(page.events.len())
         };
         let listed = session.pages("history", &query, self.limit, print).await?;
 
-        if listed == 0 && !erased && !session.json {
+        for event in &scheduled {
+            // Each line of JSON is a stored event.
+            if session.json {
+                print_stderr(format_args!("not in the outbox yet: {}", scheduled::line(event)));
+            } else {
+                print_line(scheduled::line(event))?;
+            }
+        }
+        if listed == 0 && scheduled.is_empty() && !erased && !session.json {
             print_stderr(
                 "no stored event matches; IDs must match exactly, and retention deletes old events",
             );

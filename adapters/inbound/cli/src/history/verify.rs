@@ -3,9 +3,10 @@
 use super::reconciliation::{DISCREPANCIES, discrepancy};
 use crate::operator::render::plural;
 use crate::operator::session::{Session, segment};
-use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
+use crate::operator::suggestion;
 use crate::{Exit, print_line, print_stderr};
 use anyhow::bail;
+use application_core::shell::option;
 use clap::Args;
 use domain_core::identity::CommandId;
 use library_operator_api::reconciliation::{DiscrepancyQuery, ReconciliationStatus};
@@ -56,7 +57,8 @@ impl Verify {
             session.post("verifications", &id, &request).await?;
 
             print_stderr(format_args!(
-                "verification started; if interrupted, continue with `countersign outbox verify --report {id}{SERVER}`"
+                "verification started; if interrupted, continue with `countersign outbox verify {}`",
+                option("--report", &id)
             ));
         }
 
@@ -77,11 +79,16 @@ impl Verify {
         session.list(&path, "events", &query, self.limit, item).await?;
 
         if !session.json {
-            let destination = format!("--destination {} {AUDIT_FLAGS}", report.destination);
+            let outbox = |verb| {
+                suggestion::action(&format!("outbox {verb} --destination {}", report.destination))
+            };
+            let republish =
+                suggestion::action(&format!("events republish {}", option("--report", &id)));
             let create = if report.topic_exists { "" } else { "\n  (create the topic again)" };
             print_line(format_args!(
-                "To restore these events ahead of new ones:\n  countersign outbox pause {destination}{create}\n  \
-                 countersign events republish --report {id} {AUDIT_FLAGS} &&\n  countersign outbox unpause {destination}"
+                "To restore these events ahead of new ones:\n  {}{create}\n  {republish} &&\n  {}",
+                outbox("pause"),
+                outbox("unpause")
             ))?;
         }
         Ok(Exit::NotReady)

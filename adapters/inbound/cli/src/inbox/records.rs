@@ -182,9 +182,12 @@ impl RecordAction {
         let target = format!("{id}@{row_version}");
         let outcome =
             with_retry_hint(session.post(&path, key, &request).await, Some(&target), key)?;
-        session.print(&outcome, |_| match action {
+        session.print(&outcome, |outcome| match action {
             Resume::Retry => {
-                format!("{id}: queued for retry; it stays listed until the consumer applies it")
+                format!(
+                    "{id}: queued for retry; it stays listed until the consumer applies it{}",
+                    retry_warning(outcome)
+                )
             }
             Resume::Skip => format!("{id}: skipped; the later records of its key will be applied"),
         })

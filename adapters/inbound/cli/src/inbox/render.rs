@@ -1,8 +1,9 @@
 //! Text output of the `inbox`, `replay` and `subscriptions` commands.
 //! A list item's first word is its ID.
 
-use crate::operator::render::{INDENT, approval, one_line, plural, prefixed};
-use crate::operator::suggestion::AUDIT_FLAGS;
+use crate::operator::render::{INDENT, approvals, one_line, plural, prefixed};
+use crate::operator::suggestion::{action_on, action_with};
+use application_core::shell::option;
 use domain_core::topic::LogTopic;
 use library_operator_api::attempts::{FailedAttempt, RetryLine, next_attempt};
 use library_operator_api::inbox::HeldLine;
@@ -16,13 +17,15 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
     let state = &replay.state;
     let consumer = &replay.consumer;
     let mut lines = vec![format!("{id}  {state}  consumer {consumer}  topic {}", replay.topic)];
+    lines.extend(replay.selection.iter().map(|selection| format!("selection: {selection}")));
+    lines.extend(replay.requested.iter().map(|request| format!("requested {request}")));
     if let (Some(matched), Some(sha256)) = (replay.matched, &replay.sha256) {
         lines.push(format!("{}, SHA-256 {sha256}", plural(matched, "matching event")));
     }
 
     lines.extend(replay.outcome());
-    lines.extend(approval(replay.approver.as_deref(), state));
-    lines.extend(replay.left.map(|left| plural(left, "record") + " left to read"));
+    lines.extend(approvals(&replay.approvals, state));
+    lines.extend(replay.remaining().map(|left| plural(left, "record") + " left to read"));
     lines.extend(replay.problem.clone());
     lines.join(INDENT) + &prefixed("\n  waiting for ", replay.waits_for.as_ref())
 }
@@ -42,7 +45,8 @@ pub(super) fn held_record(held: &HeldLine) -> String {
 }
 
 pub(super) fn held_details(held: &HeldLine) -> String {
-    let record = &held.record;
+    let retry = action_on("inbox retry", &held.record);
+    let skip = skip_command(&held.record);
     let mut attempts = String::new();
     for attempt in held.details.iter().flat_map(|details| &details.failures) {
         let _ = write!(
@@ -56,8 +60,8 @@ pub(super) fn held_details(held: &HeldLine) -> String {
     format!(
         "{}\n  event ID: {}{attempts}\n\n\
          Fix the cause and retry the record, or skip it, in which case the consumer never applies it:\n  \
-         countersign inbox retry {record} {AUDIT_FLAGS}\n  \
-         countersign inbox skip {record} {AUDIT_FLAGS} --approval CHANGE",
+         {retry}\n  \
+         {skip}",
         held_record(held),
         held.event_id.as_deref().unwrap_or("unknown")
     )
@@ -80,30 +84,42 @@ pub(super) fn retrying_record(retry: &RetryLine) -> String {
 }
 
 pub(super) fn retrying_details(retry: &RetryLine) -> String {
-    let record = &retry.record;
+    let retry_now = action_on("inbox retry", &retry.record);
+    let hold = action_on("inbox hold", &retry.record);
+    let skip = skip_command(&retry.record);
     format!(
         "{}\n  event ID: {}\n\n\
          The record is retried automatically. To retry it now, stop its retries or abandon it:\n  \
-         countersign inbox retry {record} {AUDIT_FLAGS}\n  \
-         countersign inbox hold {record} {AUDIT_FLAGS}\n  \
-         countersign inbox skip {record} {AUDIT_FLAGS} --approval CHANGE",
+         {retry_now}\n  \
+         {hold}\n  \
+         {skip}",
         retrying_record(retry),
         one_line(retry.event_id.as_deref().unwrap_or("unknown"))
     )
+}
+
+fn skip_command(record: &str) -> String {
+    action_with("inbox skip", record, "--approval CHANGE")
 }
 
 pub(super) fn counts(counts: &RecordCounts) -> String {
     let mut text = plural(counts.total, "record");
     for (filter, values) in counts.by_filter() {
         for (value, records) in values {
-            let _ = write!(text, "\n{records:>7}  --{filter} {}", one_line(value));
+            let _ = write!(
+                text,
+                "\n{records:>7}  {}",
+                option(&format!("--{filter}"), &one_line(value))
+            );
         }
     }
     text
 }
 
 pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
-    let status = attempt.status.map(|status| status.to_string());
+    let status = attempt.status.map(|status| {
+        if attempt.is_from_worker() { "worker".to_owned() } else { status.to_string() }
+    });
     // Escaped, because a response may contain terminal control sequences.
     format!(
         "{}  {}  {}  {:?}",
@@ -129,6 +145,7 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
         one.reported_at.as_deref().unwrap_or("never"),
         if one.failing { "  failing" } else { "" }
     )];
+    lines.extend(one.workers.then(|| "delivers to workers".to_owned()));
     lines.extend(one.reason.clone());
     lines
         .extend(one.paused_seconds.map(|seconds| format!("paused by an operator {seconds} s ago")));

@@ -1,12 +1,15 @@
 //! `countersign replay`: makes a consumer read part of its topic again.
 
 use super::render;
-use crate::operator::action::{Justification, after_acceptance, suggest_approval, with_retry_hint};
+use crate::operator::action::{
+    Justification, after_acceptance, review, suggest_approval, with_retry_hint,
+};
 use crate::operator::session::{Session, segment};
-use crate::operator::suggestion::SERVER;
+use crate::operator::suggestion;
 use crate::{Exit, print_line};
 use clap::{Args, Subcommand};
 use domain_core::bulk::BulkStep;
+use library_operator_api::replay::ReplayLine;
 use library_operator_api::wire::{ReplayRequest, StepRequest};
 
 #[derive(Debug, Subcommand)]
@@ -104,8 +107,10 @@ impl Count {
         let id = self.why.key();
         let message = format!(
             "{id}: replay created; consumer {} must be running to count the matching events in {}. \
-             See `countersign replay show {id}{SERVER}`",
-            self.consumer, self.topic
+             See `{}`",
+            self.consumer,
+            self.topic,
+            suggestion::read_of("replay show", &id)
         );
 
         let request = ReplayRequest {
@@ -133,6 +138,14 @@ impl Count {
 impl Step {
     async fn run(self, session: &Session, step: BulkStep) -> anyhow::Result<Exit> {
         let Self { id, why } = self;
+        if matches!(step, BulkStep::Approve | BulkStep::Apply)
+            && let Ok(replay) = session.get::<ReplayLine>(&path(&id)).await
+            && replay.reprocesses()
+            && !review(session, &render::replay(&replay))?
+        {
+            return Ok(Exit::Rejected);
+        }
+
         let key = why.key();
         let request = StepRequest { step: step.to_string(), ..why.request() };
         let result = session.post(&(path(&id) + "/steps"), &key, &request).await;

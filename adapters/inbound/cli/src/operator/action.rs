@@ -1,13 +1,14 @@
 //! The parts that all operator actions share: audit arguments, idempotency keys and exit codes.
 
 use super::session::Session;
-use super::suggestion::{AUDIT_FLAGS, SERVER};
+use super::suggestion;
 use crate::{Exit, print_stderr};
 use clap::Args;
 use domain_core::hashing::Sha256Digest;
 use library_operator_api::CallError;
 use library_operator_api::wire::Reasons;
 use serde_json::Value;
+use std::io::{self, IsTerminal as _, Write as _};
 
 #[derive(Debug, Clone, Args)]
 pub struct Justification {
@@ -87,9 +88,32 @@ pub(crate) async fn suggest_approval(
     print_stderr(match current["approver"].as_str() {
         Some(approver) => format!("{approver} approved it, so a different operator must start it"),
         None => format!(
-            "to approve it, another operator runs: countersign {command} approve {id} {AUDIT_FLAGS}"
+            "to approve it, another operator runs: {}",
+            suggestion::action_on(&format!("{command} approve"), id)
         ),
     });
+}
+
+/// Shows what a step of a two-person action will do. On a terminal, it also asks whether to
+/// continue, and returns the answer.
+pub(crate) fn review(session: &Session, summary: &str) -> io::Result<bool> {
+    if session.json {
+        return Ok(true);
+    }
+    print_stderr(summary);
+    if !io::stdin().is_terminal() || ask_to_continue()? {
+        return Ok(true);
+    }
+    print_stderr("not confirmed; nothing was changed");
+    Ok(false)
+}
+
+/// Prompts on the terminal.
+pub(crate) fn ask_to_continue() -> io::Result<bool> {
+    write!(io::stderr(), "Continue? [y/N] ")?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
 /// Handles a failure to show the status after an accepted action, which must not be reported as a
@@ -98,7 +122,8 @@ pub(crate) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: 
     status.unwrap_or_else(|error| {
         print_stderr(format_args!(
             "the action was accepted, but its progress is unknown: {error:#}; \
-             check it with `countersign {command} {id}{SERVER}`"
+             check it with `{}`",
+            suggestion::read_of(command, id)
         ));
         Exit::OutcomeUnknown
     })

@@ -26,9 +26,10 @@ pub enum Aggregates {
 
 #[derive(Debug, Args)]
 pub struct Aggregate {
-    /// The aggregate's ordering key, shown as "record key" by `countersign events show`
-    #[arg(value_name = "KEY")]
-    record_key: String,
+    /// The aggregate's ID, its type and ID as one argument, or its ordering key, which
+    /// `countersign events show` shows as "record key"
+    #[arg(value_name = "AGGREGATE")]
+    name: String,
     #[command(flatten)]
     why: Justification,
 }
@@ -43,7 +44,7 @@ impl Aggregates {
             Self::Hold(aggregate) => (aggregate, true),
             Self::Release(aggregate) => (aggregate, false),
         };
-        let Aggregate { record_key, why } = aggregate;
-        set_paused(session, "SCOPE", record_key, paused, &why).await
+        let Aggregate { name, why } = aggregate;
+        set_paused(session, "SCOPE", name, paused, &why).await
     }
 }

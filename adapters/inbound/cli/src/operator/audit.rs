@@ -2,6 +2,7 @@
 
 use super::render;
 use super::session::Session;
+use crate::output::{print_data, print_unescaped};
 use crate::{Exit, print_line};
 use anyhow::{Context as _, ensure};
 use clap::Subcommand;
@@ -103,7 +104,11 @@ async fn list(session: &Session, query: &AuditSearch, limit: usize) -> anyhow::R
                 unverified_reference: approval
                     .and_then(|approval| approval.unverified_reference.as_ref()),
             };
-            session.print(&listed, |_| render::audit_row(row, approval))?;
+            if session.json {
+                print_unescaped(serde_json::to_string(&listed)?)?;
+            } else {
+                print_data(render::audit_row(row, approval))?;
+            }
         }
         Ok(page.rows.len())
     };

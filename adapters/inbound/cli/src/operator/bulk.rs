@@ -4,11 +4,12 @@
 //! waits for it.
 
 use super::action::{
-    Justification, after_acceptance, derive_key, suggest_approval, with_retry_hint,
+    Justification, after_acceptance, ask_to_continue, derive_key, review, suggest_approval,
+    with_retry_hint,
 };
 use super::render;
 use super::session::{Session, segment};
-use super::suggestion::AUDIT_FLAGS;
+use super::suggestion;
 use crate::history::republish;
 use crate::output::{is_closed, print_unescaped};
 use crate::{Exit, print_stderr};
@@ -45,8 +46,8 @@ pub enum Bulk {
     /// Print the selected events with their payloads as JSON lines, before you skip them.
     /// Audited; needs outbox:payload
     Export(Step),
-    /// Approve another operator's bulk skip, compensation or accept, or a republish past the
-    /// requeue horizon
+    /// Approve a bulk skip, compensation or accept, or a republish past the requeue horizon; a
+    /// different operator must then start it
     Approve(Step),
     /// Start a previewed bulk action and wait for it
     #[command(visible_alias = "start")]
@@ -82,6 +83,15 @@ impl Bulk {
             Self::Resume(step) => (step, BulkStep::Resume),
             Self::Cancel(step) => (step, BulkStep::Cancel),
         };
+        if matches!(step, BulkStep::Approve | BulkStep::Apply)
+            && let Ok(bulk) = session.get::<BulkProgress>(&path(&id)).await
+            && bulk.needs_approval()
+            && bulk.state == BulkState::Previewed.as_str()
+            && !review(session, &render::bulk(&bulk))?
+        {
+            return Ok(Exit::Rejected);
+        }
+
         let key = why.key();
         with_retry_hint(post_step(session, &id, step, &why, &key).await, None, &key)?;
 
@@ -120,14 +130,15 @@ pub(crate) async fn create_and_apply(
 
     // An earlier run with the same key may have started it already.
     if bulk.state == BulkState::Previewed.as_str() {
-        let apply = format!("countersign bulk apply {id} {AUDIT_FLAGS}");
+        let apply = suggestion::action_on("bulk apply", &id);
         let needs_approval = bulk.needs_approval() && bulk.approver.is_none();
         if dry_run || needs_approval {
             session.print(&bulk, render::bulk)?;
             print_stderr(if needs_approval {
                 format!(
-                    "nothing was changed yet. Another operator must approve the bulk action:\n  \
-                     countersign bulk approve {id} {AUDIT_FLAGS}\nThen start it:\n  {apply}"
+                    "nothing was changed yet. One operator must approve the bulk action:\n  {}\n\
+                     A different one then starts it:\n  {apply}",
+                    suggestion::action_on("bulk approve", &id)
                 )
             } else {
                 format!("preview only; nothing was changed. To start it, run: {apply}")
@@ -135,7 +146,7 @@ pub(crate) async fn create_and_apply(
             return Ok(if dry_run { Exit::Done } else { Exit::Rejected });
         }
 
-        for warning in bulk.republish.iter().flat_map(|republish| republish.warnings()) {
+        for warning in bulk.warnings() {
             print_stderr(format_args!("warning: {warning}"));
         }
 
@@ -191,10 +202,8 @@ fn confirm(summary: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() {
         return Ok(false);
     }
-    write!(io::stderr(), "This will {summary}.\nContinue? [y/N] ")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    writeln!(io::stderr(), "This will {summary}.")?;
+    ask_to_continue()
 }
 
 async fn post_step(

@@ -32,7 +32,8 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
         let flag = Arg::new(option.name).long(option.cli.trim_start_matches('-')).help(option.help);
         let placeholder = match option.format {
             Format::Destination => "NAME",
-            Format::Id => "ID",
+            Format::Id | Format::Aggregate => "ID",
+            Format::Time => "TIME",
             Format::Text => "TEXT",
             Format::Number => "NUMBER",
             Format::Flag => {

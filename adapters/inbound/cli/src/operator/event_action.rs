@@ -2,7 +2,7 @@
 
 use super::action::{Justification, apply_to_each, with_retry_hint};
 use super::session::{Session, id_defect, segment};
-use super::suggestion::SERVER;
+use super::suggestion;
 use super::{bulk, render};
 use crate::{Exit, print_line, print_stderr};
 use clap::Args;
@@ -222,7 +222,7 @@ impl ById {
         };
 
         session.print(&outcome, |_| {
-            format!("{id}: {done}; see `countersign events show {id}{SERVER}`")
+            format!("{id}: {done}; see `{}`", suggestion::read_of("events show", id))
         })
     }
 }

@@ -6,7 +6,7 @@ use super::render;
 use super::session::Session;
 use crate::history::search::{History, Tail};
 use crate::output::print_unescaped;
-use crate::{Exit, print_line, print_stderr};
+use crate::{Exit, print_stderr};
 use clap::Subcommand;
 use domain_core::delivery::Disposition;
 use library_operator_api::causes::Causes;
@@ -131,7 +131,7 @@ pub(super) async fn payload(
     } else {
         let read: Payload = serde_json::from_value(response)?;
         print_stderr(format_args!("payload sensitivity: {}", read.sensitivity));
-        print_line(read.payload)?;
+        crate::output::print_data(read.payload)?;
     }
     Ok(Exit::Done)
 }

@@ -2,10 +2,10 @@
 //! hand-written or generated from a *descriptor*, the core's declaration of an action's name, route
 //! and options.
 
+use super::action;
 use super::described::{self, Described, descriptors};
 use super::omitted::Omitted;
 use super::session::Session;
-use super::{action, suggestion};
 use crate::command::{Database, SecretRef};
 use crate::{Exit, print_stderr};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
@@ -78,13 +78,7 @@ impl<C: Commands, S: SecretRef> Group<C, S> {
         connect: impl FnOnce(Endpoint<S>) -> anyhow::Result<Session>,
     ) -> anyhow::Result<Exit> {
         let Self { endpoint, command: Member { kind, omitted } } = self;
-        let connect = || {
-            if let Some(server) = &endpoint.server {
-                suggestion::remember_server(server);
-            }
-            connect(endpoint)
-        };
-
+        let connect = || connect(endpoint);
         let result = if omitted.is_empty() {
             kind.execute(connect).await
         } else {

@@ -5,7 +5,9 @@ use super::render;
 use super::session::Session;
 use crate::Exit;
 use clap::{Args, Subcommand};
+use domain_core::hashing::PartitionKey;
 use library_operator_api::CallError;
+use library_operator_api::view::PauseLine;
 use library_operator_api::wire::{EpochRequest, FreezeRequest, PauseRequest, RebindRequest};
 use serde_json::Value;
 
@@ -126,7 +128,8 @@ pub(crate) async fn set_paused(
     paused: bool,
     why: &Justification,
 ) -> anyhow::Result<Exit> {
-    let target = render::pause_target(kind, &name);
+    let aggregate = PartitionKey::from_stored(&name).is_err().then(|| name.clone());
+    let target = PauseLine { kind: kind.to_owned(), name: name.clone(), aggregate };
     let message = if paused {
         format!("paused delivery for {target}; appends continue")
     } else {

@@ -1,7 +1,7 @@
 //! Explains why an event that is neither parked nor paused has not been sent.
 
 use super::session::Session;
-use super::suggestion::SERVER;
+use super::suggestion;
 use domain_core::authority::Authority;
 use domain_core::delivery::State;
 use library_operator_api::status::DeploymentStatus;
@@ -42,5 +42,8 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
         problem.subscription.is_none() && problem.destination.iter().all(|other| other == name)
     });
     let summaries: String = problems.map(|problem| format!(" {}", problem.summary)).collect();
-    Some(format!("This event waits {cause}.{summaries} For details:\n  countersign status{SERVER}"))
+    Some(format!(
+        "This event waits {cause}.{summaries} For details:\n  {}",
+        suggestion::read("status")
+    ))
 }

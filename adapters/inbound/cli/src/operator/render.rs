@@ -2,7 +2,8 @@
 //!
 //! "Paused" always means by an operator; "blocked" and "parked" always mean behind a failed event.
 
-use super::suggestion::{AUDIT_FLAGS, SERVER};
+use super::suggestion;
+use application_core::shell::option;
 use domain_core::bulk::BulkState;
 use domain_core::consumption::Consumption;
 use domain_core::delivery::{Disposition, State};
@@ -15,9 +16,8 @@ use library_operator_api::bulk::BulkProgress;
 use library_operator_api::bulk_records::Requested;
 use library_operator_api::causes::Cause;
 use library_operator_api::event_actions::EventActions;
-use library_operator_api::history::{HistoryLine, TimelineEntry};
+use library_operator_api::history::{HistoryLine, Replacement, TimelineEntry};
 use library_operator_api::inbox::HeldRecords;
-use library_operator_api::shell::quoted;
 use library_operator_api::view::EventDetails;
 use library_operator_api::view::{EventLine, OutboxStatus};
 use std::fmt::Write as _;
@@ -59,9 +59,16 @@ pub(crate) fn history_line(event: &HistoryLine) -> String {
     }
 
     for delivery in &event.subscriptions {
-        let _ = write!(text, "  {}={}", delivery.name(), delivery.state);
+        let state = if delivery.is_unpublished() { "NOT_PUBLISHED" } else { &delivery.state };
+        let _ = write!(text, "  {}={state}", delivery.name());
     }
+    text += &prefixed("  replaces ", event.replaces.as_ref().map(replacement));
+    text += &prefixed("  replaced with ", event.replaced_by.as_ref().map(replacement));
     text + &prefixed("  ", event.failure.as_ref())
+}
+
+fn replacement(other: &Replacement) -> String {
+    format!("{} (by {} at {})", other.event_id, other.by, other.at)
 }
 
 fn timeline_entry(step: &TimelineEntry) -> String {
@@ -69,7 +76,12 @@ fn timeline_entry(step: &TimelineEntry) -> String {
     match by {
         Some(consumer) if step.stage == "subscription" => format!("{at}  {consumer}: {what}"),
         _ => format!(
-            "{at}  {what}{}{}{}",
+            "{at}  {}{}{}{}",
+            if step.stage == "operator" {
+                format!("{} ({what})", step.title())
+            } else {
+                what.clone()
+            },
             prefixed(" by ", by.as_ref()),
             prefixed(": ", step.why.as_ref()),
             prefixed("; ", step.approval.as_ref())
@@ -91,16 +103,19 @@ pub(crate) fn aggregate(first: &EventLine) -> String {
     match State::from_name(&first.state) {
         Some(State::Ready) => format!(
             "{aggregate}  paused by an operator  {} pending  oldest since {since}\n  \
-             reason:  countersign audit list --subject {key}{SERVER}\n  \
-             unpause: countersign aggregates unpause {key} {AUDIT_FLAGS}",
-            capped(first.blocks + 1, COUNT_LIMIT)
+             reason:  {}\n  \
+             unpause: {}",
+            capped(first.blocks + 1, COUNT_LIMIT),
+            suggestion::read(&format!("audit list --subject {key}")),
+            suggestion::action_on("aggregates unpause", key)
         ),
         _ => format!(
             "{aggregate}  blocked behind a failed event ({})  {}  since {since}{}\n  \
-             details: countersign events show {id}{SERVER}",
+             details: {}",
             first.state,
             parked(first.blocks),
-            prefixed("  ", first.failure.as_ref())
+            prefixed("  ", first.failure.as_ref()),
+            suggestion::read_of("events show", id)
         ),
     }
 }
@@ -134,10 +149,12 @@ pub(crate) fn cause(cause: &Cause) -> String {
 
 /// `actions` are those that can succeed, if the server listed them.
 pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails) -> String {
+    // The relay's database user inserts the replacements of a bulk compensation.
+    let is_reappended = event.replaces.as_ref().is_some_and(|original| original.bulk_id.is_some());
     let appended = format!(
         "{}{} as {} v{}, sensitivity {}",
         event.appended_at,
-        prefixed(" by ", event.appended_by.as_ref()),
+        prefixed(" by ", event.appended_by.as_ref().filter(|_| !is_reappended)),
         event.contract,
         event.payload_version,
         event.sensitivity
@@ -156,7 +173,15 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails
         ("failure", event.failure.clone()),
         ("blocking", blocks),
         ("parked behind", event.waits_for.clone()),
-        ("replaced by", event.compensating_event_id.clone()),
+        ("replaces", event.replaces.as_ref().map(replacement)),
+        (
+            "replaced by",
+            event
+                .replaced_by
+                .as_ref()
+                .map(replacement)
+                .or_else(|| event.compensating_event_id.clone()),
+        ),
         ("legal hold", (event.legal_hold == Some(true)).then(|| "yes".to_owned())),
     ];
     let mut text = format!("{}  {}{}", event.event_id, event.state, labelled(fields));
@@ -164,7 +189,7 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails
         let name = delivery.name();
         let state = &delivery.state;
         let _ = write!(text, "{INDENT}{:<13} {name}: {state}", "subscription");
-        if delivery.is_unsubscribed() {
+        if delivery.is_unsubscribed() || delivery.is_unpublished() {
             let _ = write!(text, " ({delivery})");
         }
     }
@@ -179,8 +204,9 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails
         {
             let _ = write!(
                 text,
-                "\n\nSubscription {} holds this event. For the next steps:\n  countersign inbox show {record}{SERVER}",
-                delivery.name()
+                "\n\nSubscription {} holds this event. For the next steps:\n  {}",
+                delivery.name(),
+                suggestion::read_of("inbox show", record)
             );
         }
     }
@@ -189,9 +215,8 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails
     if let Some(pause) = &event.paused_by {
         let _ = write!(
             text,
-            "\n\nAn operator paused delivery for {}. To unpause it:\n  {} {AUDIT_FLAGS}",
-            pause_target(&pause.kind, &pause.name),
-            pause.command(false)
+            "\n\nAn operator paused delivery for {pause}. To unpause it:\n  {}",
+            suggestion::with_audit_flags(&pause.unpause_command(), "")
         );
     }
     text + &prefixed("\n\n", next_steps(event, actions))
@@ -207,17 +232,17 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
     let no_requeue = actions.and_then(|actions| actions.requeue_unavailable.as_deref());
     let command = |verb: &str, flags: &str| {
         let id = &event.event_id;
-        format!("{INDENT}countersign events {verb} {id} {AUDIT_FLAGS}{flags}")
+        format!("{INDENT}{}", suggestion::action_with(&format!("events {verb}"), id, flags))
     };
 
-    let approval = " --approval CHANGE";
+    let approval = "--approval CHANGE";
     match State::from_name(&event.state) {
         Some(State::Exhausted | State::Hold) => {
             let class = event.failure.as_deref().and_then(|failure| failure.split(':').next());
             let permanent =
                 class.and_then(FailureClass::from_name).is_some_and(FailureClass::is_permanent);
             let remedy = if actions.map_or(permanent, |_| no_requeue.is_some()) {
-                command("compensate", &format!(" --with ID{approval}"))
+                command("compensate", &format!("--with ID {approval}"))
             } else {
                 command("requeue", "")
             };
@@ -242,7 +267,8 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
             format!(
                 "This event is parked behind a failed event of its aggregate. \
                  Resolve that event first:\n  \
-                 countersign events show {failed}{SERVER}"
+                 {}",
+                suggestion::read_of("events show", failed)
             )
         }),
     }
@@ -281,24 +307,13 @@ pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
 
     if let Some(records @ 1..) = status.records_held {
         lines.push(format!(
-            "records held by consumers: {}; see `countersign inbox list{SERVER}`",
+            "records held by consumers: {}; see `countersign inbox list`",
             capped(records, HeldRecords::MOST.into())
         ));
     }
 
-    lines.extend(status.pauses.iter().map(|pause| {
-        let target = pause_target(&pause.kind, &pause.name);
-        format!("paused by an operator: {target}")
-    }));
+    lines.extend(status.pauses.iter().map(|pause| format!("paused by an operator: {pause}")));
     lines.join("\n")
-}
-
-pub(crate) fn pause_target(kind: &str, name: &str) -> String {
-    match kind {
-        "EVERYTHING" => "the whole outbox".to_owned(),
-        "SCOPE" => format!("the aggregate with key {name}"),
-        _ => format!("{} {name}", kind.to_lowercase()),
-    }
 }
 
 /// The infinitive and past participle of an action on events.
@@ -312,19 +327,18 @@ pub(crate) fn verb(disposition: Disposition) -> (&'static str, &'static str) {
     }
 }
 
-fn bulk_verb(bulk: &BulkProgress) -> (&str, &str) {
+fn bulk_verb(bulk: &BulkProgress) -> &str {
     match Disposition::from_name(&bulk.disposition) {
-        Some(Disposition::Skip) => verb(Disposition::Skip),
-        _ if bulk.republish.is_some() => ("republish", "queued for the relay"),
-        _ if bulk.records.is_some() => ("retry", "queued for retry"),
-        Some(disposition) => verb(disposition),
-        None => (&bulk.disposition, "applied"),
+        _ if bulk.republish.is_some() => "republish",
+        _ if bulk.retries_records() => "retry",
+        Some(disposition) => verb(disposition).0,
+        None => &bulk.disposition,
     }
 }
 
 /// The effect of a bulk action, as a phrase that starts with its verb.
 pub(crate) fn bulk_summary(bulk: &BulkProgress) -> String {
-    let (verb, _) = bulk_verb(bulk);
+    let verb = bulk_verb(bulk);
     let waiting = bulk.waiting;
     if let Some(republish) = &bulk.republish {
         let events = plural(bulk.matched, "event");
@@ -350,11 +364,9 @@ pub(crate) fn bulk_summary(bulk: &BulkProgress) -> String {
 pub(crate) fn bulk(bulk: &BulkProgress) -> String {
     let id = &bulk.bulk_id;
     let state = &bulk.state;
-    let (_, done) = bulk_verb(bulk);
+    let done = bulk.result();
     let mut lines = vec![format!("{id}  {state}  {}", bulk_summary(bulk))];
-    if let Some(republish) = &bulk.republish {
-        lines.extend(republish.warnings().map(|text| format!("warning: {text}")));
-    }
+    lines.extend(bulk.warnings().iter().map(|text| format!("warning: {text}")));
 
     // The summaries of the other kinds include their filters.
     if bulk.records.is_none() && bulk.republish.is_none() {
@@ -364,22 +376,23 @@ pub(crate) fn bulk(bulk: &BulkProgress) -> String {
         });
     }
 
-    lines.extend(bulk.requested.as_ref().map(|request| {
-        let Requested { by, at, reason, reference, .. } = request;
-        format!("requested by {by} at {at}: {reason} ({reference})")
-    }));
+    lines.extend(bulk.requested.iter().map(|request| format!("requested {request}")));
     lines.extend(bulk.list_filter().map(|filter| {
-        let flags = filter.iter().map(|(name, value)| format!(" --{name} {}", quoted(value)));
-        format!("review: countersign events list{}{SERVER}", flags.collect::<String>())
+        let flags =
+            filter.iter().map(|(name, value)| format!(" {}", option(&format!("--{name}"), value)));
+        format!(
+            "review: {}",
+            suggestion::read(&format!("events list{}", flags.collect::<String>()))
+        )
     }));
-
     if bulk.offers_export() {
         lines.push(format!(
-            "keep a copy: countersign bulk export {id} {AUDIT_FLAGS} > events.jsonl"
+            "keep a copy: {} > events.jsonl",
+            suggestion::action_on("bulk export", id)
         ));
     }
 
-    lines.extend(approval(bulk.approver.as_deref(), state));
+    lines.extend(approvals(&bulk.approvals, state));
     lines.push(format!(
         "{} {done}, {} changed since the preview, {} rejected",
         bulk.applied, bulk.conflicted, bulk.failed
@@ -389,13 +402,15 @@ pub(crate) fn bulk(bulk: &BulkProgress) -> String {
     lines.extend(republish.and_then(|republish| republish.blocked_by.clone()));
     if republish.is_some() && state == BulkState::Previewed.as_str() {
         lines.push(format!(
-            "retention keeps these and all later events for a day, unless you run: countersign bulk cancel {id} {AUDIT_FLAGS}"
+            "retention keeps these and all later events for a day, unless you run: {}",
+            suggestion::action_on("bulk cancel", id)
         ));
     }
 
     let refusals = bulk.refusals.iter();
     lines.extend(refusals.map(|refused| format!("{}: {}", refused.event_id, refused.why)));
-    lines.push(format!("history: countersign audit list --subject {id}{SERVER}"));
+    let history = format!("audit list {}", option("--subject", id));
+    lines.push(format!("history: {}", suggestion::read(&history)));
 
     if state == BulkState::Paused.as_str() {
         let check = match bulk.records {
@@ -403,19 +418,21 @@ pub(crate) fn bulk(bulk: &BulkProgress) -> String {
             None if republish.is_some() => "outbox status",
             None => "events causes",
         };
-        lines.push(format!("check the results so far: countersign {check}{SERVER}"));
-        lines.push(format!("then continue: countersign bulk resume {id} {AUDIT_FLAGS}"));
+        lines.push(format!("check the results so far: {}", suggestion::read(check)));
+        lines.push(format!("then continue: {}", suggestion::action_on("bulk resume", id)));
     }
     lines.join(INDENT)
 }
 
-pub(crate) fn approval(approver: Option<&str>, state: &str) -> Option<String> {
-    let next = if state == BulkState::Previewed.as_str() {
-        "; a different operator must start it"
-    } else {
-        ""
+/// A line for each approval of an action in this state.
+pub(crate) fn approvals(approvals: &[Requested], state: &str) -> Vec<String> {
+    let Some((latest, replaced)) = approvals.split_last() else {
+        return Vec::new();
     };
-    Some(format!("approved by {}{next}", approver?))
+    let is_preview = state == BulkState::Previewed.as_str();
+    let next = if is_preview { "; a different operator must start it" } else { "" };
+    let replaced = replaced.iter().map(|approval| format!("replaced approval {approval}"));
+    replaced.chain([format!("approved {latest}{next}")]).collect()
 }
 
 /// Escapes the control characters of another system's text, so that it cannot add lines to a list.
@@ -431,11 +448,20 @@ pub(crate) fn one_line(text: &str) -> String {
 }
 
 pub(crate) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String {
-    let mut text =
-        format!("{}  {}  {}  {}  {}", row.number, row.acted_at, row.operator, row.act, row.subject);
+    let mut text = format!(
+        "{}  {}  {}  {} ({})  {}",
+        row.number,
+        row.acted_at,
+        row.operator,
+        row.title(),
+        row.act,
+        row.subject
+    );
     text += &prefixed("  ", row.reason.as_ref());
     if let Some(reference) = &row.reference {
         let _ = write!(text, " ({reference})");
+    } else if let Some(denial) = row.denial() {
+        let _ = write!(text, "  {}", denial.why);
     } else if row.details != "{}" {
         let _ = write!(text, "  {}", row.details);
     }

@@ -104,7 +104,7 @@ fn details(event: &ScheduledLine) -> String {
     format!("{}  {}{fields}\n\n{}", event.event_id, event.state, event.outlook())
 }
 
-fn line(event: &ScheduledLine) -> String {
+pub(crate) fn line(event: &ScheduledLine) -> String {
     let fields = [&event.event_id, &event.state, &event.due_at, &event.contract, &event.aggregate];
     let key = event.schedule_key.as_deref();
     let key = key.map(|key| format!("key {}", one_line(key)));

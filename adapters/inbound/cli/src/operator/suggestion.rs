@@ -1,35 +1,75 @@
-//! The flags of suggested commands.
+//! Builds the commands that the CLI suggests.
 //!
-//! Invariant: a suggested command reaches the same outbox as the command that printed it. Without
-//! its `--server`, it would use the database of whichever profile is in the working directory.
+//! Invariant: a suggested command reaches the same deployment as the command that printed it.
 
-use std::fmt;
+use application_core::shell;
+use clap::ArgMatches;
+use library_operator_api::target::Target;
+use std::path::Path;
 use std::sync::OnceLock;
 use url::Url;
 
-static SERVER_URL: OnceLock<String> = OnceLock::new();
+const AUDIT_FLAGS: &str = "--reference INCIDENT --reason TEXT";
 
-/// Formats as ` --server URL` if this process was given that flag, and as nothing otherwise.
-pub(crate) const SERVER: Flags = Flags("");
-/// The required audit flags, followed by [`SERVER`].
-pub(crate) const AUDIT_FLAGS: Flags = Flags("--reference INCIDENT --reason TEXT");
+static TARGET: OnceLock<Target> = OnceLock::new();
 
-pub(crate) struct Flags(&'static str);
-
-impl fmt::Display for Flags {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.0)?;
-        let server = SERVER_URL.get();
-        server.map_or(Ok(()), |url| write!(out, " --server {url}"))
-    }
+/// Repeats the command line's `--profile`, `--database` and `--server` in suggested commands. That
+/// includes values from the environment, which may have been set for this command alone.
+pub fn remember_target(arguments: &ArgMatches) {
+    let value = |flag: &str| {
+        let levels = std::iter::successors(Some(arguments), |level| Some(level.subcommand()?.1));
+        let values = levels.filter_map(|level| level.try_get_raw(flag).ok()??.next());
+        Some(values.last()?.to_string_lossy().into_owned())
+    };
+    let absolute =
+        |path: String| Some(std::path::absolute(Path::new(&path)).ok()?.display().to_string());
+    let without_credentials = |server: String| {
+        let url = Url::parse(&server).ok()?;
+        Some(url.origin().ascii_serialization() + url.path().trim_end_matches('/'))
+    };
+    TARGET.get_or_init(|| Target {
+        profile: value("profile").and_then(absolute),
+        database: value("database"),
+        server: value("server").and_then(without_credentials),
+    });
 }
 
-/// Repeats `server` in suggested commands, without any credentials, unless the environment supplies
-/// it anyway.
-pub(crate) fn remember_server(server: &str) {
-    let inherited = std::env::var("COUNTERSIGN_SERVER").is_ok_and(|value| value == server);
-    if !inherited && let Ok(url) = Url::parse(server) {
-        let origin = url.origin().ascii_serialization();
-        SERVER_URL.get_or_init(|| origin + url.path().trim_end_matches('/'));
-    }
+/// Points a command that starts with `countersign` at this deployment.
+pub fn aimed(command: &str) -> String {
+    TARGET.get().map_or_else(|| command.to_owned(), |target| target.command(command))
+}
+
+/// Does that for each command that a message has in backticks.
+pub(crate) fn aimed_message(message: &str) -> String {
+    TARGET.get().map_or_else(|| message.to_owned(), |target| target.message(message))
+}
+
+/// The command `countersign WORDS`.
+pub(crate) fn read(words: &str) -> String {
+    aimed(&format!("countersign {words}"))
+}
+
+/// The command `countersign WORDS ID`.
+pub(crate) fn read_of(words: &str, id: &str) -> String {
+    aimed(&shell::command(words, id))
+}
+
+/// Like [`read`], with the flags that an action requires.
+pub(crate) fn action(words: &str) -> String {
+    read(&format!("{words} {AUDIT_FLAGS}"))
+}
+
+/// Like [`read_of`], with the flags that an action requires.
+pub(crate) fn action_on(words: &str, id: &str) -> String {
+    action_with(words, id, "")
+}
+
+/// Like [`action_on`], with further flags.
+pub(crate) fn action_with(words: &str, id: &str, flags: &str) -> String {
+    with_audit_flags(&shell::command(words, id), flags)
+}
+
+/// Completes an action's command with the flags that it requires, and with further ones.
+pub(crate) fn with_audit_flags(command: &str, flags: &str) -> String {
+    aimed(&shell::with_flags(&shell::with_flags(command, AUDIT_FLAGS), flags))
 }

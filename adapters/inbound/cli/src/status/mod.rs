@@ -3,7 +3,7 @@
 mod render;
 
 use crate::command::SecretRef;
-use crate::operator::{Endpoint, Session, suggestion};
+use crate::operator::{Endpoint, Session};
 use crate::output::{is_closed, print_unescaped};
 use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
@@ -56,10 +56,6 @@ impl<S: SecretRef> StatusCommand<S> {
         self,
         connect: impl FnOnce(Endpoint<S>) -> anyhow::Result<Session>,
     ) -> anyhow::Result<Exit> {
-        if let Some(server) = &self.endpoint.server {
-            suggestion::remember_server(server);
-        }
-
         let session = connect(self.endpoint)?;
         let Some(seconds) = self.watch else {
             return print(&session, read(&session).await?);

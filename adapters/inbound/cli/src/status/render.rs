@@ -1,12 +1,8 @@
 //! The text of `countersign status`: the verdict, the problems, and a table for each part.
 
 use crate::operator::render::plural;
-use crate::operator::suggestion::SERVER;
+use crate::operator::suggestion::aimed;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
-
-/// The command groups that take `--server`.
-const REMOTE: [&str; 6] =
-    ["events", "inbox", "outbox", "reconciliation", "scheduled", "subscriptions"];
 
 pub(super) fn status(status: &DeploymentStatus) -> String {
     let at = status.at.get(..19).unwrap_or(&status.at).replace('T', " ");
@@ -30,7 +26,7 @@ pub(super) fn status(status: &DeploymentStatus) -> String {
 
     if status.paused_aggregates > 0 {
         parts.push(format!(
-            "Paused aggregates: {}; see `countersign aggregates list{SERVER}`.",
+            "Paused aggregates: {}; see `countersign aggregates list`.",
             status.paused_aggregates
         ));
     }
@@ -51,9 +47,7 @@ fn problem(mark: char, problem: &StatusProblem) -> String {
         vec![format!("{mark} {} ({})", problem.summary, facts.join(", ")), problem.text.clone()];
     for (index, step) in problem.next.iter().enumerate() {
         let label = if index == 0 { "next:" } else { "then:" };
-        let group = step.command.split(' ').nth(1).unwrap_or_default();
-        let server = if REMOTE.contains(&group) { SERVER.to_string() } else { String::new() };
-        lines.push(format!("{label} {}{server}  # {}", step.command, step.purpose));
+        lines.push(format!("{label} {}  # {}", aimed(&step.command), step.purpose));
     }
 
     lines.push(format!("runbook: {}", problem.runbook));

@@ -63,7 +63,7 @@ codes! {
     NO_SUCH_STEP = CONFLICT, "The action is not allowed in the current state of the event, bulk action or replay. Check its state and choose another action.";
     IN_FLIGHT = CONFLICT, "A delivery attempt is in flight for the affected events. Nothing was changed; retry when it has finished.";
     HORIZON_PASSED = CONFLICT, "The event is past its contract's requeue horizon and cannot be sent again. Skip it, or compensate it with a new event.";
-    UNCHANGED = CONFLICT, "Nothing was changed: the requested state is already in effect, or nothing is left to do. `countersign outbox status` shows pauses and freezes; a pause is removed with the same `--all` or `--destination` that set it.";
+    UNCHANGED = CONFLICT, "Nothing was changed: the requested state is already in effect, or nothing is left to do.";
     NOT_DRAINED = CONFLICT, "The epoch can change only while the outbox is frozen and drained. Freeze it with `countersign outbox freeze`, resolve all failed events, and wait until no event is pending. An erasure is applied only once its events are delivered, or with `--discard-undelivered`.";
     CHANGED = PRECONDITION_FAILED, "The event, held record or epoch has changed since you read it. Nothing was changed by this request; review the current state before you retry.";
     TOO_LARGE = PAYLOAD_TOO_LARGE, "The request body exceeds the limit of 64 KiB (1 MiB for a session message). Send a smaller request.";

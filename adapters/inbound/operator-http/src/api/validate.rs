@@ -6,6 +6,7 @@
 
 use jsonschema::Validator;
 use jsonschema::error::{ValidationError, ValidationErrorKind};
+use library_operator_api::timestamp;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use shared_contract::findings::Findings;
@@ -16,7 +17,8 @@ use utoipa::ToSchema;
 const MAX_ERRORS: usize = 20;
 /// Characters of an unknown field's name that an error repeats.
 const MAX_NAME: usize = 64;
-pub(crate) const TIMESTAMP: &str = "an RFC 3339 timestamp, such as 2026-01-31T03:00:00Z";
+pub(crate) const TIMESTAMP: &str =
+    "a date or a time, such as 2026-01-31, 2026-01-31 03:00:00 UTC or 2026-01-31T03:00:00Z";
 
 /// The schemas used so far, by Rust type or action.
 /// A CLI command compiles only the one that it needs.
@@ -52,8 +54,42 @@ fn compile(schema: Value) -> Compiled {
     Compiled { schema, validator }
 }
 
-/// Validates a value against a schema.
-pub(crate) fn check(compiled: &Compiled, value: &Value) -> Result<(), Findings> {
+/// Validates a value against a schema, and returns it with its times in RFC 3339.
+pub(crate) fn checked(compiled: &Compiled, value: &Value) -> Result<Value, Findings> {
+    let value = with_normal_times(&compiled.schema, value, "");
+    check(compiled, &value)?;
+    check_time_range(&value, "").or(())?;
+    Ok(value)
+}
+
+fn with_normal_times(root: &Value, value: &Value, pointer: &str) -> Value {
+    match value {
+        Value::Object(members) => {
+            let members = members.iter().map(|(name, member)| {
+                (name.clone(), with_normal_times(root, member, &format!("{pointer}/{name}")))
+            });
+            Value::Object(members.collect())
+        }
+        Value::String(text) if schema_at(root, pointer)["format"] == "date-time" => {
+            timestamp::normalize(text).map_or_else(|| value.clone(), Value::from)
+        }
+        other => other.clone(),
+    }
+}
+
+/// A range that ends before it starts would silently match nothing.
+fn check_time_range(value: &Value, pointer: &str) -> Findings {
+    let time = |name: &str| timestamp::parse(value[name].as_str()?);
+    match time("since").zip(time("until")) {
+        Some((since, until)) if since > until => {
+            format!("{pointer}/until: must be later than the start of the range").into()
+        }
+        _ if value["events"].is_object() => check_time_range(&value["events"], "/events"),
+        _ => Findings(Vec::new()),
+    }
+}
+
+fn check(compiled: &Compiled, value: &Value) -> Result<(), Findings> {
     let Compiled { schema, validator } = compiled;
     if !value.is_object() {
         return Err("request body: must be a JSON object".to_owned().into());
@@ -78,7 +114,7 @@ pub(crate) fn check(compiled: &Compiled, value: &Value) -> Result<(), Findings> 
 /// Validates a value against `T`'s schema and deserializes it.
 pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, Findings> {
     let compiled = compiled_for::<T>();
-    check(&compiled, value)?;
+    let value = &checked(&compiled, value)?;
     let schema = &compiled.schema;
 
     // The schema also admits integers that overflow their Rust type, and integers written as `1.0`.

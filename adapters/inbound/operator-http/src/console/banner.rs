@@ -7,8 +7,11 @@ use crate::installation::Installation;
 use application_core::operator::ports::OperatorView;
 use application_core::operator::ports::development::DevelopmentView;
 use axum::extract::{Request, State};
+use axum::http::HeaderMap;
+use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::Response;
+use library_operator_api::target::Target;
 use maud::{Markup, html};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -18,6 +21,8 @@ struct Banner {
     /// The database's name and its server's address.
     location: Option<(String, String)>,
     signed_in: Cell<bool>,
+    /// How the page's commands reach this deployment.
+    target: Target,
 }
 
 tokio::task_local! {
@@ -40,8 +45,28 @@ pub(super) async fn provide(
         installation.development = None;
     }
 
-    let banner = Banner { installation, location: view.location(), signed_in: Cell::new(false) };
+    let target = match &installation.profile {
+        Some(profile) => Target { profile: Some(profile.clone()), ..Target::default() },
+        None => Target { server: origin(request.headers()), ..Target::default() },
+    };
+    let location = view.location();
+    let banner = Banner { installation, location, signed_in: Cell::new(false), target };
     BANNER.scope(banner, next.run(request)).await
+}
+
+/// The origin under which the reader has reached the console. Behind a proxy that does not say, the
+/// page's script corrects it.
+fn origin(headers: &HeaderMap) -> Option<String> {
+    let header = |name: &str| headers.get(name)?.to_str().ok()?.split(',').next();
+    let host: Authority = header("x-forwarded-host").or_else(|| header("host"))?.parse().ok()?;
+    let is_local = matches!(host.host(), "localhost" | "127.0.0.1" | "[::1]");
+    let is_plain = is_local && header("x-forwarded-proto") != Some("https");
+    Some(format!("{}://{host}", if is_plain { "http" } else { "https" }))
+}
+
+/// The flags that point the page's commands at this deployment.
+pub(crate) fn target() -> Target {
+    BANNER.try_with(|banner| banner.target.clone()).unwrap_or_default()
 }
 
 /// Lets the current request's page name the database.

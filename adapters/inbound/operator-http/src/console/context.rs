@@ -7,6 +7,7 @@ use crate::{CallError, Caller};
 use application_core::operator::Principal;
 use axum::body::to_bytes;
 use axum::extract::{FromRequest, FromRequestParts, RawQuery, Request};
+use axum::http::header::REFERER;
 use axum::http::request::Parts;
 use axum::http::{Method, Uri};
 use axum::{Extension, Router};
@@ -194,6 +195,26 @@ pub(crate) struct Form {
     pub(crate) params: Params,
 }
 
+impl Form {
+    /// The parameter that keeps the URL of the page from which the form was opened.
+    pub(crate) const ORIGIN: &str = "return";
+
+    /// The console page from which the form was opened, or else `default`.
+    pub(crate) fn origin_or(&self, default: &str) -> String {
+        let origin = self.params.get(Self::ORIGIN).and_then(console_page);
+        origin.unwrap_or_else(|| default.to_owned())
+    }
+}
+
+/// The path and query of a URL, if it is a console page to which an action can return.
+fn console_page(url: &str) -> Option<String> {
+    let url: Uri = url.parse().ok()?;
+    let page = url.path().strip_prefix("/console")?;
+    let is_page = page.is_empty() || page.starts_with('/');
+    let is_sign_in = ["/sign-in", "/sso", "/callback"].contains(&page);
+    url.path_and_query().filter(|_| is_page && !is_sign_in).map(ToString::to_string)
+}
+
 impl<S: Send + Sync> FromRequest<S> for Form {
     type Rejection = Infallible;
 
@@ -201,7 +222,15 @@ impl<S: Send + Sync> FromRequest<S> for Form {
         let (head, body) = request.into_parts();
         // The guard has already read the body and limited its size.
         let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
-        let params = Params::of_form(&head.uri, &body);
+        let mut params = Params::of_form(&head.uri, &body);
+        if head.method == Method::GET && params.get(Self::ORIGIN).is_none() {
+            let referrer =
+                head.headers.get(REFERER).and_then(|url| console_page(url.to_str().ok()?));
+            // A sign-in happens at the form's own URL.
+            let origin = referrer.filter(|url| url.split('?').next() != Some(head.uri.path()));
+            params = params.with(Self::ORIGIN, origin.as_deref());
+        }
+
         let key = params.get("key").map(str::to_owned);
         Ok(Self {
             sent: head.method == Method::POST,

@@ -1,14 +1,15 @@
-//! Action buttons, and the confirmation form behind each.
+//! Action buttons, and the form behind each.
 //!
 //! Invariant: an action carries the version that the operator saw. A form keeps one idempotency key
 //! from its first display until it succeeds, so submitting it twice acts once.
 
-use super::action::{Action, Field};
+use super::action::{Action, Choice, Field, Input};
 use super::context::{Context, Form, Params};
 use super::page::{ErrorPage, command, count, missing, page};
-use super::reads;
+use super::{confirmation, reads, suggestions};
+use application_core::operator::actions::retry_warning;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 
 /// Each action's button with its effect, or with the reason why it is unavailable.
@@ -49,10 +50,10 @@ pub(crate) fn linked_buttons<'a>(actions: impl Iterator<Item = (String, &'a Acti
 pub(crate) struct Placement<'a> {
     /// Names the event, record or job that the action is about, above the form.
     pub(crate) subject: &'a Markup,
-    /// The URL of the link "Go back".
+    /// The URL of the link "Go back", unless the form knows the page from which it was opened.
     pub(crate) back: &'a str,
-    /// The URL to which a successful action redirects.
-    pub(crate) done: &'a str,
+    /// The page that follows a successful action, if that is not the one to go back to.
+    pub(crate) done: Option<&'a str>,
 }
 
 /// Serves the form of the action whose URL ends with `word`. Executes it if it was submitted.
@@ -64,7 +65,7 @@ pub(crate) async fn serve_form(
     mut form: Form,
     Placement { subject, back, done }: Placement<'_>,
 ) -> Result<Response, ErrorPage> {
-    let Some(action) = actions.into_iter().find(|action| action.word == word) else {
+    let Some(mut action) = actions.into_iter().find(|action| action.word == word) else {
         return Err(missing().await);
     };
 
@@ -79,16 +80,20 @@ pub(crate) async fn serve_form(
                 form.key = uuid::Uuid::new_v4().to_string();
             }
             Ok(answer) => {
-                let read = reads::result(context, word, answer, back, subject);
-                return Ok(read.unwrap_or_else(|| Redirect::to(done).into_response()));
+                let origin = form.origin_or(back);
+                let message = format!("{}{}", action.confirmation, retry_warning(&answer));
+                let read = reads::result(context, word, answer, &origin, subject);
+                let next = done.unwrap_or(&origin);
+                return Ok(read.unwrap_or_else(|| confirmation::redirect(next, &message)));
             }
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
 
+    suggestions::add(context, &mut action).await;
     let body = html! {
         @if let Some(moved) = moved { p.subject { "Reassigned " (count(moved)) " events. More remain; submit the form again." } }
-        (confirmation(&action, &form, refused.as_ref(), back, subject))
+        (sheet(&action, &form, refused.as_ref(), back, subject))
     };
     Ok(form_page(context, &action, refused.as_ref(), &body))
 }
@@ -106,7 +111,7 @@ pub(crate) fn form_page(
 }
 
 /// An action's form, with the error of its last submission.
-pub(crate) fn confirmation(
+pub(crate) fn sheet(
     action: &Action,
     form: &Form,
     refused: Option<&ErrorPage>,
@@ -126,10 +131,11 @@ pub(crate) fn confirmation(
         form.sheet method="post" {
             input type="hidden" name="key" value=(form.key);
             input type="hidden" name="seen" value=(action.seen);
+            input type="hidden" name=(Form::ORIGIN) value=[form.params.get(Form::ORIGIN)];
             @for field in &fields { (input(field, &form.params, refused)) }
             div.row {
                 button data-destructive[action.destructive] disabled[action.unavailable.is_some()] { (action.name) }
-                a href=(back) { "Go back" }
+                a href=(form.origin_or(back)) { "Go back" }
                 @if refused.is_some() { a href={ "?" (form.params.target(&names).query()) } { "Reload" } }
             }
         }
@@ -137,20 +143,14 @@ pub(crate) fn confirmation(
     }
 }
 
-/// Replaces the JSON pointer at the start of each validation error with the label of its form
-/// field.
+/// Names the action's fields in an error by their labels, instead of JSON pointers or CLI flags.
 pub(crate) fn label_errors(mut error: ErrorPage, action: &Action) -> ErrorPage {
     let fields = action.all_fields();
-    for message in &mut error.0.errors {
-        let Some((pointer, text)) = message.split_once(": ") else {
-            continue;
-        };
-        let member = |field: &Field| pointer.split('/').nth(field.parent.map_or(1, |_| 2));
-        if let Some(field) = fields.iter().find(|field| member(field) == Some(field.name)) {
-            *message = format!("{}: {text}", field.label);
-        }
+    for field in fields.iter().filter(|field| !field.option.is_empty()) {
+        let flag = format!("`{}`", field.option);
+        error.0.detail = error.0.detail.replace(&flag, &format!("\"{}\"", field.label));
     }
-    error
+    error.labelled(&Vec::from_iter(fields.iter().map(|field| (field.name, field.label))))
 }
 
 fn input(field: &Field, params: &Params, error: Option<&ErrorPage>) -> Markup {
@@ -163,13 +163,24 @@ fn input(field: &Field, params: &Params, error: Option<&ErrorPage>) -> Markup {
     html! {
         label for=(field.name) { (field.label) }
         @if let Some(hint) = &hint { p id=(hint) { (field.hint) } }
-        @if field.choices.is_empty() {
-            input id=(field.name) name=(field.name) value=[value] required[!field.optional] autocomplete="off" aria-describedby=[hint]
-                aria-invalid=[invalid.then_some("true")];
-        } @else {
-            select id=(field.name) name=(field.name) {
-                @for (word, name) in &field.choices { option value=(word) selected[value == Some(word)] { (name) } }
+        @match &field.input {
+            Input::Text | Input::Name(_) => {
+                @let list = (!field.suggestions.is_empty()).then(|| format!("{}-names", field.name));
+                input id=(field.name) name=(field.name) value=[value] required[!field.optional] autocomplete="off"
+                      list=[&list] aria-describedby=[hint] aria-invalid=[invalid.then_some("true")];
+                @if let Some(list) = &list {
+                    datalist id=(list) { @for name in &field.suggestions { option value=(name) {} } }
+                }
             }
+            Input::Flag => select id=(field.name) name=(field.name) {
+                option value="" { "No" }
+                option value="true" selected[value == Some("true")] { "Yes" }
+            },
+            Input::Choice(choices) => select id=(field.name) name=(field.name) {
+                @for Choice { value: offered, label } in choices {
+                    option value=(offered) selected[value == Some(offered)] { (label) }
+                }
+            },
         }
     }
 }

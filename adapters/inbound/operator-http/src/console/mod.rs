@@ -6,6 +6,7 @@
 pub(crate) mod action;
 pub(crate) mod auth;
 pub(crate) mod banner;
+pub(crate) mod confirmation;
 pub(crate) mod context;
 mod cookies;
 pub(crate) mod form;
@@ -17,6 +18,7 @@ pub(crate) mod runbooks;
 pub(crate) mod search;
 mod sign_out;
 mod sso;
+pub(crate) mod suggestions;
 pub(crate) mod table;
 pub(crate) mod words;
 
@@ -71,9 +73,9 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .route("/console/inbox/{id}/responses", any(responses::form))
         .route("/console/inbox/{id}/{act}", any(records::decide))
         .route("/console/replays", get(replays::list))
-        .route("/console/replays/count", any(replays::preview))
-        .route("/console/replays/{id}", get(replays::progress))
-        .route("/console/replays/{id}/{act}", any(replays::step))
+        .route("/console/replays/count", any(replays::preview_form))
+        .route("/console/replays/{id}", get(replays::show))
+        .route("/console/replays/{id}/{act}", any(replays::step_form))
         .route("/console/recovery", get(recovery::list))
         .route("/console/recovery/{act}", any(recovery::start))
         .route("/console/verifications/{id}", get(recovery::report))
@@ -84,6 +86,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .route("/console/audit", get(audit::list))
         .route("/console/{*other}", any(page::missing))
         .with_state(api)
+        .layer(from_fn(confirmation::provide))
         .layer(from_fn_with_state(guard.clone(), auth::enter));
 
     let open = Router::new()

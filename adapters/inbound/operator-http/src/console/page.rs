@@ -2,7 +2,7 @@
 
 use super::context::{Context, url};
 use super::words::label;
-use super::{banner, navigation, runbooks};
+use super::{banner, confirmation, navigation, runbooks};
 use crate::api::ApiError;
 use application_core::operator::Principal;
 use axum::http::StatusCode;
@@ -54,6 +54,7 @@ fn shell(
                 (navigation::sections(path))
             }
             (navigation::pages(path))
+            (confirmation::markup())
             main #main { h1 { (title) } (body) }
             p #stale role="status" hidden { "This page may be out of date: the last refresh failed. Reload it to see why." }
         },
@@ -191,6 +192,24 @@ impl ErrorPage {
         Self(Box::new(Problem { status, detail, ..Problem::default() }))
     }
 
+    /// Replaces the JSON pointer at the start of each validation error with its field's label.
+    /// `labels` has the fields' names and labels.
+    #[must_use]
+    pub(crate) fn labelled(mut self, labels: &[(&str, &str)]) -> Self {
+        for message in &mut self.0.errors {
+            let Some((pointer, text)) = message.split_once(": ") else {
+                continue;
+            };
+            let label = pointer
+                .rsplit('/')
+                .find_map(|member| labels.iter().find(|(name, _)| *name == member));
+            if let Some((_, label)) = label {
+                *message = format!("{label}: {text}");
+            }
+        }
+        self
+    }
+
     /// The error as part of a page.
     pub(crate) fn markup(&self) -> Markup {
         let problem = &self.0;
@@ -199,7 +218,7 @@ impl ErrorPage {
                 p { (prose(&problem.detail)) @if !problem.code.is_empty() { " " code { (problem.code) } } }
                 @if !problem.errors.is_empty() { ul { @for error in &problem.errors { li { (prose(error)) } } } }
                 @if let Some(permission) = &problem.permission { p { "Missing permission: " code { (permission) } } }
-                @if let Some(current) = &problem.current {
+                @if let Some(current) = problem.current.as_ref().filter(|current| current.event_id.is_none()) {
                     p { "Current state: "
                         @if let Some(state) = &current.state { (badge(state)) " " }
                         @if let Some((generation, version)) = current.delivery_generation.zip(current.row_version) {
@@ -217,8 +236,8 @@ impl ErrorPage {
 
 /// A message in which backticks mark code.
 pub(crate) fn prose(text: &str) -> Markup {
-    html! { @for (index, part) in text.split('`').enumerate() {
-        @if index % 2 == 1 { code { (part) } } @else { (part) }
+    html! { @for (index, part) in banner::target().message(text).split('`').enumerate() {
+        @if index % 2 == 1 { (self::code(part)) } @else { (part) }
     } }
 }
 
@@ -241,7 +260,18 @@ pub(crate) fn timestamp(at: &str) -> Markup {
 
 /// The equivalent CLI command.
 pub(crate) fn command(text: &str) -> Markup {
-    html! { div.command { span.fine { "CLI equivalent" } code { (text) } } }
+    html! { div.command { span.fine { "CLI equivalent" } (bare_command(text)) } }
+}
+
+/// A command that acts on this deployment.
+pub(crate) fn bare_command(text: &str) -> Markup {
+    self::code(&banner::target().command(text))
+}
+
+/// Code in which the script corrects the server's URL.
+fn code(text: &str) -> Markup {
+    let server = banner::target().server.filter(|url| text.contains(url));
+    html! { code data-server=[server] { (text) } }
 }
 
 /// The whole seconds from one RFC 3339 time to a later one.

@@ -53,7 +53,7 @@ fn responses(failed: &FailedAttempts, back: &str, subject: &Markup) -> Markup {
 /// A record's failed attempts with their responses.
 pub(crate) fn attempts(failed: &FailedAttempts) -> Markup {
     html! {
-        p.fine { "Failed attempts, newest first, each with up to 512 bytes of its response." }
+        p.fine { "Failed attempts, newest first, each with the start of the webhook's response or of the worker's error." }
         ol.story { @for attempt in failed.attempts.iter().rev() { li {
             (timestamp(&attempt.at))
             p { (attempt.reason) }

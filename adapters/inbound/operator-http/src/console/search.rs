@@ -57,7 +57,7 @@ pub(crate) async fn search(context: Context, params: Params) -> Result<Response,
 }
 
 async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
-    let mut matches = Vec::from_iter(aggregate(context, id).await?);
+    let mut matches = Vec::from_iter(aggregate(context, id, None).await?);
     // A record's id always has colons, which tells it from the other routes below `/inbox`.
     let record = ("Held record", "/inbox", "/console/inbox");
     let record = id.contains(':').then_some(&record);
@@ -96,8 +96,8 @@ async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
 async fn indirect(context: &Context, text: &str) -> Result<Option<Match>, ErrorPage> {
     let blocked = blocked_aggregate(context, text).await?;
     let typed = blocked.as_deref().unwrap_or(text);
-    if let Some((_, id)) = typed.split_once(' ')
-        && let Some(found) = aggregate(context, id).await?
+    if let Some((aggregate_type, id)) = typed.split_once(' ')
+        && let Some(found) = aggregate(context, id, Some(aggregate_type)).await?
     {
         return Ok(Some(found));
     }
@@ -117,17 +117,30 @@ async fn blocked_aggregate(context: &Context, key: &str) -> Result<Option<String
     Ok(None)
 }
 
-async fn aggregate(context: &Context, id: &str) -> Result<Option<Match>, ErrorPage> {
-    let query = [("aggregate", id), ("limit", "1")];
-    let mut list = "/console/history";
-    let mut found = probe(context, &url("/history", &query)).await?;
-    if found.is_null() {
-        // A store without history still lists failed events.
-        list = "/console/events";
-        found = probe(context, &url("/outbox", &query)).await?;
+/// The page of an aggregate that has stored, scheduled or erased events.
+async fn aggregate(
+    context: &Context,
+    id: &str,
+    aggregate_type: Option<&str>,
+) -> Result<Option<Match>, ErrorPage> {
+    let filter = Params::default().with("aggregate", Some(id));
+    let typed = filter.with("aggregateType", aggregate_type).query();
+    // A page is filtered by type after it is read.
+    let limit = if aggregate_type.is_some() { 1_000 } else { 1 };
+    let history = probe(context, &format!("/history?{typed}&limit={limit}")).await?;
+    if !history.is_null() {
+        let has = |list: &str| !history[list][0].is_null();
+        let exists =
+            has("events") || has("scheduled") || has("erasures") && aggregate_type.is_none();
+        return Ok(exists.then(|| ("Aggregate", format!("/console/history?{typed}"))));
     }
-    let exists = !found["events"][0].is_null() || !found["erasures"][0].is_null();
-    Ok(exists.then(|| ("Aggregate", url(list, &query[..1]))))
+
+    // A store without history still lists failed events.
+    let failed = probe(context, &format!("/outbox?{}", filter.query())).await?;
+    let name = aggregate_type.map(|aggregate_type| format!("{aggregate_type} {id}"));
+    let mut events = failed["events"].as_array().into_iter().flatten();
+    let exists = events.any(|event| name.as_ref().is_none_or(|name| event["aggregate"] == **name));
+    Ok(exists.then(|| ("Aggregate", format!("/console/events?{}", filter.query()))))
 }
 
 /// The page of the event with this schedule key, or the list if several tenants use the key.

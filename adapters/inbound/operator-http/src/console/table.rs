@@ -5,7 +5,7 @@
 
 use super::action::Action;
 use super::context::{Params, segment, url};
-use super::page::quantity;
+use super::page::{ErrorPage, quantity};
 use super::words;
 use maud::{Markup, html};
 
@@ -24,6 +24,11 @@ pub(crate) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {
 /// tooltip.
 pub(crate) fn time(at: &str) -> Markup {
     html! { time.brief datetime=(at) { (at.get(..19).unwrap_or(at).replace('T', " ")) } }
+}
+
+/// An operator's name, which a table does not break.
+pub(crate) fn person(name: &str) -> Markup {
+    html! { span.person title=(name) { (name) } }
 }
 
 /// A link to an event's page.
@@ -95,44 +100,72 @@ fn hint(action: &Action) -> String {
     }
 }
 
-/// A collapsed filter form, whose summary shows the values of `names` that are set.
-pub(crate) fn filter(path: &str, params: &Params, names: &[&str], fields: &Markup) -> Markup {
-    let set = names.iter().filter_map(|name| Some((name, params.get(name)?)));
+/// A field of a list's filter.
+#[derive(Clone, Copy)]
+pub(crate) enum Filter {
+    Text {
+        name: &'static str,
+        label: &'static str,
+    },
+    Time {
+        name: &'static str,
+        label: &'static str,
+    },
+    /// A drop-down list. `any` labels its empty choice.
+    Choice {
+        name: &'static str,
+        label: &'static str,
+        any: &'static str,
+        values: fn() -> Vec<&'static str>,
+    },
+}
+
+impl Filter {
+    /// Its query parameter and its label.
+    fn naming(self) -> (&'static str, &'static str) {
+        let (Self::Text { name, label }
+        | Self::Time { name, label }
+        | Self::Choice { name, label, .. }) = self;
+        (name, label)
+    }
+
+    fn input(self, params: &Params) -> Markup {
+        let (name, label) = self.naming();
+        let value = params.get(name);
+        html! {
+            label {
+                (label)
+                @match self {
+                    Self::Text { .. } => { input name=(name) value=[value] autocomplete="off"; }
+                    Self::Time { .. } => { input name=(name) value=[value] placeholder="2026-01-31 03:00:00" autocomplete="off"; }
+                    Self::Choice { any, values, .. } => select name=(name) {
+                        option value="" { (any) }
+                        @for one in values() { option value=(one) selected[value == Some(one)] { (words::label(one)) } }
+                    },
+                }
+            }
+        }
+    }
+}
+
+/// A collapsed filter form, whose summary shows the values that are set.
+pub(crate) fn filter(path: &str, params: &Params, fields: &[Filter]) -> Markup {
+    let names = fields.iter().map(|field| field.naming().0);
+    let set = names.filter_map(|name| Some((name, params.get(name)?)));
     html! {
         details.filter {
             summary { "Filter" @for (name, text) in set { " · " (name) " " strong { (text) } } }
             form action=(path) {
-                (fields)
+                @for field in fields { (field.input(params)) }
                 div.row { button { "Apply" } a href=(path) { "Clear filters" } }
             }
         }
     }
 }
 
-/// A text field of a filter.
-pub(crate) fn text_filter(params: &Params, name: &str, label: &str) -> Markup {
-    html! { label { (label) input name=(name) value=[params.get(name)] autocomplete="off"; } }
-}
-
-/// A timestamp field of a filter.
-pub(crate) fn time_filter(params: &Params, name: &str, label: &str) -> Markup {
-    html! { label { (label) input name=(name) value=[params.get(name)] placeholder="2026-01-31T03:00:00Z" autocomplete="off"; } }
-}
-
-/// A drop-down field of a filter. `any` labels the empty choice.
-pub(crate) fn choice_filter(
-    params: &Params,
-    name: &str,
-    label: &str,
-    any: &str,
-    names: impl Iterator<Item = &'static str>,
-) -> Markup {
-    html! {
-        label { (label) select name=(name) {
-            option value="" { (any) }
-            @for one in names { option value=(one) selected[params.get(name) == Some(one)] { (words::label(one)) } }
-        } }
-    }
+/// Names the fields of a filter in an error by their labels.
+pub(crate) fn label_filter_errors(error: ErrorPage, fields: &[Filter]) -> ErrorPage {
+    error.labelled(&Vec::from_iter(fields.iter().map(|field| field.naming())))
 }
 
 /// The number of rows shown, and links to the first and the next page. `noun` is in the plural.

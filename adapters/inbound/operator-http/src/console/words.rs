@@ -34,7 +34,8 @@ pub(crate) fn verb(disposition: &str) -> String {
     })
 }
 
-fn sentence_case(name: &str) -> String {
+/// A name or phrase with a capital, and with spaces for underscores.
+pub(crate) fn sentence_case(name: &str) -> String {
     let mut text = name.to_ascii_lowercase().replace('_', " ");
     if let Some(first) = text.get_mut(..1) {
         first.make_ascii_uppercase();

@@ -2,7 +2,7 @@
 
 use crate::console::action::missing;
 use crate::console::context::url;
-use crate::console::page::{duration, prose};
+use crate::console::page::{bare_command, duration, prose};
 use crate::console::runbooks;
 use crate::inbox::console::filters::{HELD, RETRYING};
 use crate::inbox::console::record_actions::needed;
@@ -55,7 +55,7 @@ fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
         }
         p { (prose(&sentence(text))) }
         @if list.is_none() {
-            @for step in &problem.next { p { code { (step.command) } " " span.fine { "(" (step.purpose) ")" } } }
+            @for step in &problem.next { p { (bare_command(&step.command)) " " span.fine { "(" (step.purpose) ")" } } }
         }
         p.offers {
             @for (label, form) in actions { a.button href=(form) { (label) } " " }

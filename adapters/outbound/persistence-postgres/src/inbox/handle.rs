@@ -4,7 +4,7 @@ use super::webhook::WebhookDelivery;
 use crate::PostgresStore;
 use crate::connection::Pool;
 use application_core::inbox::pending_holds::PendingHolds;
-use application_core::inbox::ports::{Consumer, DatabaseEpoch, Handler, Received, Webhook};
+use application_core::inbox::ports::{Consumer, DatabaseEpoch, Handler, Received, Receiver};
 use application_core::inbox::{DRAIN_TIMEOUT, HANDLER_TIMEOUT};
 use domain_core::identity::ContractId;
 use sqlx::postgres::PgArguments;
@@ -89,6 +89,14 @@ impl PostgresInbox {
         }
     }
 
+    /// The contracts that its workers must handle, if it has workers.
+    pub(super) fn worker_contracts(&self) -> Option<&[String]> {
+        match &self.webhook_delivery.as_ref()?.receiver {
+            Receiver::Workers(workers) => Some(workers.contracts()),
+            Receiver::Webhook(_) => None,
+        }
+    }
+
     pub(super) fn committing(&self) -> MutexGuard<'_, HashSet<ContractId>> {
         let contracts = self.committing.lock();
         contracts.unwrap_or_else(PoisonError::into_inner)
@@ -142,16 +150,16 @@ impl PostgresStore {
     /// The inbox of a consumer that sends events to a webhook. It uses only this store's
     /// connections, and holds none while the webhook works. An event whose acceptance was not
     /// recorded, as after a crash, is sent again.
-    pub fn webhook_inbox(
+    pub fn receiver_inbox(
         &self,
         consumer: Consumer,
-        webhook: Arc<dyn Webhook>,
+        receiver: Receiver,
         most_stored: u32,
     ) -> PostgresInbox {
         let unused: Handler<_> =
             Arc::new(|_, _| Box::pin(async { Err("this inbox has no handler".into()) }));
         PostgresInbox {
-            webhook_delivery: Some(WebhookDelivery::new(webhook)),
+            webhook_delivery: Some(WebhookDelivery::new(receiver)),
             ..self.inbox(consumer, unused, 1, most_stored)
         }
     }

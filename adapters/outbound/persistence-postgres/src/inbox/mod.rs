@@ -22,6 +22,7 @@ mod stores;
 mod subscribers;
 mod topics;
 mod webhook;
+mod workers;
 
 pub use handle::PostgresInbox;
 pub(crate) use replays::discard_cancelled_holds;

@@ -216,7 +216,9 @@ async fn report(mut tx: Tx, replay: &CommandId, report: &ReplayReport) -> Result
                 .bind(problem)
         }
         ReplayReport::Done(fates) => {
-            let done = "UPDATE countersign.inbox_replay SET state = 'DONE', fates = $2 \
+            // Once a replay has reported its progress, its `trouble` can only be a stall.
+            let done = "UPDATE countersign.inbox_replay SET state = 'DONE', fates = $2, \
+                               trouble = CASE WHEN records_left IS NULL THEN trouble END \
                          WHERE replay_id = $1 AND state = 'RUNNING'";
             sqlx::query(done).bind(replay.as_str()).bind(json!(fates).to_string())
         }

@@ -26,10 +26,8 @@ impl PostgresInbox {
         inbox.consumer = replay.consumer.clone();
         inbox.epoch = Arc::default();
         inbox.pending_holds = Arc::default();
-        inbox.webhook_delivery = self
-            .webhook_delivery
-            .as_ref()
-            .map(|own| WebhookDelivery::new(Arc::clone(&own.webhook)));
+        inbox.webhook_delivery =
+            self.webhook_delivery.as_ref().map(|own| WebhookDelivery::new(own.receiver.clone()));
         inbox
     }
 }

@@ -208,11 +208,10 @@ impl Subscription<'_> {
         observed: &TopicIdentity,
         partitions: i32,
     ) -> Result<AttachOutcome, Fault> {
-        let lock = "INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id, request_timeout) \
-                    VALUES ($1, $2, $3, $4 * interval '1 second') ON CONFLICT (consumer_id, topic) \
-                    DO UPDATE SET group_id = $3, request_timeout = excluded.request_timeout RETURNING *";
+        let lock = include_str!("sql/lock_subscription.sql");
         let timeout = self.inbox.request_timeout().as_secs_f64();
-        let rows = tx.fetch(self.query(lock).bind(group).bind(timeout)).await?;
+        let lock = self.query(lock).bind(group).bind(timeout).bind(self.inbox.worker_contracts());
+        let rows = tx.fetch(lock).await?;
         let row = rows.row()?;
         let known = identity(row)?;
         let replaced: Vec<Option<String>> = row.get("replaced_topic_ids")?;

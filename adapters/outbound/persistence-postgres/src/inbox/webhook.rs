@@ -1,16 +1,17 @@
 //! Delivers events to a webhook, whose effects are outside the database. Each event is *screened*
 //! (is it a duplicate, erased, or blocked behind an earlier record of its key?), then sent, and then
-//! recorded in the inbox.
+//! recorded in the inbox. Workers record their events themselves; see [`super::workers`].
 //!
 //! Invariant: no connection is held while the webhook works. Concurrent deliveries share their
 //! transactions (group commit), so one connection serves any concurrency. A process has at most one
 //! attempt in flight for each event id.
 
 use super::handle::PostgresInbox;
+use super::workers::Offers;
 use super::{erased, forgotten, holds};
 use crate::errors::Fault;
 use crate::store::{Statement, Tx};
-use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Webhook};
+use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Receiver, Webhook};
 use application_core::store::StoreError;
 use domain_core::identity::{EventId, TenantId};
 use domain_core::inbox::{Answer, Trouble};
@@ -19,14 +20,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 /// The most requests that share a transaction.
-const GROUP: usize = 256;
+pub(super) const GROUP: usize = 256;
 
 /// An event's tenant, id, content hash and twin hash (which covers its key and type). The content
 /// hash alone is not enough: outside an envelope, different events can have equal values.
 type Identity = (Option<TenantId>, EventId, [u8; 32], Option<Vec<u8>>);
 
 pub(super) struct WebhookDelivery {
-    pub(super) webhook: Arc<dyn Webhook>,
+    pub(super) receiver: Receiver,
+    /// Passes events to workers, in place of `queue`.
+    offers: OnceLock<Offers>,
     /// Feeds the task that runs the transactions. The task ends when this is dropped.
     queue: OnceLock<mpsc::UnboundedSender<Request>>,
     /// Accepted events that could not be recorded yet, each with the database's epoch at the time.
@@ -54,22 +57,27 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-struct Request {
-    event: Arc<Received>,
-    step: Step,
+/// An event, and what a transaction does with it.
+pub(super) struct Item {
+    pub(super) event: Arc<Received>,
+    pub(super) step: Step,
     /// The database's epoch from before the event was screened.
-    epoch: Option<String>,
+    pub(super) epoch: Option<String>,
+}
+
+struct Request {
+    item: Item,
     reply: oneshot::Sender<Result<Screening, StoreError>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Step {
+pub(super) enum Step {
     Screen,
     Record,
 }
 
 #[derive(Clone)]
-enum Screening {
+pub(super) enum Screening {
     Deliverable,
     Answered(Answer),
     Full,
@@ -79,9 +87,10 @@ enum Screening {
 }
 
 impl WebhookDelivery {
-    pub(super) fn new(webhook: Arc<dyn Webhook>) -> Arc<Self> {
+    pub(super) fn new(receiver: Receiver) -> Arc<Self> {
         Arc::new(Self {
-            webhook,
+            receiver,
+            offers: OnceLock::new(),
             queue: OnceLock::new(),
             unrecorded: Mutex::default(),
             in_flight: Mutex::default(),
@@ -95,6 +104,20 @@ impl WebhookDelivery {
         event: &Arc<Received>,
     ) -> Result<Answer, FailedAttempt> {
         let _reservation = self.reserve(event).await;
+        match &self.receiver {
+            Receiver::Webhook(webhook) => self.post(inbox, webhook.as_ref(), event).await,
+            Receiver::Workers(workers) => {
+                self.offers.get_or_init(|| Offers::start(inbox, workers)).attempt(event).await
+            }
+        }
+    }
+
+    async fn post(
+        &self,
+        inbox: &PostgresInbox,
+        webhook: &dyn Webhook,
+        event: &Arc<Received>,
+    ) -> Result<Answer, FailedAttempt> {
         let identity = (
             event.tenant_id.clone(),
             event.event_id.clone(),
@@ -107,7 +130,7 @@ impl WebhookDelivery {
         let epoch = accepted_in.clone().unwrap_or_else(|| inbox.epoch());
         if accepted_in.is_none() {
             match self.submit(inbox, event, Step::Screen, &epoch).await? {
-                Screening::Deliverable => self.webhook.send(event).await?,
+                Screening::Deliverable => webhook.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
                 Screening::Full => return Err(ApplyError::Full.into()),
                 Screening::Rejected(failure) => return Err(ApplyError::Failed(failure).into()),
@@ -155,12 +178,29 @@ impl WebhookDelivery {
             queue
         });
         let (reply, answer) = oneshot::channel();
-        drop(queue.send(Request { event: Arc::clone(event), step, epoch: epoch.clone(), reply }));
-        answer.await.map_err(|_| StoreError::Unavailable("the runtime is shutting down".into()))?
+        let item = Item { event: Arc::clone(event), step, epoch: epoch.clone() };
+        drop(queue.send(Request { item, reply }));
+        answer.await.map_err(|_| shutting_down())?
     }
 }
 
-fn outdated() -> StoreError {
+pub(super) fn shutting_down() -> StoreError {
+    StoreError::Unavailable("the runtime is shutting down".into())
+}
+
+/// The error of a shared transaction, for one of its events.
+pub(super) fn shared(error: &StoreError) -> StoreError {
+    match error {
+        StoreError::Refused { what, unready } => {
+            StoreError::Refused { what: what.clone(), unready: *unready }
+        }
+        StoreError::Unavailable(cause) | StoreError::OutcomeUnknown(cause) => {
+            StoreError::Unavailable(cause.to_string().into())
+        }
+    }
+}
+
+pub(super) fn outdated() -> StoreError {
     StoreError::Unavailable(
         "the database was restarted during a request, which is sent again".into(),
     )
@@ -170,28 +210,30 @@ async fn serve(inbox: PostgresInbox, mut requests: mpsc::UnboundedReceiver<Reque
     let mut group = Vec::new();
     while requests.recv_many(&mut group, GROUP).await > 0 {
         // A cancelled delivery must store nothing: its partition may have a new owner.
-        group.retain(|request| request.step == Step::Record || !request.reply.is_closed());
-        let result = inbox.store.run(|tx| transact(tx, &inbox, &group)).await;
-
+        group.retain(|request| request.item.step == Step::Record || !request.reply.is_closed());
+        let items = Vec::from_iter(group.iter().map(|request| &request.item));
+        let result = inbox.store.run(|tx| commit_group(tx, &inbox, &items)).await;
         for (index, request) in group.drain(..).enumerate() {
-            drop(request.reply.send(match &result {
-                Ok(screenings) => Ok(screenings[index].clone()),
-                Err(StoreError::Refused { what, unready }) => {
-                    Err(StoreError::Refused { what: what.clone(), unready: *unready })
-                }
-                Err(StoreError::Unavailable(cause) | StoreError::OutcomeUnknown(cause)) => {
-                    Err(StoreError::Unavailable(cause.to_string().into()))
-                }
-            }));
+            let screening = result.as_ref().map(|screenings| screenings[index].clone());
+            drop(request.reply.send(screening.map_err(shared)));
         }
     }
 }
 
-/// Screens and records a group of events in one transaction, and returns a result for each request.
-async fn transact(
+async fn commit_group(
     mut tx: Tx,
     inbox: &PostgresInbox,
-    group: &[Request],
+    group: &[&Item],
+) -> Result<Vec<Screening>, Fault> {
+    let screenings = screen_and_record(&mut tx, inbox, group).await?;
+    tx.commit().await.map(|()| screenings)
+}
+
+/// Screens and records a group of events, and returns a result for each.
+pub(super) async fn screen_and_record(
+    tx: &mut Tx,
+    inbox: &PostgresInbox,
+    group: &[&Item],
 ) -> Result<Vec<Screening>, Fault> {
     let mut screened = Vec::new();
     let mut delivered = Vec::new();
@@ -220,7 +262,7 @@ async fn transact(
             // An erased event is recorded without a request.
             let suspect =
                 Vec::from_iter((may_be_erased && same_document.is_none()).then_some(event));
-            if !erased::among(&mut tx, &inbox.consumer, suspect).await?.is_empty() {
+            if !erased::among(tx, &inbox.consumer, suspect).await?.is_empty() {
                 delivered.push(index);
                 results[index] = Screening::Answered(Answer::Duplicate);
                 continue;
@@ -272,14 +314,13 @@ async fn transact(
         results[index] = Screening::Rejected(group[index].event.collision());
     }
 
-    tx.commit().await?;
     Ok(results)
 }
 
 /// Binds the selected events as one array per column.
 fn with_events(
     query: Statement<'static>,
-    group: &[Request],
+    group: &[&Item],
     selected: &[usize],
 ) -> Statement<'static> {
     let events = || selected.iter().map(|index| &*group[*index].event);

@@ -6,7 +6,7 @@
 
 use super::{audit, bulk};
 use crate::columns::from_row;
-use crate::errors::Result;
+use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::ports::failures::FailingField;
@@ -14,7 +14,8 @@ use application_core::operator::ports::{ActionContext, Filter, OperatorAction, R
 use domain_core::delivery::Disposition;
 use domain_core::envelope::Envelope;
 use domain_core::failure::FailureClass;
-use domain_core::identity::{CommandId, EventId};
+use domain_core::identity::{CommandId, EventId, TenantScope};
+use domain_core::instant::DatabaseInstant;
 use serde_json::{Value, json};
 use shared_contract::json;
 use shared_contract::schema::Schema;
@@ -107,9 +108,8 @@ pub(super) async fn preview(
     context: &ActionContext,
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
-    let number = |name| action.option(name).and_then(|text| text.parse::<i32>().ok());
     let contract = action.subject();
-    let target = number("toVersion");
+    let target = number(action, "toVersion");
     let class = match target {
         Some(_) => FailureClass::InvalidPayload,
         None => FailureClass::TooOld,
@@ -125,7 +125,8 @@ pub(super) async fn preview(
         let message = "Events cannot be replaced while a production CDC connector exists. Under polling, run `countersign cdc remove` first.";
         return Ok(Err(Rejection::NotAllowed(message.to_owned())));
     }
-    if !create(tx, id, contract, class, ["toVersion", "canary", "rate"].map(number)).await? {
+    let filter = filter(tx, action, class).await?;
+    if !create(tx, id, action, &filter).await? {
         return Ok(Err(Refusal::Conflict.into()));
     }
 
@@ -156,7 +157,7 @@ async fn select_expired(
     add_counts(tx, id, &mut outcome).await?;
     if outcome["matched"] == 0 {
         return Ok(Err(Rejection::NotAllowed(match excluded {
-            None => "No event of this contract has failed with TOO_OLD. \
+            None => "No matching event of this contract has failed with TOO_OLD. \
                      Check `countersign events causes`."
                 .to_owned(),
             Some(excluded) => format!("No event can be re-appended: {excluded}."),
@@ -189,9 +190,9 @@ async fn select_invalid(
         ))));
     }
 
-    let find = sqlx::query("SELECT * FROM countersign.compensation_candidates($1, $2, $3)");
+    let find = sqlx::query("SELECT * FROM countersign.compensation_candidates($1, $2, $3, $4)");
     let candidates: Vec<Candidate> =
-        tx.all(find.bind(contract).bind(target).bind(MAX_EVENTS)).await?;
+        tx.all(find.bind(contract).bind(target).bind(MAX_EVENTS).bind(id.as_str())).await?;
     let mut outcome = json!({ "contract": contract, "toVersion": target });
     audit_selection(tx, id, context, &outcome).await?;
 
@@ -214,7 +215,7 @@ async fn select_invalid(
     if selected.items.is_empty() {
         return Ok(Err(Rejection::NotAllowed(if excluded.is_empty() {
             format!(
-                "No event of this contract has an invalid payload under a version below {target}. Check `countersign events causes`."
+                "No matching event of this contract has an invalid payload under a version below {target}. Check `countersign events causes`."
             )
         } else {
             format!("No event can be re-appended: {}.", excluded.join("; "))
@@ -244,25 +245,36 @@ async fn audit_selection(
     Ok(())
 }
 
-/// Inserts the bulk action, without items. Returns `false` if its id is already in use.
-async fn create(
-    tx: &mut Tx,
-    id: &CommandId,
-    contract: &str,
-    class: FailureClass,
-    [target, canary, rate]: [Option<i32>; 3],
-) -> Result<bool> {
-    let filter =
-        Filter { class: Some(class), contract: contract.parse().ok(), ..Filter::default() };
-    let mut filter = filter.facts();
-    filter["toVersion"] = target.into();
+/// The failed events that the operator asked for.
+async fn filter(tx: &mut Tx, action: &Invocation, class: FailureClass) -> Result<Filter> {
+    let micros = sqlx::query("SELECT (extract(epoch FROM $1::timestamptz) * 1000000)::bigint");
+    let before: Option<i64> = tx.scalar(micros.bind(action.option("before"))).await?;
+    let tenant = action.option("tenant").map(TenantScope::from_stored).transpose();
+    let tenant = tenant.map_err(|error| Fault::Refused(error.to_string()))?;
+    Ok(Filter {
+        class: Some(class),
+        contract: action.subject().parse().ok(),
+        aggregate: action.option("aggregate").and_then(|id| id.parse().ok()),
+        tenants: tenant.map(|tenant| vec![tenant]),
+        before: before.map(DatabaseInstant::from_epoch_micros),
+        ..Filter::default()
+    })
+}
 
+fn number(action: &Invocation, option: &str) -> Option<i32> {
+    action.option(option)?.parse().ok()
+}
+
+/// Inserts the bulk action, without items. Returns `false` if its id is already in use.
+async fn create(tx: &mut Tx, id: &CommandId, action: &Invocation, filter: &Filter) -> Result<bool> {
+    let mut filter = filter.facts();
+    filter["toVersion"] = number(action, "toVersion").into();
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())
         .bind(Disposition::Compensate.as_str())
         .bind(filter.to_string())
-        .bind(i64::from(canary.unwrap_or(0)))
-        .bind(i64::from(rate.unwrap_or(0)));
+        .bind(i64::from(number(action, "canary").unwrap_or(0)))
+        .bind(i64::from(number(action, "rate").unwrap_or(0)));
     Ok(tx.execute(create).await? > 0)
 }
 

@@ -65,6 +65,10 @@ impl ControlTransaction for Tx {
             let release = sqlx::query("SELECT countersign.release_scope($1)");
             self.execute(release.bind(key.as_str())).await?;
         }
+        if let (PauseTarget::Aggregate(key), true) = (pause, paused) {
+            self.execute(sqlx::query(include_str!("sql/name_pause.sql")).bind(key.as_str()))
+                .await?;
+        }
         Ok(true)
     }
 

@@ -13,6 +13,7 @@ use domain_core::bulk::BulkStep;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::CommandId;
 use domain_core::inbox::{Resume, TroubleClass};
+use serde_json::Value;
 use sqlx::QueryBuilder;
 
 pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Result<Vec<Hold>> {
@@ -61,6 +62,7 @@ impl InboxTransaction for Tx {
                                 WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 \
                                   AND record_offset = $5";
                 self.execute(named(release, &request.record).bind(request.record.offset)).await?;
+                note_pause(self, request.record.consumer.id.as_str(), &mut outcome).await?;
             }
             Resume::Skip => {
                 let skip = "SELECT encode(countersign.skip_record($1, $2, $3, $4, $5), 'hex')";
@@ -89,6 +91,16 @@ impl InboxTransaction for Tx {
     ) -> Result<Applied> {
         replays::step(self, id, step, context).await
     }
+}
+
+/// Marks the outcome of a retry if the subscription is paused, because nothing is delivered then.
+pub(super) async fn note_pause(tx: &mut Tx, consumer: &str, outcome: &mut Value) -> Result<()> {
+    let paused =
+        "SELECT FROM countersign.inbox_pause WHERE consumer_id = $1 AND resumed_at IS NULL";
+    if tx.exists(sqlx::query(paused).bind(consumer)).await? {
+        outcome["paused"] = true.into();
+    }
+    Ok(())
 }
 
 /// Binds a record's consumer, generation, topic and partition.

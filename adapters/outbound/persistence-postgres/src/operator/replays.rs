@@ -138,6 +138,7 @@ pub(super) async fn step(
 
     let write = "UPDATE countersign.inbox_replay \
                     SET state = $2, approver = CASE WHEN $3 THEN $4 ELSE approver END, \
+                        trouble = CASE WHEN $2 NOT IN ('PAUSED', 'CANCELLED') THEN trouble END, \
                         started_at = coalesce(started_at, CASE $2 WHEN 'RUNNING' THEN clock_timestamp() END) \
                   WHERE replay_id = $1";
     let write = sqlx::query(write)

@@ -1,7 +1,7 @@
 //! Lets an operator retry consumed records that are in backoff at once, or hold one.
 //! Each key keeps its order.
 
-use super::holds::named;
+use super::holds::{named, note_pause};
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
@@ -52,8 +52,10 @@ pub(super) async fn retry_now(
         0 => Err(Rejection::NotFound(
             "No subscription has this name. Check `countersign subscriptions list`.".to_owned(),
         )),
-        _ => Ok(
-            json!({ "records": records, "record": action.option("record"), "throttled": is_throttled }),
-        ),
+        _ => {
+            let mut outcome = json!({ "records": records, "record": action.option("record"), "throttled": is_throttled });
+            note_pause(tx, action.subject(), &mut outcome).await?;
+            Ok(outcome)
+        }
     })
 }

@@ -234,6 +234,9 @@ fn status(row: Columns<'_>, retries: &[PendingRetry]) -> Decoded<SubscriptionSta
         reason: row.get("reason")?,
         stalls: serde_json::from_str(row.get("stalls")?)
             .map_err(|error| InvalidData(format!("column stalls is invalid: {error}")))?,
+        has_workers: row.get("has_workers")?,
+        is_paused: row.get("is_paused")?,
+        partitions: row.count("partitions")?,
         unread: row.count("unread")?,
         stored: row.count("stored")?,
         held: row.count("held")?,

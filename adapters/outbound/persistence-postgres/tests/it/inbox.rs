@@ -2,7 +2,7 @@
 
 use crate::test_db::{Login, TestDatabase};
 use application_core::inbox::ports::{
-    ApplyError, Consumer, FailedAttempt, Handler, Inbox, Received, Webhook,
+    ApplyError, Consumer, FailedAttempt, Handler, Inbox, Received, Receiver, Webhook,
 };
 use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::store::StoreError;
@@ -120,7 +120,11 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
         let handler: Handler<Tx> = Arc::new(|tx, _| Box::pin(async { Ok(tx) }));
         for inbox in [
             store.inbox(consumer("a"), handler, 1, 3),
-            store.webhook_inbox(consumer("b"), Arc::new(Accepts(store.clone())), 3),
+            store.receiver_inbox(
+                consumer("b"),
+                Receiver::Webhook(Arc::new(Accepts(store.clone()))),
+                3,
+            ),
         ] {
             conformance::suite::retries::keeps_backoff_and_order_per_key(&inbox).await;
         }
@@ -149,7 +153,8 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
 
         let webhook = Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(2)));
         let deliver = async |id, key| {
-            let process = store.webhook_inbox(consumer("a"), webhook.clone(), 3);
+            let process =
+                store.receiver_inbox(consumer("a"), Receiver::Webhook(webhook.clone()), 3);
             match process.attempt(&Arc::new(event(id, key, 0))).await {
                 Ok(_) => None,
                 Err(FailedAttempt { error: ApplyError::Failed(cause), .. }) => Some(cause.class),

@@ -13,13 +13,14 @@ use domain_core::inbox::schedule::{FailureKind, Origin, Outcome, Pause, Retry, T
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::time::Duration;
 
-/// The only status that blames the event beyond doubt.
+/// The only HTTP status that blames the event beyond doubt.
 /// A receiver with the wrong secret responds with 400 or 401.
 const UNPROCESSABLE: u16 = 422;
 
 fn is_poison(response: Option<&Response>) -> bool {
     response.is_some_and(|response| {
-        response.status == UNPROCESSABLE && response.kind == FailureKind::Rejected
+        matches!(response.status, UNPROCESSABLE | Response::WORKER)
+            && response.kind == FailureKind::Rejected
     })
 }
 

@@ -35,7 +35,11 @@ impl CutoverObserver for CutoverPrinter {
         };
 
         // A closed terminal must not stop a cutover.
-        let _ = writeln!(io::stderr(), "{line}");
+        let _ = writeln!(
+            io::stderr(),
+            "{}",
+            crate::operator::suggestion::aimed_message(&line.to_string())
+        );
     }
 }
 

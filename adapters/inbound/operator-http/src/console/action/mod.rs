@@ -22,11 +22,13 @@ pub(crate) use crate::operator::console::selected_actions::{
 
 use super::banner;
 use super::context::Params;
+use super::suggestions::Known;
 use application_core::operator::Principal;
 use application_core::operator::ports::development::DEFAULT_JUSTIFICATION;
+use application_core::shell;
 use domain_core::permission::Permission;
-pub(crate) use library_operator_api::shell::quoted;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// An operator action, as the console presents it.
 #[derive(Debug, Default)]
@@ -37,6 +39,8 @@ pub(crate) struct Action {
     pub(crate) name: &'static str,
     /// Its effect in the current state.
     pub(crate) effect: String,
+    /// The message after it has succeeded. Empty for a read.
+    pub(crate) confirmation: &'static str,
     /// Why the current state or the principal's roles do not allow it.
     pub(crate) unavailable: Option<String>,
     /// Whether it cannot be undone, such as abandoning an event.
@@ -66,14 +70,51 @@ pub(crate) struct Field {
     pub(crate) hint: &'static str,
     /// The CLI flag, or empty if it has none.
     pub(crate) option: &'static str,
-    /// The allowed values with their labels. Empty for free text.
-    pub(crate) choices: Vec<(&'static str, &'static str)>,
+    pub(crate) input: Input,
+    /// The names that it offers, if its input is [`Input::Name`].
+    pub(crate) suggestions: BTreeSet<String>,
+    /// Whether its value is a member of the request body.
+    pub(crate) is_sent: bool,
     pub(crate) optional: bool,
     /// Converts the input to its JSON value.
     pub(crate) read: fn(&str) -> Value,
 }
 
+/// How a field's value is entered.
+#[derive(Debug, Clone)]
+pub(crate) enum Input {
+    Text,
+    /// Text, with the known names of a kind as suggestions.
+    Name(Known),
+    /// Yes or no. Its CLI flag takes no value.
+    Flag,
+    Choice(Vec<Choice>),
+}
+
+/// An entry of a drop-down list.
+#[derive(Debug, Clone)]
+pub(crate) struct Choice {
+    pub(crate) value: String,
+    pub(crate) label: String,
+}
+
+impl Input {
+    /// A drop-down list of values with their labels.
+    pub(crate) fn choice(
+        entries: impl IntoIterator<Item = (impl ToString, impl ToString)>,
+    ) -> Self {
+        let choices = entries.into_iter();
+        let choices = choices
+            .map(|(value, label)| Choice { value: value.to_string(), label: label.to_string() });
+        Self::Choice(choices.collect())
+    }
+}
+
 impl Field {
+    pub(crate) fn suggesting(self, known: Known) -> Self {
+        Self { input: Input::Name(known), ..self }
+    }
+
     pub(crate) fn optional(mut self) -> Self {
         self.optional = true;
         self
@@ -93,7 +134,9 @@ pub(crate) const fn field(
         label,
         hint,
         option,
-        choices: Vec::new(),
+        input: Input::Text,
+        suggestions: BTreeSet::new(),
+        is_sent: true,
         optional: false,
         read: |input| input.into(),
     }
@@ -114,8 +157,12 @@ pub(crate) fn number(
     }
 }
 
-/// The choices of a field whose CLI flag takes no value.
-pub(crate) const FLAG: [(&str, &str); 2] = [("", "No"), ("true", "Yes")];
+/// The confirmation of an action that only creates a preview.
+pub(crate) const PREVIEWED: &str = "Created the preview. Nothing has been changed yet.";
+
+/// The hint of a field for a time.
+pub(crate) const TIME_HINT: &str =
+    "A date or a time in UTC, such as 2026-01-31 or 2026-01-31 03:00:00.";
 
 impl Action {
     /// All of the form's fields.
@@ -161,7 +208,7 @@ impl Action {
             request[field.name] = DEFAULT_JUSTIFICATION.into();
         }
 
-        for field in self.all_fields() {
+        for field in self.all_fields().iter().filter(|field| field.is_sent) {
             if let Some(input) = params.get(field.name) {
                 let object = match field.parent {
                     Some(parent) => &mut request[parent],
@@ -180,11 +227,12 @@ impl Action {
             !field.option.is_empty() && (!field.optional || params.get(field.name).is_some())
         });
         options.fold(self.command.clone(), |command, field| {
-            if field.choices == FLAG {
-                return format!("{command} {}", field.option);
-            }
-            let text = params.get(field.name).map_or_else(|| field.name.to_uppercase(), quoted);
-            format!("{command} {} {text}", field.option)
+            let placeholder = field.name.to_uppercase();
+            let flag = match field.input {
+                Input::Flag => field.option.to_owned(),
+                _ => shell::option(field.option, params.get(field.name).unwrap_or(&placeholder)),
+            };
+            shell::with_flags(&command, &flag)
         })
     }
 }

@@ -1,16 +1,22 @@
 //! The steps that bulk actions and replays share: approve, start, pause, resume and cancel.
 
 use super::{Action, missing};
+use crate::console::page::timestamp;
+use crate::console::words::label;
 use application_core::operator::Principal;
+use application_core::shell;
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::permission::Permission;
+use library_operator_api::bulk_records::Requested;
+use maud::{Markup, html};
 use serde_json::json;
 
 /// A bulk action or replay, as far as its buttons depend on it.
 pub(crate) struct Steps<'c> {
+    pub(crate) id: &'c str,
     pub(crate) state: &'c str,
     pub(crate) needed: &'c [Permission],
-    /// Whether a second operator must approve it.
+    /// Whether one operator must approve it, and another start it.
     pub(crate) needs_approver: bool,
     /// Whether it came to need that approval after it started.
     pub(crate) approves_when_paused: bool,
@@ -19,78 +25,129 @@ pub(crate) struct Steps<'c> {
     /// The operator who approved it, and who therefore cannot start it.
     pub(crate) approver: Option<&'c str>,
     /// The effect of approving it.
-    pub(crate) approve: &'c str,
-    /// The CLI subcommand that starts it, and the effect of starting it.
-    pub(crate) begin: (&'static str, String),
+    pub(crate) approve_effect: &'c str,
+    /// The effect of starting it.
+    pub(crate) start_effect: String,
+    /// The CLI subcommand that starts it.
+    pub(crate) start_word: &'static str,
     /// Why it can be neither approved nor started yet.
     pub(crate) uncounted: Option<String>,
     /// Why it can be approved but not started yet.
     pub(crate) unapproved: Option<String>,
+    /// The API route of its steps.
     pub(crate) path: String,
-    /// The CLI command, and the id to pass to it.
-    pub(crate) command: (&'static str, &'c str),
+    /// The CLI's command group.
+    pub(crate) group: &'static str,
 }
 
 impl Steps<'_> {
-    /// The steps that its state allows.
-    pub(crate) fn actions(&self, who: &Principal) -> Vec<Action> {
-        let state = BulkState::from_name(self.state);
-        let late = self.approves_when_paused && state == Some(BulkState::Paused);
-        let possible = |step: &&BulkStep| {
-            state.and_then(|state| state.after(**step)).is_some()
-                || (late && **step == BulkStep::Approve)
-        };
-        let steps = BulkStep::ALL
-            .iter()
-            .filter(possible)
-            .filter(|step| self.needs_approver || **step != BulkStep::Approve);
+    /// The steps that its state allows, for its page.
+    pub(crate) fn offered(&self, who: &Principal) -> Vec<Action> {
+        let steps = BulkStep::ALL.iter().filter(|step| self.allows(**step));
         steps.map(|step| self.action(who, *step)).collect()
     }
 
+    /// All steps, for their forms. A form that is submitted again must reach the API, although the
+    /// first submission has changed the state.
+    pub(crate) fn all(&self, who: &Principal) -> Vec<Action> {
+        BulkStep::ALL.iter().map(|step| self.action(who, *step)).collect()
+    }
+
+    fn allows(&self, step: BulkStep) -> bool {
+        let state = BulkState::from_name(self.state);
+        let is_next = state.and_then(|state| state.after(step)).is_some();
+        let approves_late = self.approves_when_paused && state == Some(BulkState::Paused);
+        match step {
+            BulkStep::Approve => self.needs_approver && (is_next || approves_late),
+            _ => is_next,
+        }
+    }
+
     fn action(&self, who: &Principal, step: BulkStep) -> Action {
-        let (word, name, effect) = match step {
-            BulkStep::Approve => ("approve", "Approve", self.approve),
-            BulkStep::Apply => (self.begin.0, "Start", &*self.begin.1),
-            BulkStep::Pause => {
-                ("pause", "Pause", "Suspends processing. Changes already made are kept.")
-            }
-            BulkStep::Resume => ("resume", "Resume", "Processes the remaining items."),
-            BulkStep::Cancel => {
-                ("cancel", "Cancel", "Stops processing permanently. Changes already made are kept.")
-            }
-        };
-
-        let blocked = match step {
-            BulkStep::Approve => self.uncounted.clone(),
-            BulkStep::Apply => self.uncounted.clone().or_else(|| self.unapproved.clone()),
-            BulkStep::Resume => self.unapproved.clone(),
-            _ => None,
-        };
-
-        let (earlier, why) = match step {
-            BulkStep::Approve => {
-                (self.requester, "you requested it, so another operator must approve")
-            }
-            BulkStep::Apply => {
-                (self.approver, "you approved it, so another operator must start it")
-            }
-            _ => (None, ""),
-        };
-        let same_person =
-            self.needs_approver && earlier.is_some_and(|name| who.name.is_person(name));
-        let blocked = same_person.then(|| why.to_owned()).or(blocked);
-        let (command, id) = self.command;
-
-        Action {
+        let described = |word, name, effect: &str, confirmation| Action {
             word,
             name,
             effect: effect.to_owned(),
-            unavailable: missing(who, self.needed).or(blocked),
+            confirmation,
+            unavailable: missing(who, self.needed).or_else(|| self.obstacle(who, step)),
             destructive: self.needs_approver && step == BulkStep::Apply,
             path: self.path.clone(),
             body: json!({ "step": step.as_str() }),
-            command: format!("{command} {word} {id}"),
+            command: shell::command(&format!("{} {word}", self.group), self.id),
             ..Action::default()
+        };
+        match step {
+            BulkStep::Approve => described(
+                "approve",
+                "Approve",
+                &self.approval_effect(),
+                "Approved. A different operator must start it.",
+            ),
+            BulkStep::Apply => described(self.start_word, "Start", &self.start_effect, "Started."),
+            BulkStep::Pause => described(
+                "pause",
+                "Pause",
+                "Suspends processing. Changes already made are kept.",
+                "Paused.",
+            ),
+            BulkStep::Resume => {
+                described("resume", "Resume", "Processes the remaining items.", "Resumed.")
+            }
+            BulkStep::Cancel => described(
+                "cancel",
+                "Cancel",
+                "Stops processing permanently. Changes already made are kept.",
+                "Cancelled.",
+            ),
+        }
+    }
+
+    fn approval_effect(&self) -> String {
+        let replaced = self.approver.map(|name| format!(" Your approval replaces that of {name}."));
+        format!(
+            "{} A different operator must then start it.{}",
+            self.approve_effect,
+            replaced.unwrap_or_default()
+        )
+    }
+
+    /// Why the principal cannot take the step now.
+    fn obstacle(&self, who: &Principal, step: BulkStep) -> Option<String> {
+        let is_me = |name: Option<&str>| {
+            self.needs_approver && name.is_some_and(|name| who.name.is_person(name))
+        };
+        match step {
+            _ if !self.allows(step) => Some(format!("it is {}", label(self.state).to_lowercase())),
+            BulkStep::Approve if is_me(self.requester) => {
+                Some("you requested it, so another operator must approve".to_owned())
+            }
+            BulkStep::Approve if is_me(self.approver) => {
+                Some("you have approved it already".to_owned())
+            }
+            BulkStep::Apply if is_me(self.approver) => {
+                Some("you approved it, so another operator must start it".to_owned())
+            }
+            BulkStep::Approve => self.uncounted.clone(),
+            BulkStep::Apply => self.uncounted.clone().or_else(|| self.unapproved.clone()),
+            BulkStep::Resume => self.unapproved.clone(),
+            BulkStep::Pause | BulkStep::Cancel => None,
+        }
+    }
+}
+
+/// The request and the approvals, as entries of a list of facts.
+pub(crate) fn request_facts(request: Option<&Requested>, approvals: &[Requested]) -> Markup {
+    html! {
+        @if let Some(request) = request {
+            dt { "Requested" } dd { "by " strong { (request.by) } " on " (timestamp(&request.at)) }
+            dt { "Reason" } dd { (request.reason) " (" (request.reference) ")" }
+        }
+        @for (index, approval) in approvals.iter().enumerate() {
+            dt { @if index + 1 < approvals.len() { "Replaced approval" } @else { "Approved" } }
+            dd {
+                "by " strong { (approval.by) } " on " (timestamp(&approval.at)) ": "
+                (approval.reason) " (" (approval.reference) ")"
+            }
         }
     }
 }

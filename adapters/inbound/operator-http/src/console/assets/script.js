@@ -10,6 +10,10 @@ function enrich(part) {
     if (time.matches(".brief")) time.title = local;
     else time.append(` · ${local}`);
   }
+  // Only the browser knows the console's address for certain.
+  for (const code of part.querySelectorAll("code[data-server]")) {
+    code.textContent = code.textContent.replace(code.dataset.server, location.origin);
+  }
   for (const command of navigator.clipboard ? part.querySelectorAll(".command") : []) {
     const button = Object.assign(document.createElement("button"), { type: "button", textContent: "Copy" });
     button.addEventListener("click", async () => {
@@ -80,6 +84,25 @@ const stale = document.getElementById("stale");
 const busy = () =>
   live.querySelector("details[open], details:focus-within, input:checked, input:focus") || !getSelection().isCollapsed;
 
+const FOCUSABLE = "a[href], button, input, summary";
+
+/** Identifies a control across refreshes. Many rows have the same link, so its row's links are part of it. */
+function identity(control) {
+  const links = control.closest("tr, li")?.querySelectorAll("a[href]") ?? [];
+  const own = [control.tagName, control.getAttribute("href"), control.getAttribute("name")];
+  return [...own, ...[...links].map((link) => link.getAttribute("href"))].join(" ");
+}
+
+/** Replaces the page's content, and keeps the keyboard focus on the same control. */
+function replaceContent(fresh) {
+  const focused = live.contains(document.activeElement) ? identity(document.activeElement) : null;
+  const alike = () => [...live.querySelectorAll(FOCUSABLE)].filter((control) => identity(control) === focused);
+  const place = alike().indexOf(document.activeElement);
+  enrich(fresh);
+  live.replaceChildren(...fresh.childNodes);
+  alike()[place]?.focus({ preventScroll: true });
+}
+
 async function refresh() {
   if (document.hidden || busy()) return;
   try {
@@ -89,12 +112,7 @@ async function refresh() {
     const fresh = page.getElementById("main");
     stale.hidden = answer.ok && fresh !== null;
     // The reader may have started to select while the request was in flight.
-    if (stale.hidden && !busy()) {
-      const focused = document.activeElement?.getAttribute("href");
-      enrich(fresh);
-      live.replaceChildren(...fresh.childNodes);
-      if (focused) live.querySelector(`a[href="${CSS.escape(focused)}"]`)?.focus();
-    }
+    if (stale.hidden && !busy()) replaceContent(fresh);
   } catch {
     stale.hidden = false;
   }

@@ -85,7 +85,9 @@ pub(crate) async fn erasure(
     Who(who): Who,
     PathId(id): PathId<CommandId>,
 ) -> Result<Json<Erasure>, ApiError> {
-    Ok(Json(api.history.erasure(&who, &id).await?.into()))
+    let erasure = api.history.erasure(&who, &id).await?;
+    let reason = api.erasure_request(&who, &id).await?.and_then(|row| row.entry.reason);
+    Ok(Json(Erasure { reason, ..erasure.into() }))
 }
 
 /// List the topic records that an erasure could not delete
@@ -135,8 +137,8 @@ fn rejection(refusal: ErasureRefusal) -> ApiError {
         ErasureRefusal::Undelivered(events) => {
             let detail = format!(
                 "Nothing was erased, because these are not delivered yet: {events}. One of them may tell a receiver \
-                 to delete its data. Apply the erasure again once they are delivered, or pass \
-                 --discard-undelivered to erase them undelivered."
+                 to delete its data. Apply the erasure again once they are delivered, or use \
+                 `--discard-undelivered` to erase them undelivered."
             );
             return ApiError::detailed(Code::NOT_DRAINED, detail);
         }

@@ -8,11 +8,13 @@ use crate::api::request::{Query, Who, instant, optional};
 use application_core::history::ports::search::EventQuery;
 use application_core::operator::ports::PageRequest;
 use application_core::operator::{Denial, Principal};
+use application_core::shell::command;
 use axum::Json;
 use axum::extract::State;
 use domain_core::delivery::State as EventState;
-use domain_core::identity::{ContractId, EventId, LogicalDestinationId, TenantScope};
+use domain_core::identity::{ContractId, EventId, LogicalDestinationId, SYSTEM_SCOPE, TenantScope};
 use domain_core::tail::TailCursor;
+use library_operator_api::scheduled::{ScheduledLine, ScheduledQuery};
 
 const DEFAULT_LIMIT: u32 = 100;
 const DEFAULT_LAST: u32 = 10;
@@ -31,15 +33,53 @@ pub(crate) async fn search(
         limit: query.limit.unwrap_or(DEFAULT_LIMIT),
     };
 
+    let aggregate_type = query.aggregate_type.clone();
     let filter = filter(query)?;
-    let found = api.history.search_events(&who, filter.clone(), page).await.map_err(unsupported)?;
+    let found = api.history.search_events(&who, filter.clone(), page).await;
+    let mut found = found.map_err(unsupported)?;
+    let has_type = |name: &str| aggregate_type.as_ref().is_none_or(|wanted| wanted == name);
+    found.events.retain(|event| has_type(&event.aggregate_type));
+
     let positions: Vec<_> = found.events.iter().map(|event| event.position).collect();
     let outcomes = api.history.consumer_outcomes(&who, &positions).await?;
-    let erased = match page.cursor {
-        None => api.history.erased_events(&who, filter).await?,
-        Some(_) => Vec::new(),
+    if page.cursor.is_some() {
+        return Ok(Json(HistoryPage::new(found, &outcomes, Vec::new())));
+    }
+
+    let mut scheduled = scheduled(&api, &who, &filter).await?;
+    scheduled.retain(|event| event.aggregate.split(' ').next().is_some_and(has_type));
+    let erased = api.history.erased_events(&who, filter).await?;
+    Ok(Json(HistoryPage { scheduled, ..HistoryPage::new(found, &outcomes, erased) }))
+}
+
+/// The scheduled events of the query's aggregate. They have neither a state in the outbox nor a time
+/// of append, so a query with those has none.
+async fn scheduled(
+    api: &Api,
+    who: &Principal,
+    query: &EventQuery,
+) -> Result<Vec<ScheduledLine>, Denial> {
+    let is_about_appends = query.state.is_some() || query.since.or(query.until).is_some();
+    if query.aggregate.is_none() || is_about_appends {
+        return Ok(Vec::new());
+    }
+
+    let filter = ScheduledQuery {
+        aggregate: query.aggregate.clone(),
+        contract: query.contract.as_ref().map(ToString::to_string),
+        ..ScheduledQuery::default()
     };
-    Ok(Json(HistoryPage::new(found, &outcomes, erased)))
+    let mut events = api.scheduled_events(who, filter.into(), DEFAULT_LIMIT).await?.events;
+    events.retain(|event| {
+        let tenant = event.tenant.as_deref().unwrap_or(SYSTEM_SCOPE);
+        query.tenants.iter().flatten().all(|wanted| wanted.as_str() == tenant)
+            && query
+                .destinations
+                .iter()
+                .flatten()
+                .all(|wanted| wanted.as_str() == event.destination)
+    });
+    Ok(events.into_iter().map(Into::into).collect())
 }
 
 /// Poll for newly committed events
@@ -74,7 +114,8 @@ pub(crate) async fn tail(
 pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId) -> ApiError {
     if api.scheduled_event(who, event_id).await.is_ok() {
         let detail = format!(
-            "{event_id} has not entered the outbox yet. Run `countersign scheduled show {event_id}`."
+            "{event_id} has not entered the outbox yet. Run `{}`.",
+            command("scheduled show", event_id)
         );
         return ApiError::detailed(Code::NOT_FOUND, detail);
     }
@@ -92,7 +133,8 @@ pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId
     let id = erasure.erasure_id;
     let at = erasure.erased_at;
     let detail = format!(
-        "{event_id} was erased at {at}. For details, run `countersign erasures show {id}`."
+        "{event_id} was erased at {at}. For details, run `{}`.",
+        command("erasures show", id)
     );
     ApiError::detailed(Code::NOT_FOUND, detail)
 }

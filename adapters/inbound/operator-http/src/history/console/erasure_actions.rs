@@ -1,10 +1,11 @@
 //! Describes the console's forms that preview, approve, apply and cancel the erasure of an
 //! aggregate or a tenant.
 
-use crate::console::action::{Action, FLAG, Field, field, missing};
+use crate::console::action::{Action, Field, Input, PREVIEWED, field, missing};
 use crate::console::context::segment;
 use crate::console::page::{count, quantity};
 use application_core::operator::Principal;
+use application_core::shell;
 use domain_core::permission::Permission;
 use library_operator_api::erasure::Erasure;
 use serde_json::json;
@@ -23,6 +24,7 @@ pub(crate) fn erasure_preview(who: &Principal) -> Action {
             .to_owned(),
         unavailable: missing(who, NEEDED),
         destructive: true,
+        confirmation: PREVIEWED,
         path: "/erasures".to_owned(),
         fields: vec![
             optional(
@@ -49,62 +51,82 @@ pub(crate) fn erasure_preview(who: &Principal) -> Action {
     }
 }
 
-/// The next steps of an erasure.
+/// The steps of an erasure that its state allows, for its page.
+pub(crate) fn offered_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
+    let mut steps = erasure_steps(who, erasure);
+    match erasure.state.as_str() {
+        "COUNTING" | "PREVIEWED" => {}
+        "APPROVED" => steps.retain(|step| step.word != "approve"),
+        _ => steps.clear(),
+    }
+    steps
+}
+
+/// All steps of an erasure, for their forms. A form that is submitted again must reach the API,
+/// although the first submission has changed the state.
 pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
     let id = &erasure.erasure_id;
-    let step = |word: &'static str, name, effect: String, blocked: Option<&str>| Action {
+    let step = |word: &'static str, name, effect: &str, confirmation| Action {
         word,
         name,
-        effect,
-        unavailable: missing(who, NEEDED).or(blocked.map(str::to_owned)),
-        destructive: word == "apply",
+        effect: effect.to_owned(),
+        confirmation,
+        unavailable: missing(who, NEEDED).or_else(|| obstacle(who, erasure, word)),
         path: format!("/erasures/{}/steps", segment(id)),
         body: json!({ "step": word.to_uppercase() }),
-        command: format!("countersign erasures {word} {id}"),
+        command: shell::command(&format!("erasures {word}"), id),
         ..Action::default()
     };
 
-    let is_me = |name: &str| who.name.is_person(name);
-    let (approve, apply) = match erasure.state.as_str() {
-        "COUNTING" => {
-            let counting = Some("the preview is still counting");
-            (Some(counting), counting)
-        }
-        "PREVIEWED" => (
-            Some(
-                is_me(&erasure.requested_by)
-                    .then_some("you requested it, so another operator must approve"),
-            ),
-            Some("a second operator must approve it first"),
-        ),
-        "APPROVED" => (
-            None,
-            erasure
-                .approved_by
-                .as_deref()
-                .is_some_and(is_me)
-                .then_some("you approved it, so another operator must start it"),
-        ),
-        _ => return Vec::new(),
-    };
-
-    let effect = "Approves the erasure. Another operator then starts it.";
-    let approve = approve.map(|blocked| step("approve", "Approve", effect.to_owned(), blocked));
-    let effect = format!(
+    let deletes = format!(
         "Permanently deletes {} and {}, and any that were added since the preview.",
         quantity(&count(erasure.preview.events), "events"),
         quantity(&count(erasure.preview.held_records), "stored consumer records"),
     );
-    let apply =
-        Action { fields: vec![undelivered_field()], ..step("apply", "Erase", effect, apply) };
-    let effect = "Withdraws the request. Nothing is deleted.";
-    let cancel = step("cancel", "Cancel", effect.to_owned(), None);
-    approve.into_iter().chain([apply, cancel]).collect()
+    vec![
+        step(
+            "approve",
+            "Approve",
+            "Approves the erasure. A different operator then starts it.",
+            "Approved. A different operator must start it.",
+        ),
+        Action {
+            destructive: true,
+            fields: vec![undelivered_field()],
+            ..step("apply", "Erase", &deletes, "Started the erasure.")
+        },
+        step(
+            "cancel",
+            "Cancel",
+            "Withdraws the request. Nothing is deleted.",
+            "Cancelled the erasure.",
+        ),
+    ]
+}
+
+/// Why the principal cannot take a step now.
+fn obstacle(who: &Principal, erasure: &Erasure, step: &str) -> Option<String> {
+    let is_requester = who.name.is_person(&erasure.requested_by);
+    let is_approver = erasure.approved_by.as_ref().is_some_and(|name| who.name.is_person(name));
+    let reason = match (erasure.state.as_str(), step) {
+        ("COUNTING" | "PREVIEWED" | "APPROVED", "cancel") => return None,
+        ("COUNTING", _) => "the preview is still counting",
+        ("PREVIEWED", "approve") if is_requester => {
+            "you requested it, so another operator must approve"
+        }
+        ("PREVIEWED", "apply") => "a second operator must approve it first",
+        ("APPROVED", "apply") if is_approver => {
+            "you approved it, so another operator must start it"
+        }
+        ("PREVIEWED", "approve") | ("APPROVED", "apply") => return None,
+        (state, _) => return Some(format!("it is {}", state.to_lowercase())),
+    };
+    Some(reason.to_owned())
 }
 
 fn undelivered_field() -> Field {
     Field {
-        choices: FLAG.into(),
+        input: Input::Flag,
         read: |input| (input == "true").into(),
         ..field(
             "discardUndelivered",

@@ -5,7 +5,8 @@ use crate::console::action::{erasure_preview, erasure_steps};
 use crate::console::context::{Context, Form, Params, segment, url};
 use crate::console::form::{Placement, buttons, prefilled_buttons, serve_form};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
-use crate::console::table::{pagination, table, time};
+use crate::console::table::{pagination, person, table, time};
+use application_core::shell;
 use axum::extract::Path;
 use axum::response::Response;
 use library_operator_api::erasure::{Erasure, ErasureCounts, ErasureList, ErasureOffsets};
@@ -35,8 +36,8 @@ fn row(erasure: &Erasure) -> Markup {
             td { (badge(&erasure.state)) }
             td.number data-prefix="events:" { (count(counts.events)) }
             td { (erasure.reference) }
-            td.line.wrap { "requested by " (erasure.requested_by)
-                @if let Some(approver) = &erasure.approved_by { ", approved by " (approver) } }
+            td.line.wrap { "requested by " (person(&erasure.requested_by))
+                @if let Some(approver) = &erasure.approved_by { ", approved by " (person(approver)) } }
             td.when { (time(&erasure.requested_at)) }
         }
     }
@@ -69,7 +70,7 @@ fn target(erasure: &Erasure) -> String {
 pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
     let actions = vec![erasure_preview(&context.who)];
     let done = format!("{LIST}/{}?{}", segment(&form.key), form.params.reasons());
-    let placement = Placement { subject: &html! {}, back: LIST, done: &done };
+    let placement = Placement { subject: &html! {}, back: LIST, done: Some(&done) };
     serve_form(&context, actions, "preview", form, placement).await
 }
 
@@ -83,7 +84,7 @@ pub(crate) async fn show(
     let cursor = params.only(&["cursor"]).query();
     let offsets: ErasureOffsets = context.get(&format!("{path}/offsets?{cursor}")).await?;
 
-    let actions = erasure_steps(&context.who, &erasure);
+    let actions = super::erasure_actions::offered_steps(&context.who, &erasure);
     let body = html! {
         (summary(&erasure))
         (prefilled_buttons(&format!("/console{path}"), &params.reasons(), &actions))
@@ -96,7 +97,7 @@ pub(crate) async fn show(
             (records(&offsets))
             (pagination(&params, offsets.offsets.len(), "records", offsets.next_cursor.as_deref()))
         }
-        (command(&format!("countersign erasures show {id}")))
+        (command(&shell::command("erasures show", &id)))
     };
     Ok(page(&context, "Erasure", &body))
 }
@@ -110,7 +111,7 @@ pub(crate) async fn step(
     let actions = erasure_steps(&context.who, &erasure);
     let back = format!("{LIST}/{}?{}", segment(&id), form.params.reasons());
     let subject = summary(&erasure);
-    let placement = Placement { subject: &subject, back: &back, done: &back };
+    let placement = Placement { subject: &subject, back: &back, done: Some(&back) };
     serve_form(&context, actions, &word, form, placement).await
 }
 
@@ -135,6 +136,7 @@ fn summary(erasure: &Erasure) -> Markup {
                 } }
             }
             dt { "Requested" } dd { "by " strong { (erasure.requested_by) } " under " (erasure.reference) ", " (timestamp(&erasure.requested_at)) }
+            @if let Some(reason) = &erasure.reason { dt { "Reason" } dd { (reason) } }
             @if let Some(approver) = &erasure.approved_by { dt { "Approved" } dd { "by " strong { (approver) } } }
             @if let Some(operator) = &erasure.applied_by { dt { "Started" } dd { "by " strong { (operator) } } }
             @if let Some(at) = &erasure.finished_at { dt { "Finished" } dd { (timestamp(at)) } }

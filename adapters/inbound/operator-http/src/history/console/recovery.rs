@@ -1,19 +1,24 @@
 //! Recovery after a topic has lost records: verify it, then republish.
 
 use crate::console::action::{republish_preview, verification_action};
+use crate::console::banner;
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{Placement, buttons, prefilled_buttons, serve_form};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
 use crate::console::table::{event_link, pagination, table, time};
+use application_core::shell;
 use axum::extract::Path;
 use axum::response::Response;
+use domain_core::topic::LogTopic;
+use library_operator_api::status::DeploymentStatus;
 use library_operator_api::verification::{Verification, VerificationItems, VerificationList};
 use maud::{Markup, html};
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let reconciliation = super::reconciliation::section(&context, &params).await?;
     let list: VerificationList = context.get("/verifications").await?;
-    let actions = [verification_action(&context.who), republish_preview(&context.who)];
+    let verify = has_topic(&context).await?.then(|| verification_action(&context.who));
+    let actions = Vec::from_iter(verify.into_iter().chain([republish_preview(&context.who)]));
     let head = html! {
         th { "Destination" } th { "State" } th.number { "Events" } th.number { "Missing" } th.number { "Different" }
         th { "Requested by" } th { "Requested (UTC)" }
@@ -28,6 +33,14 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         @else { (table("Verifications", &head, &html! { @for one in &list.verifications { (row(one)) } })) }
     };
     Ok(page(&context, "Recovery", &body))
+}
+
+/// Whether a destination has a topic to verify. A log in PostgreSQL is none.
+async fn has_topic(context: &Context) -> Result<bool, ErrorPage> {
+    let DeploymentStatus { destinations, .. } = context.get("/status").await?;
+    let are_logs = !destinations.is_empty()
+        && destinations.iter().all(|one| LogTopic::parse(&one.topic).is_some());
+    Ok(!are_logs && banner::development().is_none())
 }
 
 fn row(report: &Verification) -> Markup {
@@ -58,7 +71,7 @@ pub(crate) async fn start(
     };
     let done = format!("{list}/{}?{}", segment(&form.key), form.params.reasons());
     let back = "/console/recovery";
-    let placement = Placement { subject: &html! {}, back, done: &done };
+    let placement = Placement { subject: &html! {}, back, done: Some(&done) };
     serve_form(&context, actions, &word, form, placement).await
 }
 
@@ -86,7 +99,7 @@ pub(crate) async fn report(
             (events(items))
             (pagination(&params, items.events.len(), "events", items.next_cursor.as_deref()))
         }
-        (command(&format!("countersign outbox verify --report {id}")))
+        (command(&format!("countersign outbox verify {}", shell::option("--report", &id))))
     };
     Ok(page(&context, "Verification", &body))
 }

@@ -1,19 +1,15 @@
 //! Starting a verification, and previewing a republish.
 //! The later steps of a republish are those of a bulk action.
 
-use crate::console::action::{Action, Field, field, missing};
+use crate::console::action::{Action, Field, PREVIEWED, TIME_HINT, field, missing};
+use crate::console::suggestions::Known;
 use crate::operator::console::bulk_actions::pacing;
 use application_core::operator::Principal;
 use domain_core::permission::Permission;
 use serde_json::json;
 
 pub(crate) fn verification_action(who: &Principal) -> Action {
-    let since = field(
-        "since",
-        "Appended at or after",
-        "Optional. A timestamp such as 2026-01-31T03:00:00Z.",
-        "--since",
-    );
+    let since = field("since", "Appended at or after", TIME_HINT, "--since");
 
     Action {
         word: "verify",
@@ -22,6 +18,7 @@ pub(crate) fn verification_action(who: &Principal) -> Action {
                  from it or differ."
             .to_owned(),
         unavailable: missing(who, &[Permission::Dispose]),
+        confirmation: "Requested the verification.",
         path: "/verifications".to_owned(),
         fields: vec![
             field(
@@ -29,7 +26,8 @@ pub(crate) fn verification_action(who: &Principal) -> Action {
                 "Destination",
                 "Its name in the profile and the contracts.",
                 "--destination",
-            ),
+            )
+            .suggesting(Known::Destination),
             since.optional(),
         ],
         command: "countersign outbox verify".to_owned(),
@@ -51,15 +49,10 @@ pub(crate) fn republish_preview(who: &Principal) -> Action {
             "Only the events that this report lists as missing or different. Fill in at least one of the first six fields.",
             "--report",
         ),
-        filter("destination", "Destination", "", "--destination"),
+        filter("destination", "Destination", "", "--destination").suggesting(Known::Destination),
         filter("aggregate", "Aggregate id", "", "--aggregate"),
         filter("tenant", "Tenant", "", "--tenant"),
-        filter(
-            "since",
-            "Appended at or after",
-            "A timestamp such as 2026-01-31T03:00:00Z.",
-            "--since",
-        ),
+        filter("since", "Appended at or after", TIME_HINT, "--since"),
         filter("until", "Appended before", "", "--until"),
     ];
     fields.extend(pacing());
@@ -72,6 +65,7 @@ pub(crate) fn republish_preview(who: &Principal) -> Action {
                  You see a preview before anything is sent."
             .to_owned(),
         unavailable: missing(who, &[Permission::Dispose]),
+        confirmation: PREVIEWED,
         path: "/republications".to_owned(),
         body: json!({ "events": {} }),
         fields,

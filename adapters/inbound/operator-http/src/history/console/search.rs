@@ -4,18 +4,33 @@ use crate::console::action::{erasure_preview, options, republish_preview};
 use crate::console::context::{Context, Params, segment};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::table;
-use crate::console::table::{
-    aggregate_link, choice_filter, event_link, link_button, pagination, table, text_filter, time,
-    time_filter,
-};
+use crate::console::table::{Filter, label_filter_errors};
+use crate::console::table::{aggregate_link, event_link, link_button, pagination, table, time};
+use crate::operator::console::{event::replacement, scheduled};
 use axum::response::Response;
 use domain_core::delivery::State;
 use library_operator_api::history::{ErasureNote, HistoryLine, HistoryPage, SubscriptionDelivery};
 use maud::{Markup, html};
 
 /// The filters, as the API and the CLI name them.
-const FILTER: [&str; 7] =
-    ["aggregate", "contract", "state", "destination", "tenant", "since", "until"];
+const FILTER: [&str; 8] =
+    ["aggregate", "aggregateType", "contract", "state", "destination", "tenant", "since", "until"];
+
+const FIELDS: &[Filter] = &[
+    Filter::Text { name: "aggregate", label: "Aggregate id" },
+    Filter::Text { name: "aggregateType", label: "Aggregate type" },
+    Filter::Text { name: "contract", label: "Contract" },
+    Filter::Choice {
+        name: "state",
+        label: "State",
+        any: "any",
+        values: || State::ALL.iter().map(|value| value.as_str()).collect(),
+    },
+    Filter::Text { name: "destination", label: "Destination" },
+    Filter::Text { name: "tenant", label: "Tenant" },
+    Filter::Time { name: "since", label: "Appended at or after" },
+    Filter::Time { name: "until", label: "Appended before" },
+];
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let aggregate = params.get("aggregate");
@@ -23,7 +38,10 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     // Anything else is a live tail, because the page refreshes.
     let first = params.get("first").unwrap_or(aggregate.map_or("newest", |_| "oldest"));
     let query = params.with("first", Some(first)).query();
-    let found = context.get::<HistoryPage>(&format!("/history?{query}")).await;
+    let found = context
+        .get::<HistoryPage>(&format!("/history?{query}"))
+        .await
+        .map_err(|error| label_filter_errors(error, FIELDS));
 
     let other = if first == "newest" { "oldest" } else { "newest" };
     let reversed = params.with("cursor", None).with("first", Some(other));
@@ -36,7 +54,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
             }
             ", " (first) " first. " a href={ "?" (reversed.query()) } { "Show " (other) " first" }
         }
-        (filter(&params))
+        (table::filter("/console/history", &params, FIELDS))
         @match &found {
             Err(refused) => (refused.markup()),
             Ok(found) => {
@@ -44,6 +62,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
                 @if found.events.is_empty() {
                     p.empty {
                         @if found.next_cursor.is_some() { "No matches on this page. Continue to the next one." }
+                        @else if !found.scheduled.is_empty() { "No event of this aggregate has entered the outbox yet." }
                         @else { "No stored events match. Retention deletes events some time after they are resolved." }
                     }
                 } @else {
@@ -51,6 +70,10 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
                     (rows(&found.events))
                 }
                 (pagination(&params, found.events.len(), "events", found.next_cursor.as_deref()))
+                @if !found.scheduled.is_empty() {
+                    h2 { "Scheduled events" }
+                    (scheduled::rows(&context, &found.scheduled))
+                }
             }
         }
         (command(&match options(&params, &FILTER) {
@@ -59,20 +82,6 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         }))
     };
     Ok(page(&context, "History", &body))
-}
-
-fn filter(params: &Params) -> Markup {
-    let states = State::ALL.iter().map(|state| state.as_str());
-    let fields = html! {
-        (text_filter(params, "aggregate", "Aggregate id"))
-        (text_filter(params, "contract", "Contract"))
-        (choice_filter(params, "state", "State", "any", states))
-        (text_filter(params, "destination", "Destination"))
-        (text_filter(params, "tenant", "Tenant"))
-        (time_filter(params, "since", "Appended at or after"))
-        (time_filter(params, "until", "Appended before"))
-    };
-    table::filter("/console/history", params, &FILTER, &fields)
 }
 
 /// The actions that can select exactly the events that the filter matches.
@@ -84,7 +93,7 @@ fn actions(context: &Context, params: &Params) -> Markup {
     let republish = only(&["aggregate", "destination", "tenant", "since", "until"]);
     html! { div.toolbar { div {
         @if let Some(query) = republish { (link_button("/console/recovery", &query, &republish_preview(&context.who))) }
-        @if let Some(query) = only(&["aggregate", "tenant"]) { (link_button("/console/erasures", &query, &erasure_preview(&context.who))) }
+        @if let Some(query) = only(&["aggregate", "aggregateType", "tenant"]) { (link_button("/console/erasures", &query, &erasure_preview(&context.who))) }
     } } }
 }
 
@@ -110,13 +119,28 @@ fn rows(events: &[HistoryLine]) -> Markup {
         td.event { (event_link(&event.event_id)) }
         td.detail title={ "to " (event.destination) } { (event.contract) }
         td { (badge(&event.state)) @if event.parked { " parked" } }
-        @match event.failure.as_ref().filter(|_| event.state != State::DeliveryRecorded.as_str()) {
-            Some(failure) => td.line title=(failure) { (failure) },
-            None => td.line.wrap { @for one in &event.subscriptions { span.outcome { (consumer(one)) " " (outcome(one)) } " " } },
-        }
+                (outcomes(event))
         td.detail { (time(&event.appended_at)) }
     } } };
     table("History", &head, &body)
+}
+
+/// The cell that says what has become of an event.
+fn outcomes(event: &HistoryLine) -> Markup {
+    let failure =
+        event.failure.as_ref().filter(|_| event.state != State::DeliveryRecorded.as_str());
+    html! {
+        td.line.wrap title=[failure] {
+            @if let Some(original) = &event.replaces { p { "Replaces " (replacement(original)) } }
+            @if let Some(successor) = &event.replaced_by {
+                p { "Replaced with " (replacement(successor)) }
+            } @else if let Some(failure) = failure {
+                (failure)
+            } @else {
+                @for one in &event.subscriptions { span.outcome { (consumer(one)) " " (outcome(one)) } " " }
+            }
+        }
+    }
 }
 
 /// A subscription's name, with the effect generation of a replay that reprocesses events.
@@ -130,6 +154,7 @@ pub(crate) fn outcome(delivery: &SubscriptionDelivery) -> Markup {
         @match delivery.record.as_ref().filter(|_| delivery.state == "HELD") {
             Some(record) => a href={ "/console/inbox/" (segment(record)) } { (badge(&delivery.state)) },
             None if delivery.is_unsubscribed() => (badge("NOT_SUBSCRIBED")),
+            None if delivery.is_unpublished() => (badge("NOT_PUBLISHED")),
             None => (badge(&delivery.state)),
         }
     }

@@ -28,12 +28,16 @@ pub(crate) async fn details(
     let filters = api.hold_filters(who, &bulks).await?;
     let mut republishes = api.history.republish_statuses(who, &bulks).await?;
     let requests = api.bulk_requests(who, &bulks).await?;
+    let approved = bulks.iter().filter(|bulk| bulk.approver.is_some());
+    let approvals = api.approvals_of(who, approved.map(|bulk| bulk.id.as_str()).collect()).await?;
+
     let details = bulks.into_iter().map(|bulk| {
         let request = requests.iter().find(|row| row.entry.subject == bulk.id.as_str());
         BulkProgress {
             records: filters.get(bulk.id.as_str()).map(stored_filter),
             republish: republishes.remove(bulk.id.as_str()).map(Into::into),
             requested: request.map(Into::into),
+            approvals: Requested::approvals(bulk.id.as_str(), &approvals),
             listed: request.and_then(|row| listed(&row.entry.details)),
             to_version: request.and_then(|row| {
                 serde_json::from_str::<Value>(&row.entry.details).ok()?["toVersion"].as_u64()
@@ -41,7 +45,31 @@ pub(crate) async fn details(
             ..bulk.into()
         }
     });
-    Ok(details.collect())
+    let mut details: Vec<_> = details.collect();
+    note_pauses(api, who, &mut details).await?;
+    Ok(details)
+}
+
+/// Tells each retry of held records which of its subscriptions are paused.
+async fn note_pauses(
+    api: &Api,
+    who: &Principal,
+    bulks: &mut [BulkProgress],
+) -> Result<(), ApiError> {
+    if !bulks.iter().any(BulkProgress::retries_records) {
+        return Ok(());
+    }
+    let mut paused = api.subscriptions(who).await?;
+    paused.retain(|one| one.is_paused && one.stored > 0);
+
+    for bulk in bulks.iter_mut().filter(|bulk| bulk.retries_records()) {
+        let only = bulk.records.as_ref().and_then(|filter| filter.subscription.as_ref());
+        let names = paused.iter().map(|one| one.consumer.clone());
+        bulk.paused_subscriptions =
+            names.filter(|name| only.is_none_or(|only| only == name)).collect();
+        bulk.paused_subscriptions.dedup();
+    }
+    Ok(())
 }
 
 /// The listed items in the audit details of a bulk action's request.

@@ -5,4 +5,5 @@ pub(crate) mod bulk_records;
 mod query;
 pub(crate) mod records;
 pub(crate) mod replay;
+mod replay_check;
 pub(crate) mod subscriptions;

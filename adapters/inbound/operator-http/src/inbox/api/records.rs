@@ -9,12 +9,14 @@ use crate::api::request::{Body, Key, PathId, Query, Reasoned as _, Who, variant}
 use crate::operator::api::actions::perform;
 use application_core::operator::Principal;
 use application_core::operator::ports::{HeldRecord, Hold, OperatorAction, ResumeRequest};
+use application_core::shell::command;
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
+use domain_core::identity::EventId;
 use domain_core::inbox::Resume;
 use library_operator_api::records::RecordQuery;
-use library_operator_api::wire::RecordActionRequest;
+use library_operator_api::wire::{Current, RecordActionRequest};
 
 /// List held records
 #[utoipa::path(get, path = "/internal/operations/messaging/inbox", tag = "inbox", params(RecordQuery),
@@ -41,7 +43,25 @@ pub(crate) async fn record(
 ) -> Result<Json<HeldLine>, ApiError> {
     let held = api.held(&who, Some(&record), 1).await?;
     let held = with_details(&api, &who, held).await?.pop();
-    held.map(Json).ok_or_else(|| Code::NOT_FOUND.into())
+    match held {
+        Some(held) => Ok(Json(held)),
+        None => Err(not_held(api.history.event_at(&who, &record).await?)),
+    }
+}
+
+/// The error for a record that is not held, which names its event if that is known.
+fn not_held(event: Option<EventId>) -> ApiError {
+    let Some(event) = event else {
+        return Code::NOT_FOUND.into();
+    };
+    let detail = format!(
+        "The record is not held; it may have been delivered or skipped. `{}` shows its outcome.",
+        command("events show", &event)
+    );
+    let mut error = ApiError::detailed(Code::NOT_FOUND, detail);
+    error.problem.current =
+        Some(Current { event_id: Some(event.to_string()), ..Current::default() });
+    error
 }
 
 async fn with_details(

@@ -7,9 +7,11 @@ use crate::api::Api;
 use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, instant, variant};
 use crate::operator::api::actions::{perform, respond};
-use application_core::inbox::ports::{ContractFilter, OffsetRange, ReplayRequest, ReplaySelection};
-use application_core::operator::Denial;
+use application_core::inbox::ports::{
+    ContractFilter, OffsetRange, ReplayRequest, ReplaySelection, ReplayStatus,
+};
 use application_core::operator::ports::{OperatorAction, SubscriptionAction};
+use application_core::operator::{Denial, Principal};
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
@@ -31,8 +33,18 @@ pub(crate) async fn replays(
     let mut older = api.view.unstarted_reprocessing(MOST).await.map_err(Denial::from)?;
     older.retain(|replay| replays.iter().all(|listed| listed.id != replay.id));
     replays.extend(older);
-    let replays = replays.into_iter().map(ReplayLine::from).collect();
-    Ok(Json(Replays { replays }))
+    Ok(Json(Replays { replays: with_requests(&api, &who, replays).await? }))
+}
+
+async fn with_requests(
+    api: &Api,
+    who: &Principal,
+    replays: Vec<ReplayStatus>,
+) -> Result<Vec<ReplayLine>, ApiError> {
+    let requests = api.replay_requests(who, &replays).await?;
+    let ids = replays.iter().map(|replay| replay.id.as_str());
+    let approvals = api.approvals_of(who, ids.collect()).await?;
+    Ok(replays.into_iter().map(|replay| ReplayLine::new(replay, &requests, &approvals)).collect())
 }
 
 /// Get a replay's progress
@@ -45,8 +57,8 @@ pub(crate) async fn status(
     Who(who): Who,
     PathId(replay): PathId<CommandId>,
 ) -> Result<Json<ReplayLine>, ApiError> {
-    let status = api.replays(&who, Some(&replay), 1).await?.pop().ok_or(Code::NOT_FOUND)?;
-    Ok(Json(ReplayLine { requested_by: Some(status.asked_by.clone()), ..status.into() }))
+    let found = api.replays(&who, Some(&replay), 1).await?;
+    Ok(Json(with_requests(&api, &who, found).await?.pop().ok_or(Code::NOT_FOUND)?))
 }
 
 /// Preview a replay
@@ -61,16 +73,7 @@ pub(crate) async fn ask(
     Key(key): Key,
     Body(request): Body<library_operator_api::wire::ReplayRequest>,
 ) -> Result<Response, ApiError> {
-    if request.contract.is_none() && request.payload_version.is_some() {
-        let missing = "/contract: missing; payloadVersion requires it";
-        return Err(ApiError::invalid(missing));
-    }
-    if request.partition.is_none() && (request.begin, request.end) != (0, None) {
-        let missing =
-            "/partition: missing; begin and end are offsets in one partition, so they require it";
-        return Err(ApiError::invalid(missing));
-    }
-
+    let request = super::replay_check::checked(&api, &who, request).await?;
     let events = request.events.iter().cloned().map(EventId::parse);
     let replay = ReplayRequest {
         consumer: field("consumer", ConsumerId::parse(request.consumer.clone()))?,

@@ -1,114 +1,144 @@
-//! Actions on a held or retrying record.
+//! Describes the console's actions on a failed record: a consumed event that a subscription has
+//! stored because it could not apply it. Later records with the same key wait behind it.
 
 use super::responses;
 use crate::console::action::{Action, missing};
-use crate::console::context::{Params, segment};
+use crate::console::context::segment;
 use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
 use application_core::operator::actions::ActionKind;
 use application_core::operator::ports::HeldRecord;
+use application_core::shell;
 use domain_core::inbox::Resume;
 use domain_core::permission::Permission;
 use library_operator_api::attempts::RecordDetails;
 use serde_json::json;
 
-/// The permissions that an action on held records needs.
-pub(crate) fn needed(how: Resume) -> &'static [Permission] {
-    match how {
+/// The state of a failed record, as far as its actions depend on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecordState {
+    /// It waits for an operator.
+    Held,
+    /// It waits for its next attempt.
+    Retrying,
+}
+
+/// The URL of an action's form, and the action.
+pub(crate) type LinkedAction = (String, Action);
+
+/// The permissions to retry or skip a record.
+pub(crate) fn needed(decision: Resume) -> &'static [Permission] {
+    match decision {
         Resume::Retry => &[Permission::Dispose],
         Resume::Skip => &[Permission::Dispose, Permission::Destroy],
     }
 }
 
-/// The state of a failed record, as far as its actions depend on it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RecordState {
-    Held,
-    /// It is in backoff, or an operator has retried it after a hold.
-    Retrying,
+/// What has become of a record after a decision. A retry can still fail.
+pub(crate) fn confirmation(decision: Resume) -> &'static str {
+    match decision {
+        Resume::Retry => "Queued for retry.",
+        Resume::Skip => "Skipped the record.",
+    }
 }
 
-/// The actions that suit a record's state, each with the URL of its form.
-/// Reading the responses returns to `event`'s page.
+/// The buttons that suit the state of the record with the id `record`.
 pub(crate) fn remedies(
     who: &Principal,
     record: &str,
     state: RecordState,
     details: Option<&RecordDetails>,
-    event: Option<&str>,
-) -> Vec<(String, Action)> {
-    let mut all = Vec::new();
-    if details.is_some_and(responses::exist) {
-        all.push((responses::form_url(record, event), responses::action(who, record)));
+) -> Vec<LinkedAction> {
+    let mut buttons = Vec::new();
+    if let Some(read) = details.and_then(|details| responses::offered(who, record, details)) {
+        buttons.push(linked(record, read));
     }
-
-    if let Ok(parsed) = record.parse::<HeldRecord>()
-        && state != RecordState::Held
-    {
-        let query = [("name", parsed.consumer.id.as_str()), ("record", record)];
-        for (kind, effect) in [
-            (
-                ActionKind::RetryNow,
-                "Retries this record now, then the later records with the same key.",
-            ),
-            (
-                ActionKind::HoldRecord,
-                "Stops the retries. The record blocks its key until you retry or skip it.",
-            ),
-        ] {
-            let (form, action) = prefilled(who, kind, &query);
-            let effect = effect.to_owned();
-            all.push((form, Action { effect, ..action }));
-        }
+    match state {
+        RecordState::Held => buttons.push(linked(record, button(who, Resume::Retry))),
+        RecordState::Retrying => buttons.extend(backoff_buttons(who, record)),
     }
-
-    // A button needs no row version, because its form reads the current one.
-    let decisions = actions_on_record(who, record, state, 0, &Params::default())
-        .into_iter()
-        .filter(|action| action.destructive || state == RecordState::Held);
-    all.extend(
-        decisions
-            .map(|action| (format!("/console/inbox/{}/{}", segment(record), action.word), action)),
-    );
-    all
+    buttons.push(linked(record, button(who, Resume::Skip)));
+    buttons
 }
 
+/// The actions behind the forms that retry and skip a record. The API rejects them if the record no
+/// longer has the `row_version` that the operator saw.
 pub(crate) fn actions_on_record(
     who: &Principal,
     record: &str,
     state: RecordState,
     row_version: i64,
-    params: &Params,
 ) -> Vec<Action> {
-    let seen: i64 = params.get("seen").and_then(|seen| seen.parse().ok()).unwrap_or(row_version);
-    let action = |how: &Resume| {
-        let (word, name, effect) = match how {
-            Resume::Retry => {
-                ("retry", "Retry", "Retries this record, then the later records with the same key.")
-            }
-            Resume::Skip => (
-                "skip",
-                "Skip",
-                "Abandons this record permanently and releases the later records with the same key.",
-            ),
-        };
-
+    let form = |decision: Resume| {
+        let button = button(who, decision);
         Action {
-            word,
-            name,
-            effect: effect.to_owned(),
-            unavailable: match (how, state != RecordState::Held) {
-                (Resume::Retry, true) => Some("the record is already being retried".to_owned()),
-                _ => missing(who, needed(*how)),
-            },
-            destructive: *how == Resume::Skip,
-            approval: *how == Resume::Skip,
-            seen: seen.to_string(),
+            confirmation: confirmation(decision),
+            approval: button.destructive,
+            seen: row_version.to_string(),
             path: format!("/inbox/{}/dispositions", segment(record)),
-            body: json!({ "disposition": how.as_str(), "rowVersion": seen }),
-            fields: Vec::new(),
-            command: format!("countersign inbox {word} {record}@{seen}"),
+            body: json!({ "disposition": decision.as_str(), "rowVersion": row_version }),
+            command: shell::command(
+                &format!("inbox {}", button.word),
+                format!("{record}@{row_version}"),
+            ),
+            ..button
         }
     };
-    Resume::ALL.iter().map(action).collect()
+
+    let mut retry = form(Resume::Retry);
+    if state == RecordState::Retrying {
+        retry.unavailable = Some("the record is already being retried".to_owned());
+    }
+    vec![retry, form(Resume::Skip)]
+}
+
+/// The part of a decision's action that its button shows.
+fn button(who: &Principal, decision: Resume) -> Action {
+    let unavailable = missing(who, needed(decision));
+    match decision {
+        Resume::Retry => Action {
+            word: "retry",
+            name: "Retry",
+            effect: "Retries this record, then the later records with the same key.".to_owned(),
+            unavailable,
+            ..Action::default()
+        },
+        Resume::Skip => Action {
+            word: "skip",
+            name: "Skip",
+            effect:
+                "Abandons this record permanently and releases the later records with the same key."
+                    .to_owned(),
+            unavailable,
+            destructive: true,
+            ..Action::default()
+        },
+    }
+}
+
+/// The buttons that end a record's wait for its next attempt. They open the forms of the
+/// subscription's actions, filled in for this record.
+fn backoff_buttons(who: &Principal, record: &str) -> Vec<LinkedAction> {
+    let Ok(parsed) = record.parse::<HeldRecord>() else {
+        return Vec::new();
+    };
+    let fields = [("name", parsed.consumer.id.as_str()), ("record", record)];
+    let button = |kind, effect: &str| {
+        let (form, action) = prefilled(who, kind, &fields);
+        (form, Action { effect: effect.to_owned(), ..action })
+    };
+    vec![
+        button(
+            ActionKind::RetryNow,
+            "Retries this record now, then the later records with the same key.",
+        ),
+        button(
+            ActionKind::HoldRecord,
+            "Stops the retries. The record blocks its key until you retry or skip it.",
+        ),
+    ]
+}
+
+fn linked(record: &str, action: Action) -> LinkedAction {
+    (format!("/console/inbox/{}/{}", segment(record), action.word), action)
 }

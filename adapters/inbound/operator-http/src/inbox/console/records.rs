@@ -10,12 +10,14 @@ use crate::console::context::{Context, Form, Params, segment, url};
 use crate::console::form::{Placement, linked_buttons, serve_form};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::runbooks;
-use crate::console::table::{checkbox, select_header, table, time, toolbar};
+use crate::console::table::{checkbox, event_link, select_header, table, time, toolbar};
 use crate::inbox::api::records::{HeldLine, HeldRecords};
 use crate::inbox::api::subscriptions::SubscriptionList;
 use application_core::operator::ports::HeldRecord;
+use application_core::shell;
 use axum::extract::Path;
-use axum::response::Response;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
 use domain_core::severity::code;
 use library_operator_api::attempts::{RecordDetails, RetryList};
 use maud::{Markup, html};
@@ -122,12 +124,22 @@ async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
     })
 }
 
+/// A failed record's details; empty if they cannot be read.
+pub(super) async fn details(context: &Context, id: &str) -> RecordDetails {
+    find(context, id).await.map(|failed| failed.details).unwrap_or_default()
+}
+
 pub(crate) async fn record(
     context: Context,
     Path(id): Path<String>,
 ) -> Result<Response, ErrorPage> {
-    let Failed { state, summary, details, .. } = find(&context, &id).await?;
-    let actions = remedies(&context.who, &id, state, Some(&details), None);
+    let Failed { state, summary, details, .. } = match find(&context, &id).await {
+        Err(error) if error.0.status == 404 && id.parse::<HeldRecord>().is_ok() => {
+            return Ok(not_stored(&context, &id, &error));
+        }
+        found => found?,
+    };
+    let actions = remedies(&context.who, &id, state, Some(&details));
 
     let body = html! {
         (summary)
@@ -144,11 +156,23 @@ pub(crate) async fn record(
             h2 #acts { "Actions" }
             (linked_buttons(actions.iter().map(|(form, action)| (form.clone(), action))))
         }
-        (command(&format!("countersign inbox show {id}")))
+        (command(&shell::command("inbox show", &id)))
     };
 
     let title = details.aggregate.as_deref().unwrap_or(&id);
     Ok(page(&context, title, &body))
+}
+
+/// The page of a record that is neither held nor retrying, such as one that has been delivered.
+fn not_stored(context: &Context, id: &str, error: &ErrorPage) -> Response {
+    let event = error.0.current.as_ref().and_then(|current| current.event_id.as_ref());
+    let body = html! {
+        p.subject { "The record " code { (id) } " is neither held nor retrying. It may have been delivered or skipped." }
+        @if let Some(event) = event { p { "Its event " (event_link(event)) " shows the outcome." } }
+        p { a href="/console/inbox" { "Show the held and retrying records" } }
+    };
+    let status = if event.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
+    (status, page(context, "Record", &body)).into_response()
 }
 
 pub(crate) async fn decide(
@@ -156,11 +180,22 @@ pub(crate) async fn decide(
     Path((id, word)): Path<(String, String)>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let failed = find(&context, &id).await?;
+    let failed = match find(&context, &id).await {
+        // The API recognizes a repeated submission, although the first one has removed the record.
+        Err(error) if error.0.status == 404 && form.sent => Failed {
+            state: RecordState::Held,
+            row_version: 0,
+            summary: html! {},
+            details: RecordDetails::default(),
+        },
+        found => found?,
+    };
+    let seen = form.params.get("seen").and_then(|version| version.parse().ok());
     let actions =
-        actions_on_record(&context.who, &id, failed.state, failed.row_version, &form.params);
+        actions_on_record(&context.who, &id, failed.state, seen.unwrap_or(failed.row_version));
+
     let back = format!("/console/inbox/{}", segment(&id));
     let subject = html! { p.subject { a href=(back) { (id) } } (failed.summary) };
-    let placement = Placement { subject: &subject, back: &back, done: "/console/inbox" };
+    let placement = Placement { subject: &subject, back: &back, done: None };
     serve_form(&context, actions, &word, form, placement).await
 }

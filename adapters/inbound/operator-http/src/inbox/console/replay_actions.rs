@@ -1,11 +1,13 @@
 //! Replay actions: the preview, and the steps after it.
 
 use crate::console::action::steps::Steps;
-use crate::console::action::{Action, Field, field, missing, number, quoted};
+use crate::console::action::{Action, Field, Input, PREVIEWED, TIME_HINT, field, missing, number};
 use crate::console::context::{Params, segment};
 use crate::console::page::{count, quantity};
+use crate::console::suggestions::Known;
 use crate::inbox::api::replay::ReplayLine;
 use application_core::operator::Principal;
+use application_core::shell;
 use domain_core::delivery::Disposition;
 use domain_core::permission::Permission;
 use serde_json::Value;
@@ -19,14 +21,12 @@ fn needed(reprocess: bool) -> &'static [Permission] {
 pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
     let reprocess = params.get("anew").is_some();
     let events = params.get("events").unwrap_or_default();
-    let consumer = params.get("consumer").map_or_else(|| "CONSUMER".to_owned(), quoted);
-    let mut command = format!("countersign replay count {consumer}");
+    let mut command = shell::command("replay count", params.get("consumer").unwrap_or("CONSUMER"));
     if reprocess {
-        command += " --reprocess";
+        command = shell::with_flags(&command, "--reprocess");
     }
-
     for event in events.split_whitespace() {
-        command = format!("{command} --event {}", quoted(event));
+        command = shell::with_flags(&command, &shell::option("--event", event));
     }
 
     Action {
@@ -36,24 +36,22 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
                  You can then start or cancel the replay."
             .to_owned(),
         unavailable: missing(who, needed(reprocess)),
+        confirmation: PREVIEWED,
         path: "/replays".to_owned(),
         fields: vec![
-            field("consumer", "Consumer", "Its name in the profile.", ""),
+            field("consumer", "Consumer", "Its name in the profile.", "")
+                .suggesting(Known::Subscription),
             field(
                 "topic",
                 "Topic",
                 "The topic that it consumes, or its dead-letter topic.",
                 "--topic",
-            ),
-            field(
-                "since",
-                "Written at or after",
-                "Optional. A timestamp such as 2026-01-31T03:00:00Z.",
-                "--since",
             )
-            .optional(),
+            .suggesting(Known::Topic),
+            field("since", "Written at or after", TIME_HINT, "--since").optional(),
             field("until", "Written before", "Optional.", "--until").optional(),
             field("contract", "Contract", "Leave blank for all contracts.", "--contract")
+                .suggesting(Known::Contract)
                 .optional(),
             number(
                 "payloadVersion",
@@ -75,10 +73,10 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
                     .optional()
             },
             Field {
-                choices: vec![
+                input: Input::choice([
                     ("", "Ignore them; apply only missing events"),
                     ("true", "Reprocess them; needs a second operator's approval"),
-                ],
+                ]),
                 read: |_| Value::Bool(true),
                 ..field("anew", "Events that were already applied", "", "").optional()
             },
@@ -94,33 +92,31 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
     }
 }
 
-/// The next steps of a replay.
-pub(crate) fn replay_steps(who: &Principal, replay: &ReplayLine) -> Vec<Action> {
+/// The steps of a replay.
+pub(crate) fn replay_steps(replay: &ReplayLine) -> Steps<'_> {
     let reprocess = replay.reprocesses();
     let unapproved = reprocess && replay.approver.is_none();
     let waits = |what: Option<&String>| what.map(|what| format!("waiting for {what}"));
 
     let uncounted = replay.matched.is_none();
-    let steps = Steps {
+    Steps {
+        id: &replay.id,
         state: &replay.state,
         needed: needed(reprocess),
         needs_approver: reprocess,
         approves_when_paused: false,
         requester: replay.requested_by.as_deref(),
         approver: replay.approver.as_deref(),
-        approve: "Approves reprocessing events that were already applied, as requested by another operator.",
-        begin: (
-            "begin",
-            format!(
-                "Delivers {} to {}.",
-                quantity(&count(replay.to_deliver.or(replay.matched).unwrap_or(0)), "events"),
-                replay.consumer
-            ),
+        approve_effect: "Approves reprocessing events that were already applied.",
+        start_effect: format!(
+            "Delivers {} to {}.",
+            quantity(&count(replay.to_deliver.or(replay.matched).unwrap_or(0)), "events"),
+            replay.consumer
         ),
+        start_word: "begin",
         uncounted: waits(replay.waits_for.as_ref().filter(|_| uncounted)),
         unapproved: waits(replay.waits_for.as_ref().filter(|_| unapproved)),
         path: format!("/replays/{}/steps", segment(&replay.id)),
-        command: ("countersign replay", &replay.id),
-    };
-    steps.actions(who)
+        group: "replay",
+    }
 }

@@ -62,7 +62,7 @@ pub(crate) fn identity(
 
 fn row(who: &Principal, retry: &RetryLine) -> Markup {
     let details = retry.details.clone().unwrap_or_default();
-    let actions = remedies(who, &retry.record, RecordState::Retrying, Some(&details), None);
+    let actions = remedies(who, &retry.record, RecordState::Retrying, Some(&details));
     html! { tr {
         (identity(&retry.record, retry.event_id.as_deref(), Some(&details)))
         td.line { details {

@@ -39,7 +39,7 @@ fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
 
     html! {
         tr {
-            td.name { a href=(records_url(one)) { (one.name) } }
+            td.name { a href=(records_url(one)) { (one.name) } @if one.workers { span.kind { " worker" } } }
             td { (state(one)) }
             td.wide { (one.topic) }
             td.number data-label="lag" { strong { (count(one.lag)) } }

@@ -6,7 +6,7 @@ use crate::api::problem::{ApiError, Code};
 use crate::api::request::{Body, Key, PathId, Reasoned as _, Who, field, optional, variant};
 use application_core::operator::actions::Rejection;
 use application_core::operator::ports::{
-    ActionOutcome, DispositionRequest, FUTILE_REQUEUE, OperatorAction, PauseTarget, Refusal,
+    ActionOutcome, DispositionRequest, FUTILE_REQUEUE, OperatorAction, Refusal,
 };
 use application_core::operator::{ActionRequest, Denial, Principal};
 use axum::extract::State;
@@ -73,15 +73,15 @@ pub(crate) async fn pause(
     Key(key): Key,
     Body(request): Body<PauseRequest>,
 ) -> Result<Response, ApiError> {
-    let pause = PauseTarget::from_parts(&request.kind, &request.name).ok_or_else(|| {
-        ApiError::invalid(match request.kind.as_str() {
-            "DESTINATION" => "/name: must be the name of a destination, such as shop-events",
-            "SCOPE" => "/name: must be an ordering key, as shown in the `recordKey` of an event",
-            _ => "/name: must be omitted when `kind` is EVERYTHING",
-        })
-    })?;
+    let pause = super::pauses::target(&api, &who, &request).await?;
     let paused = request.paused;
-    perform(&api, &who, request.into_action(key, OperatorAction::Pause { pause, paused })?).await
+    let action = request.into_action(key, OperatorAction::Pause { pause, paused })?;
+    perform(&api, &who, action).await.map_err(|mut error| {
+        if error.problem.code == Code::UNCHANGED.as_str() && !paused {
+            super::pauses::NOT_PAUSED.clone_into(&mut error.problem.detail);
+        }
+        error
+    })
 }
 
 /// Reassign pending events to the topic's current partitions

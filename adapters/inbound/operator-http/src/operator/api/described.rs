@@ -16,7 +16,7 @@ use utoipa::openapi::path::{
     HttpMethod, Operation, OperationBuilder, ParameterBuilder, ParameterIn, Paths,
 };
 use utoipa::openapi::request_body::RequestBodyBuilder;
-use utoipa::openapi::schema::{Schema, Type};
+use utoipa::openapi::schema::{KnownFormat, Schema, SchemaFormat, Type};
 use utoipa::openapi::security::SecurityRequirement;
 use utoipa::openapi::{ContentBuilder, ObjectBuilder, Ref, RefOr, Required, ResponseBuilder};
 use utoipa::{PartialSchema as _, ToSchema as _};
@@ -48,7 +48,7 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
     let Key(key) = Key::from_request_parts(&mut parts, &api).await?;
     let body = read_json(Request::from_parts(parts, body)).await?;
     let schema = validate::compiled(descriptor.name, || json!(body_schema(descriptor)));
-    validate::check(&schema, &body)?;
+    let body = validate::checked(&schema, &body)?;
 
     let argument = |name: &str| match &subject {
         Some((parameter, value)) if *parameter == name => Some(value.as_str()),
@@ -131,20 +131,20 @@ fn body_schema(descriptor: &Descriptor) -> RefOr<Schema> {
 }
 
 fn option_schema(option: &Parameter) -> RefOr<Schema> {
+    let text = ObjectBuilder::new().schema_type(Type::String).description(Some(option.help));
     let (pattern, max_length) = match option.format {
         Format::Destination => ("^[a-z][a-z0-9-]{0,95}$", None),
         Format::Id => ("^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$", None),
         Format::Flag => ("^true$", None),
+        Format::Aggregate => (r"^[^\x00-\x1f]+$", Some(256)),
+        Format::Time => {
+            return text.format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime))).into();
+        }
         Format::Number => ("^[0-9]{1,9}$", None),
         Format::Text => {
             (r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$", Some(1_000))
         }
     };
 
-    ObjectBuilder::new()
-        .schema_type(Type::String)
-        .description(Some(option.help))
-        .pattern(Some(pattern))
-        .max_length(max_length)
-        .into()
+    text.pattern(Some(pattern)).max_length(max_length).into()
 }

@@ -9,6 +9,7 @@ pub(crate) mod event_actions;
 pub(crate) mod export;
 pub(crate) mod findings;
 pub(crate) mod listed;
+pub(crate) mod pauses;
 pub(crate) mod payload;
 pub(crate) mod reads;
 pub(crate) mod scheduled;

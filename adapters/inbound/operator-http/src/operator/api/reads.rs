@@ -69,11 +69,13 @@ pub(crate) async fn event_details(
     let records = Vec::from_iter(outcomes.iter().filter_map(|outcome| outcome.record.clone()));
     let records = api.retry_details(&who, &records).await?;
     let notes = api.notes(&who, &details).await?;
+    let compensations = api.history.compensations(&who, details.position).await?;
     let class = details.failure.as_ref().map(|failure| failure.class);
 
     let mut event = EventDetails::with_timeline(
         &event_id, details, history, &approvals, &outcomes, notes, records,
-    );
+    )
+    .with_compensations(compensations);
     if class == Some(FailureClass::InvalidPayload) && api.view.has_editable_schemas().await? {
         event.advice = event.advice.map(|_| DEVELOPMENT_PAYLOAD_ADVICE.to_owned());
     }
@@ -90,6 +92,8 @@ pub(crate) async fn outbox_status(
     findings: Option<Extension<Findings>>,
 ) -> Result<Json<OutboxStatus>, ApiError> {
     let mut delivery = OutboxStatus::from(api.outbox_status(&who, OutboxStatus::COUNTED).await?);
+    super::pauses::name_aggregates(&api, &who, &mut delivery.pauses).await?;
+
     // Some principals may not see held records, and a failure to read them must not hide the rest.
     let held = api.held(&who, None, HeldRecords::MOST).await.ok();
     delivery.records_held = held.and_then(|held| held.len().try_into().ok());

@@ -7,7 +7,7 @@ use crate::console::table::{aggregate_link, event_link, pagination, table, time}
 use axum::response::Response;
 use domain_core::delivery::State;
 use domain_core::severity::code;
-use library_operator_api::view::{EventLine, Events, PauseLine};
+use library_operator_api::view::{EventLine, Events};
 use maud::{Markup, html};
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
@@ -61,13 +61,4 @@ pub(crate) fn aggregate_pause_url(word: &str, record_key: &str) -> String {
 /// The same for any target.
 pub(crate) fn pause_url(word: &str, kind: &str, name: &str) -> String {
     url(&format!("/console/outbox/{word}"), &[("kind", kind), ("name", name)])
-}
-
-/// The target of a pause, in words.
-pub(crate) fn pause_target(pause: &PauseLine) -> Markup {
-    html! { @match pause.kind.as_str() {
-        "EVERYTHING" => "the whole outbox",
-        "SCOPE" => { "the aggregate with ordering key " code { (pause.name) } }
-        _ => { "destination " (pause.name) }
-    } }
 }

@@ -4,7 +4,8 @@ use crate::console::action::options;
 use crate::console::context::{Context, Params, url};
 use crate::console::page::{ErrorPage, command, page};
 use crate::console::table;
-use crate::console::table::{pagination, table, text_filter, time, time_filter};
+use crate::console::table::{Filter, label_filter_errors};
+use crate::console::table::{pagination, table, time};
 use crate::operator::api::audit::AuditLine;
 use axum::response::Response;
 use library_operator_api::approvals::Approval;
@@ -13,25 +14,28 @@ use maud::{Markup, html};
 
 const FILTER: [&str; 6] = ["action", "reference", "subject", "operator", "since", "until"];
 
+const FIELDS: &[Filter] = &[
+    Filter::Text { name: "action", label: "Action" },
+    Filter::Text { name: "reference", label: "Incident or change" },
+    Filter::Text { name: "subject", label: "Subject" },
+    Filter::Text { name: "operator", label: "Operator" },
+    Filter::Time { name: "since", label: "At or after" },
+    Filter::Time { name: "until", label: "Before" },
+];
+
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let query = params.with("first", Some("newest")).query();
-    let rows = context.get::<AuditPage>(&format!("/audit?{query}")).await;
-    let fields = html! {
-        (text_filter(&params, "action", "Action"))
-        (text_filter(&params, "reference", "Incident or change"))
-        (text_filter(&params, "subject", "Subject"))
-        (text_filter(&params, "operator", "Operator"))
-        (time_filter(&params, "since", "At or after"))
-        (time_filter(&params, "until", "Before"))
-    };
-
+    let rows = context
+        .get::<AuditPage>(&format!("/audit?{query}"))
+        .await
+        .map_err(|error| label_filter_errors(error, FIELDS));
     let head = html! {
         th.number.wide { "Row" } th { "Action" } th { "Subject" } th { "Operator" } th { "Ticket" }
         th { "Reason" } th { "Approval" } th { "Time (UTC)" }
     };
 
     let body = html! {
-        (table::filter("/console/audit", &params, &FILTER, &fields))
+        (table::filter("/console/audit", &params, FIELDS))
         @match &rows {
             Err(refused) => (refused.markup()),
             Ok(page) => {
@@ -50,11 +54,11 @@ fn row(row: &AuditLine, approved: Option<&Approval>) -> Markup {
     html! {
         tr {
             td.number.wide { (row.number) }
-            td.name { a href=(only("action", &row.act)) { (row.act) } }
+            td.name { a href=(only("action", &row.act)) title=(row.act) { (row.title()) } }
             td.event { @if !row.subject.is_empty() { a.id href=(only("subject", &row.subject)) title=(row.subject) { (row.subject) } } }
             td title=(row.operator) { (row.operator) }
             td { @if let Some(reference) = &row.reference { a href=(only("reference", reference)) { (reference) } } }
-            td.line.wrap { @if let Some(reason) = &row.reason { (reason) } }
+            td.line.wrap { @if let Some(reason) = &row.reason { (reason) } @if let Some(denial) = row.denial() { (denial.why) } }
             td.approved { @if let Some(approved) = approved { (approval(approved)) } }
             td.detail { (time(&row.acted_at)) }
         }

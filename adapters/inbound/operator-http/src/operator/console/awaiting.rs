@@ -69,7 +69,7 @@ fn item(kind: &str, id: &str, title: &str, approver: Option<&str>) -> Markup {
     html! {
         li { div.first {
             a href={ "/console/" (kind) "/" (segment(id)) } { (title) }
-            span { @if let Some(approver) = approver { "approved by " (approver) ", not started yet" } @else { "needs a second operator" } }
+            span { @if let Some(approver) = approver { "approved by " (approver) ", not started yet" } @else { "needs an approval" } }
         } }
     }
 }

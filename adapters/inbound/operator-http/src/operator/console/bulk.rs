@@ -1,15 +1,17 @@
 //! Bulk actions: their list, preview and progress.
 
+use crate::console::action::steps::request_facts;
 use crate::console::action::{
     FILTER, actions_on_matching_events, actions_on_matching_records, bulk_steps,
 };
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{Placement, prefilled_buttons, serve_form};
-use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
-use crate::console::table::{event_link, table};
+use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity};
+use crate::console::table::{event_link, person, table};
 use crate::console::words;
 use crate::inbox::api::records::HeldRecords;
 use crate::inbox::console::filters::{HELD, RECORD_FILTER, chosen};
+use application_core::shell;
 use axum::extract::Path;
 use axum::response::Response;
 use domain_core::bulk::BulkStep;
@@ -31,7 +33,7 @@ pub(crate) async fn select(
     };
     let list = format!("/console/events?{}", form.params.only(&FILTER).query());
     let done = format!("/console/bulk/{}?{}", form.key, form.params.reasons());
-    let placement = Placement { subject: &subject, back: &list, done: &done };
+    let placement = Placement { subject: &subject, back: &list, done: Some(&done) };
     serve_form(&context, actions, &word, form, placement).await
 }
 
@@ -66,7 +68,7 @@ pub(crate) async fn select_records(
     let list = format!("/console/inbox?{}", filter.query());
 
     let done = format!("/console/bulk/{id}?{}", params.reasons());
-    let placement = Placement { subject: &subject, back: &list, done: &done };
+    let placement = Placement { subject: &subject, back: &list, done: Some(&done) };
     let response = serve_form(&context, actions, &word, form, placement).await?;
     if word == "retry" && response.status().is_redirection() {
         let start = json!({
@@ -85,7 +87,7 @@ pub(crate) async fn select_records(
 /// The latest bulk actions, including those awaiting approval.
 pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let BulkList { selections } = context.get("/bulk").await?;
-    let head = html! { th { "Action" } th { "State" } th { "Filter" } th.number { "Applied" } th { "Requested" } th { "Approval" } };
+    let head = html! { th { "Action" } th { "State" } th { "Filter" } th.number { "Changed" } th { "Requested" } th { "Approval" } };
     let body = html! {
         @if selections.is_empty() { p.empty { "No bulk actions yet. Start one from the Events or Consumers page." } }
         @else { (table("Bulk actions", &head, &html! { @for one in &selections { (row(one)) } })) }
@@ -98,7 +100,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
 pub(super) fn verb(bulk: &BulkProgress) -> String {
     match bulk.republish {
         Some(_) => "Republish".to_owned(),
-        None if bulk.records.is_some() && !bulk.needs_approval() => "Retry".to_owned(),
+        None if bulk.retries_records() => "Retry".to_owned(),
         None => words::verb(&bulk.disposition),
     }
 }
@@ -110,9 +112,9 @@ fn row(bulk: &BulkProgress) -> Markup {
             td.name { a href={ "/console/bulk/" (segment(&bulk.bulk_id)) } { (verb(bulk)) " " (quantity(&count(bulk.matched), bulk.noun())) } }
             td { (badge(&bulk.state)) }
             td.line title=(chosen) { (chosen) }
-            td.number data-label="applied" { (count(bulk.applied)) }
-            td.detail { @if let Some(request) = &bulk.requested { "by " (request.by) " for " (request.reference) } }
-            td { @if let Some(approver) = &bulk.approver { "approved by " (approver) } }
+            td.number data-label=(bulk.result()) { (count(bulk.applied)) }
+            td.people { @if let Some(request) = &bulk.requested { "by " (person(&request.by)) " for " (request.reference) } }
+            td.people { @if let Some(approver) = &bulk.approver { "approved by " (person(approver)) } }
         }
     }
 }
@@ -123,7 +125,9 @@ pub(crate) async fn progress(
     params: Params,
 ) -> Result<Response, ErrorPage> {
     let progress: BulkProgress = context.get(&format!("/bulk/{}", segment(&id))).await?;
-    let actions = bulk_steps(&context.who, &id, &progress);
+    let export = progress.offers_export().then(|| super::export::action(&context.who, &id));
+    let actions =
+        Vec::from_iter(export.into_iter().chain(bulk_steps(&progress).offered(&context.who)));
     let body = html! {
         (summary(&progress))
         (prefilled_buttons(&format!("/console/bulk/{id}"), &params.reasons(), &actions))
@@ -133,7 +137,7 @@ pub(crate) async fn progress(
                 tr { td { (event_link(&one.event_id)) } td.line.wrap { (one.why) } }
             } }))
         }
-        (command(&format!("countersign bulk show {id}")))
+        (command(&shell::command("bulk show", &id)))
     };
     Ok(page(&context, "Bulk action", &body))
 }
@@ -144,10 +148,10 @@ pub(crate) async fn step(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let progress: BulkProgress = context.get(&format!("/bulk/{}", segment(&id))).await?;
-    let actions = bulk_steps(&context.who, &id, &progress);
+    let actions = bulk_steps(&progress).all(&context.who);
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
     let subject = summary(&progress);
-    let placement = Placement { subject: &subject, back: &back, done: &back };
+    let placement = Placement { subject: &subject, back: &back, done: Some(&back) };
     serve_form(&context, actions, &word, form, placement).await
 }
 
@@ -160,13 +164,10 @@ fn summary(bulk: &BulkProgress) -> Markup {
         p.subject { strong { (verb(bulk)) } " " (badge(&bulk.state))
             @if let Some(approver) = &bulk.approver { " approved by " strong { (approver) } } }
         @if let Some(why) = republish.and_then(|republish| republish.blocked_by.as_ref()) { p.notice { "Blocked: " (prose(why)) } }
-        @if let Some(republish) = republish { @for warning in republish.warnings() { p.notice { strong { "Warning: " } (warning) "." } } }
+        @for warning in bulk.warnings() { p.notice { strong { "Warning: " } (warning) "." } }
         progress max=(bulk.matched.max(1)) value=(done) aria-label="Progress" {}
         dl.facts {
-            @if let Some(request) = &bulk.requested {
-                dt { "Requested" } dd { "by " (request.by) " on " (timestamp(&request.at)) }
-                dt { "Reason" } dd { (request.reason) " (" (request.reference) ")" }
-            }
+            (request_facts(bulk.requested.as_ref(), &bulk.approvals))
             dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.aggregates), "aggregates")) ": "
                 @if bulk.listed.is_some() { "those listed below" }
                 @else if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
@@ -174,7 +175,7 @@ fn summary(bulk: &BulkProgress) -> Markup {
                 dt { "Matching the filter" } dd { (count(republish.selected))
                     @if bulk.matched > republish.selected { "; later events of their aggregates follow" } }
                 dt { "Past the requeue horizon" } dd { (count(republish.past_horizon))
-                    @if republish.needs_approval { "; inboxes may have forgotten these events, so a second operator must approve" } }
+                    @if republish.needs_approval && !bulk.has_ended() { "; inboxes may have forgotten these events, so it needs an approval" } }
                 dt { "Queued for the relay" } dd { (count(bulk.applied)) }
             } @else {
                 @if let Some(filter) = bulk.list_filter() {
@@ -182,7 +183,7 @@ fn summary(bulk: &BulkProgress) -> Markup {
                     dt { "Review" } dd { a href={ "/console/events?" (query) } { "List the matching events" } }
                 }
                 dt { "Parked behind them" } dd { (count(bulk.waiting)) }
-                dt { "Applied" } dd { (count(bulk.applied)) }
+                dt { (words::sentence_case(bulk.result())) } dd { (count(bulk.applied)) }
             }
             dt { "Changed since the preview" } dd { (count(bulk.conflicted)) }
             dt { "Rejected" } dd { (count(bulk.failed)) }

@@ -2,11 +2,12 @@
 
 use super::bulk::verb;
 use crate::console::action::steps::Steps;
-use crate::console::action::{Action, Field, missing, number, quoted};
+use crate::console::action::{Action, Field, PREVIEWED, missing, number};
 use crate::console::context::Params;
 use crate::console::page::{count, quantity};
 use crate::inbox::console::filters::RECORD_FILTER;
 use application_core::operator::Principal;
+use application_core::shell;
 use domain_core::delivery::Disposition;
 use domain_core::failure::FailureClass;
 use domain_core::inbox::Resume;
@@ -21,7 +22,8 @@ pub(crate) const FILTER: [&str; 7] =
 /// The filters that are set, as CLI flags.
 pub(crate) fn options(params: &Params, by: &[&str]) -> String {
     let chosen = by.iter().filter_map(|name| Some((name, params.get(name)?)));
-    chosen.map(|(name, text)| format!(" --{name} {}", quoted(text))).collect()
+    let flag = |name: &str| format!("--{}", name.replace("Type", "-type"));
+    chosen.map(|(name, text)| format!(" {}", shell::option(&flag(name), text))).collect()
 }
 
 /// Whether it is a requeue that would fail in the same way.
@@ -68,6 +70,7 @@ pub(crate) fn actions_on_matching_events(
             missing(who, Permission::of(disposition))
         },
         destructive: disposition.is_destructive(),
+        confirmation: PREVIEWED,
         path: "/bulk".to_owned(),
         body: json!({ "disposition": disposition.as_str(), "events": events }),
         fields: pacing(),
@@ -91,7 +94,7 @@ pub(crate) fn actions_on_matching_events(
         (
             "skip",
             "Skip all",
-            "Abandons the matching events permanently. A second operator must approve.",
+            "Abandons the matching events permanently. One operator must approve, and a different one start it.",
             Disposition::Skip,
         ),
     ];
@@ -113,6 +116,7 @@ pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> V
         destructive: how == Resume::Skip,
         approval: false,
         seen: params.get("seen").unwrap_or_default().to_owned(),
+        confirmation: if how == Resume::Retry { "Started the retry." } else { PREVIEWED },
         path: "/inbox/selections".to_owned(),
         body: json!({ "disposition": how.as_str(), "records": records }),
         fields: pacing(),
@@ -129,15 +133,15 @@ pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> V
         (
             "skip",
             "Skip all",
-            "Abandons the matching held records permanently. A second operator must approve.",
+            "Abandons the matching held records permanently. One operator must approve, and a different one start it.",
             Resume::Skip,
         ),
     ];
     all.map(action).into()
 }
 
-/// The next steps of a bulk action.
-pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkProgress) -> Vec<Action> {
+/// The steps of a bulk action.
+pub(crate) fn bulk_steps(progress: &BulkProgress) -> Steps<'_> {
     let disposition = Disposition::from_name(&progress.disposition);
     let unapproved = progress.needs_approval() && progress.approver.is_none();
 
@@ -159,7 +163,7 @@ pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkProgress) -> 
             format!("Replaces {items}, and releases the events parked behind them in order."),
         ),
         None => (
-            "Approves permanently abandoning the selected items, as requested by another operator.",
+            "Approves permanently abandoning the selected items.",
             format!(
                 "Applies {} to {items}, with {} more parked behind.",
                 verb(progress),
@@ -168,21 +172,22 @@ pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkProgress) -> 
         ),
     };
 
-    let steps = Steps {
+    Steps {
+        id: &progress.bulk_id,
         state: &progress.state,
         needed: disposition.map_or(&[][..], Permission::of),
         needs_approver: progress.needs_approval(),
         approves_when_paused: unapproved && progress.republish.is_some(),
         requester: None,
         approver: progress.approver.as_deref(),
-        approve,
-        begin: ("apply", begin),
+        approve_effect: approve,
+        start_effect: begin,
+        start_word: "apply",
         uncounted: None,
-        unapproved: unapproved.then(|| "a second operator must approve it first".to_owned()),
-        path: format!("/bulk/{id}/steps"),
-        command: ("countersign bulk", id),
-    };
-
-    let export = progress.offers_export().then(|| super::export::action(who, id));
-    export.into_iter().chain(steps.actions(who)).collect()
+        unapproved: unapproved.then(|| {
+            "an operator other than the one who starts it must approve it first".to_owned()
+        }),
+        path: format!("/bulk/{}/steps", progress.bulk_id),
+        group: "bulk",
+    }
 }

@@ -59,10 +59,11 @@ fn row(one: &SubscriptionDelivery) -> Markup {
             @match one.state.as_str() {
                 "BLOCKED" => "Waiting behind an earlier record of its aggregate. ",
                 _ if one.is_unsubscribed() => "The subscription does not accept this contract, so it ignores the event. ",
-                "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
+                                    _ if one.is_unpublished() => "An operator skipped or replaced the event, so it is not going to arrive. ",
+                    "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
                 _ => {}
             }
-            @if let Some(reason) = one.reason.as_ref().filter(|_| !one.is_unsubscribed()) { p { (reason) } }
+            @if let Some(reason) = one.reason.as_ref().filter(|_| one.state != Consumption::NotRecorded.as_str()) { p { (reason) } }
             @if let Some(at) = &one.retry_at {
                 // Only the timeline counts the attempts.
                 // `attempts` omits those during an outage, so it can be lower.
@@ -74,15 +75,11 @@ fn row(one: &SubscriptionDelivery) -> Markup {
 
 /// The actions on the event's record at a subscription that holds or retries it, each with the URL
 /// of its form.
-pub(crate) fn actions(
-    who: &Principal,
-    event: &str,
-    one: &SubscriptionDelivery,
-) -> Vec<(String, Action)> {
+pub(crate) fn actions(who: &Principal, one: &SubscriptionDelivery) -> Vec<(String, Action)> {
     let (record, state) = match (&one.record, Consumption::from_name(&one.state)) {
         (Some(record), Some(Consumption::Held)) => (record, RecordState::Held),
         (Some(record), Some(Consumption::Retrying)) => (record, RecordState::Retrying),
         _ => return Vec::new(),
     };
-    remedies(who, record, state, one.details.as_ref(), Some(event))
+    remedies(who, record, state, one.details.as_ref())
 }

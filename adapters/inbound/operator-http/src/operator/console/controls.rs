@@ -2,8 +2,8 @@
 //! maintenance actions.
 
 use super::described::buttons_of;
-use super::outbox_actions::controls;
-use crate::console::context::{Context, Form, Params};
+use super::outbox_actions::{controls, forms};
+use crate::console::context::{Context, Form};
 use crate::console::form::{Placement, buttons, serve_form};
 use crate::console::page::{ErrorPage, page};
 use application_core::operator::actions::ActionKind;
@@ -18,7 +18,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
     let body = html! {
         h2 { "Whole outbox" }
-        (buttons("/console/outbox", &controls(&context.who, &status, &Params::default())))
+        (buttons("/console/outbox", &controls(&context.who, &status)))
         h2 { "Recovery and maintenance" }
         (buttons_of(&context.who, ActionKind::ALL))
     };
@@ -28,8 +28,8 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
 /// The form of the control that the path's last segment names.
 pub(crate) async fn form(context: Context, uri: Uri, form: Form) -> Result<Response, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
-    let actions = controls(&context.who, &status, &form.params);
+    let actions = forms(&context.who, &status, &form.params);
     let word = uri.path().rsplit('/').next().unwrap_or_default();
-    let placement = Placement { subject: &html! {}, back: URL, done: "/console" };
+    let placement = Placement { subject: &html! {}, back: URL, done: None };
     serve_form(&context, actions, word, form, placement).await
 }

@@ -1,15 +1,19 @@
 //! Generates the console's button and form from an operator action's *descriptor*, which declares
 //! its route, its *subject* (the object that it acts on), its options and its permissions.
 
-use crate::console::action::{Action, FLAG, Field, field, missing, quoted};
+use crate::console::action::{Action, Field, Input, field, missing};
+use crate::console::confirmation;
 use crate::console::context::{Context, Form, Params, segment, url};
-use crate::console::form::{buttons, confirmation, form_page, label_errors};
+use crate::console::form::{buttons, form_page, label_errors, sheet};
 use crate::console::page::{self, ErrorPage, page, prose};
+use crate::console::suggestions::{self, Known};
 use application_core::operator::Principal;
-use application_core::operator::actions::{ActionKind, Descriptor, Format};
+use application_core::operator::actions::{ActionKind, Descriptor, Format, Parameter};
+use application_core::shell;
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
+use serde_json::Value;
 
 pub(crate) const URL: &str = "/console/actions";
 
@@ -41,7 +45,7 @@ pub(crate) async fn form(
         return Err(page::missing().await);
     };
 
-    let action = action(descriptor, &context.who, &form.params);
+    let mut action = action(descriptor, &context.who, &form.params);
     let mut refused = None;
     if form.sent {
         let mut request = action.request(&form.params);
@@ -50,24 +54,52 @@ pub(crate) async fn form(
         }
 
         match context.post(&action.path, &form.key, &request).await {
-            Ok(outcome) => {
-                let subject = subject(descriptor, &form.params).unwrap_or("outbox");
-                let message = (descriptor.success)(subject, &outcome);
-                let body = html! {
-                    @for line in message.lines() { p.effect role="status" { (prose(line)) } }
-                    @if let Some(id) = outcome["bulkId"].as_str() {
-                        p { a.button href={ "/console/bulk/" (segment(id)) "?" (form.params.reasons()) } { "Review the bulk action" } }
-                    }
-                    p { a href="/console" { "Back to the overview" } }
-                };
-                return Ok(page(&context, descriptor.title, &body));
-            }
+            Ok(outcome) => return Ok(result(&context, descriptor, &form, &outcome)),
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
 
-    let body = confirmation(&action, &form, refused.as_ref(), URL, &html! {});
+    suggestions::add(&context, &mut action).await;
+    let body = sheet(&action, &form, refused.as_ref(), URL, &html! {});
     Ok(form_page(&context, &action, refused.as_ref(), &body))
+}
+
+/// Returns to the page on which the action began. A result that needs a review gets its own page.
+fn result(context: &Context, descriptor: &Descriptor, form: &Form, outcome: &Value) -> Response {
+    let subject = subject(descriptor, &form.params).unwrap_or("outbox");
+    let message = (descriptor.success)(subject, outcome);
+    let origin = form.origin_or("/console");
+    let bulk = outcome["bulkId"].as_str();
+    if bulk.is_none() && message.len() <= confirmation::MAX_BYTES {
+        return confirmation::redirect(&origin, &message);
+    }
+
+    let body = html! {
+        div data-no-refresh {
+            @for line in message.lines() { p.effect role="status" { (prose(line)) } }
+            p.row {
+                @if let Some(id) = bulk {
+                    a.button href={ "/console/bulk/" (segment(id)) "?" (form.params.reasons()) } { "Review the bulk action" }
+                }
+                a href=(origin) { "Go back" }
+            }
+        }
+    };
+    page(context, descriptor.title, &body)
+}
+
+/// How a parameter's value is entered.
+fn input(descriptor: &Descriptor, parameter: &Parameter) -> Input {
+    match (parameter.format, parameter.name) {
+        (Format::Flag, _) => Input::Flag,
+        (Format::Destination, _) => Input::Name(Known::Destination),
+        (_, "name" | "subscription") => Input::Name(Known::Subscription),
+        (_, "contract") if descriptor.command[0] == "contracts" => {
+            Input::Name(Known::ContractVersion)
+        }
+        (_, "contract") => Input::Name(Known::Contract),
+        _ => Input::Text,
+    }
 }
 
 fn descriptors() -> impl Iterator<Item = &'static Descriptor> {
@@ -84,13 +116,15 @@ pub(crate) fn action(descriptor: &'static Descriptor, who: &Principal, params: &
     let mut command = format!("countersign {}", descriptor.command.join(" "));
     let mut fields = Vec::new();
     if let Some(subject) = &descriptor.subject {
-        command = format!("{command} {}", value.map_or_else(|| subject.cli.to_owned(), quoted));
-        fields.push(field(subject.name, subject.label, subject.help, ""));
+        command = shell::with_ids(&command, &[value.unwrap_or(subject.cli)]);
+        fields.push(Field {
+            input: input(descriptor, subject),
+            ..field(subject.name, subject.label, subject.help, "")
+        });
     }
-
     fields.extend(descriptor.options.iter().map(|option| Field {
         optional: !option.required,
-        choices: if option.format == Format::Flag { FLAG.into() } else { Vec::new() },
+        input: input(descriptor, option),
         ..field(option.name, option.label, option.help, option.cli)
     }));
 

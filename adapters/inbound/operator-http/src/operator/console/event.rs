@@ -1,6 +1,6 @@
 //! One event's details and timeline.
 
-use super::aggregates::{aggregate_pause_url, pause_target, pause_url};
+use super::aggregates::{aggregate_pause_url, pause_url};
 use super::audit::approval;
 use super::{consumers, development};
 use crate::console::action::{Action, actions_on_event, missing_or_limited};
@@ -8,13 +8,15 @@ use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{Placement, linked_buttons, serve_form};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
 use crate::console::runbooks;
-use crate::console::table::aggregate_link;
+use crate::console::table::{aggregate_link, event_link};
 use application_core::operator::Principal;
+use application_core::shell;
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Redirect, Response};
+use domain_core::delivery::State;
 use domain_core::permission::Permission;
 use library_operator_api::event_actions::EventActions;
-use library_operator_api::history::TimelineEntry;
+use library_operator_api::history::{Replacement, TimelineEntry};
 use library_operator_api::scheduled::ScheduledLine;
 use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
@@ -32,8 +34,9 @@ pub(crate) async fn action_form(
     };
     let actions = all_actions(&context, &event, &form.params).await?;
     let back = format!("/console/events/{id}");
-    // The fragment highlights the newest history entry.
-    let placement = Placement { subject: &subject, back: &back, done: &format!("{back}#latest") };
+    // On the event's own page, the fragment highlights the newest history entry.
+    let latest = (form.origin_or(&back) == back).then(|| format!("{back}#latest"));
+    let placement = Placement { subject: &subject, back: &back, done: latest.as_deref() };
     serve_form(&context, actions, &word, form, placement).await
 }
 
@@ -47,7 +50,12 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         }
         found => found?,
     };
-    let actions = all_actions(&context, &event, &Params::default()).await?;
+    let mut actions = all_actions(&context, &event, &Params::default()).await?;
+    // Accepting applies only to unverified events.
+    actions.retain(|action| {
+        action.word != "accept" || event.state == State::LegacyRecordedUnverified.as_str()
+    });
+
     let contents = development::sections(&event).await?;
     let timeline = grouped(&event.timeline);
 
@@ -62,11 +70,14 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
             p { "Parked behind " a href={ "/console/events/" (event) } { (event) } ", an earlier failed event of the same aggregate. Resolve that event first." }
         }
         @if let Some(pause) = &event.paused_by {
-            p { "An operator has paused delivery for " (pause_target(pause)) ". "
+            p { "An operator has paused delivery for " (pause) ". "
                 @if context.who.may(Permission::Control) { a href=(pause_url("lift", &pause.kind, &pause.name)) { "Unpause" } } }
         }
-        @if let Some(event) = &event.compensating_event_id {
-            p { "Compensated by " a href={ "/console/events/" (event) } { (event) } "." }
+        @if let Some(original) = &event.replaces { p { "Replaces " (replacement(original)) "." } }
+        @if let Some(successor) = &event.replaced_by {
+            p { "Compensated with " (replacement(successor)) "." }
+        } @else if let Some(id) = &event.compensating_event_id {
+            p { "Compensated with " (event_link(id)) "." }
         }
         (consumers::section(&event))
         (action_sections(&context.who, &event, actions))
@@ -80,11 +91,20 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
                 }
             }
         }
-        (command(&format!("countersign events show {id}")))
+        (command(&shell::command("events show", &id)))
     };
 
     let title = format!("{} · {}", event.contract, event.aggregate);
     Ok(page(&context, &title, &body))
+}
+
+/// The other event of a compensation, with the operator and the time.
+pub(crate) fn replacement(other: &Replacement) -> Markup {
+    html! {
+        (event_link(&other.event_id)) ", by " strong { (other.by) }
+        @if let Some(bulk) = &other.bulk_id { " in a " a href={ "/console/bulk/" (segment(bulk)) } { "bulk action" } }
+        " on " (timestamp(&other.at))
+    }
 }
 
 /// The actions that can help now, those at a failing subscription first. Legal holds and
@@ -93,7 +113,7 @@ fn action_sections(who: &Principal, event: &EventDetails, own: Vec<Action>) -> M
     let id = &event.event_id;
     let subscriptions = event.subscriptions.iter();
     let mut groups = Vec::from_iter(subscriptions.map(|subscription| {
-        (format!("Actions at {}", subscription.name()), consumers::actions(who, id, subscription))
+        (format!("Actions at {}", subscription.name()), consumers::actions(who, subscription))
     }));
     let own =
         own.into_iter().map(|action| (format!("/console/events/{id}/{}", action.word), action));
@@ -198,7 +218,7 @@ fn timeline_entry(group: &[&TimelineEntry], latest: bool) -> Markup {
             (timestamp(&entry.at))
             p { @match (entry.stage.as_str(), &entry.by) {
                 ("subscription", Some(consumer)) => { strong { (consumer) } ": " (entry.what) }
-                (_, Some(by)) => { (entry.what) " by " strong { (by) } }
+                (_, Some(by)) => { span title=(entry.what) { (entry.title()) } " by " strong { (by) } }
                 (_, None) => (entry.what),
             } }
             @if let [_, .., last] = group { p.fine { strong { (group.len()) " times" } ", last at " (timestamp(&last.at)) } }

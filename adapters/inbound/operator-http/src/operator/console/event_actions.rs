@@ -8,6 +8,7 @@ use crate::console::page::at_least;
 use crate::console::reads::PAYLOAD;
 use crate::console::words::label;
 use application_core::operator::Principal;
+use application_core::shell;
 use domain_core::delivery::{Disposition, State};
 use domain_core::permission::Permission;
 use library_operator_api::view::EventDetails;
@@ -24,11 +25,8 @@ pub(crate) fn actions_on_event(
         .unwrap_or_else(|| format!("{}.{}", event.delivery_generation, event.row_version));
 
     let state = State::from_name(&event.state);
-    let decisions = Disposition::ALL.iter().filter(|disposition| {
-        // Accept applies only to unverified events, so it is hidden for all others.
-        **disposition != Disposition::AcceptLegacy || state == Some(State::LegacyRecordedUnverified)
-    });
-    let decisions = decisions.map(|disposition| decision(who, event, state, *disposition, &seen));
+    let decisions =
+        Disposition::ALL.iter().map(|disposition| decision(who, event, state, *disposition, &seen));
     decisions
         .chain([true, false].map(|held| legal_hold(who, event, held)))
         .chain([read_payload(who, Stage::Outbox, &event.event_id, &event.sensitivity)])
@@ -58,7 +56,7 @@ pub(crate) fn read_payload(who: &Principal, stage: Stage, id: &str, sensitivity:
         ),
         unavailable: missing(who, &[Permission::Payload]),
         path: format!("/{collection}/{id}/payload"),
-        command: format!("countersign {group} payload {id}"),
+        command: shell::command(&format!("{group} payload"), id),
         ..Action::default()
     }
 }
@@ -132,7 +130,19 @@ fn decision(
             Disposition::Compensate => vec![compensating],
             _ => Vec::new(),
         },
-        command: format!("countersign events {word} {}@{seen}", event.event_id),
+        command: shell::command(&format!("events {word}"), format!("{}@{seen}", event.event_id)),
+        confirmation: confirmation(decision),
+    }
+}
+
+/// What has become of an event after a decision.
+pub(super) fn confirmation(decision: Disposition) -> &'static str {
+    match decision {
+        Disposition::Requeue => "Queued the event for the relay.",
+        Disposition::Hold => "Put the event on hold.",
+        Disposition::Skip => "Skipped the event.",
+        Disposition::Compensate => "Replaced the event.",
+        Disposition::AcceptLegacy => "Accepted the event as published.",
     }
 }
 
@@ -154,7 +164,11 @@ fn legal_hold(who: &Principal, event: &EventDetails, held: bool) -> Action {
         unavailable: missing(who, &[Permission::Control]),
         path: format!("/outbox/{}/legal-hold", event.event_id),
         body: json!({ "held": held }),
-        command: format!("countersign events {word} {}", event.event_id),
+        command: shell::command(
+            if held { "events place-legal-hold" } else { "events remove-legal-hold" },
+            &event.event_id,
+        ),
+        confirmation: if held { "Placed the legal hold." } else { "Removed the legal hold." },
         ..Action::default()
     }
 }

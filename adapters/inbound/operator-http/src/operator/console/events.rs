@@ -8,9 +8,9 @@ use crate::console::context::{Context, Params};
 use crate::console::page::{ErrorPage, at_least, badge, command, count, page};
 use crate::console::runbooks;
 use crate::console::table;
+use crate::console::table::{Filter, label_filter_errors};
 use crate::console::table::{
-    aggregate_link, checkbox, choice_filter, event_link, pagination, select_header, table,
-    text_filter, time, time_filter, toolbar,
+    aggregate_link, checkbox, event_link, pagination, select_header, table, time, toolbar,
 };
 use axum::response::Response;
 use domain_core::delivery::{Disposition, State};
@@ -22,13 +22,36 @@ use maud::{Markup, html};
 /// events.
 const LISTED_TO_COUNT: usize = 100;
 
+const FIELDS: &[Filter] = &[
+    Filter::Choice {
+        name: "state",
+        label: "State",
+        any: "needs an operator",
+        values: || LISTED.iter().map(|value| value.as_str()).collect(),
+    },
+    Filter::Choice {
+        name: "failure",
+        label: "Failure class",
+        any: "any",
+        values: || FailureClass::ALL.iter().map(|value| value.as_str()).collect(),
+    },
+    Filter::Text { name: "aggregate", label: "Aggregate id" },
+    Filter::Text { name: "destination", label: "Destination" },
+    Filter::Text { name: "contract", label: "Contract" },
+    Filter::Text { name: "tenant", label: "Tenant" },
+    Filter::Time { name: "before", label: "In this state since before" },
+];
+
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
-    let events = context.get::<Events>(&format!("/outbox?{}", params.query())).await;
+    let events = context
+        .get::<Events>(&format!("/outbox?{}", params.query()))
+        .await
+        .map_err(|error| label_filter_errors(error, FIELDS));
     let counts = state_counts(&context).await?;
 
     let body = html! {
         (tabs(&counts, params.get("state")))
-        (filter(&params))
+        (table::filter("/console/events", &params, FIELDS))
         @match &events {
             Err(refused) => (refused.markup()),
             Ok(page) => {
@@ -107,21 +130,6 @@ fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
     }
 }
 
-fn filter(params: &Params) -> Markup {
-    let states = LISTED.iter().map(|state| state.as_str());
-    let classes = FailureClass::ALL.iter().map(|state| state.as_str());
-    let fields = html! {
-        (choice_filter(params, "state", "State", "needs an operator", states))
-        (choice_filter(params, "failure", "Failure class", "any", classes))
-        (text_filter(params, "aggregate", "Aggregate id"))
-        (text_filter(params, "destination", "Destination"))
-        (text_filter(params, "contract", "Contract"))
-        (text_filter(params, "tenant", "Tenant"))
-        (time_filter(params, "before", "In this state since before"))
-    };
-    table::filter("/console/events", params, &FILTER, &fields)
-}
-
 /// The table, below the actions that apply to at least one of its events.
 fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
     let on_page = |disposition| page.events.iter().any(|event| applies(event, disposition));
@@ -137,10 +145,9 @@ fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
     let body = html! { @for event in &page.events { (row(event, selectable)) } };
     let runbooks = distinct(page.events.iter().map(runbook));
     let failed = page.events.iter().filter(|event| applies(event, Disposition::Compensate));
-    let remedies =
-        distinct(failed.filter_map(|event| {
-            keep_events(&context.who, &event.contract, event.failure.as_deref())
-        }));
+    let remedies = distinct(failed.filter_map(|event| {
+        keep_events(&context.who, params, &event.contract, event.failure.as_deref())
+    }));
 
     html! {
         @for remedy in &remedies { (remedy) }

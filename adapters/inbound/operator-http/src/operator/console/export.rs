@@ -2,9 +2,10 @@
 
 use crate::console::action::{Action, missing};
 use crate::console::context::{Context, Form, segment};
-use crate::console::form::{confirmation, form_page, label_errors};
+use crate::console::form::{form_page, label_errors, sheet};
 use crate::console::page::{ErrorPage, command, page};
 use application_core::operator::Principal;
+use application_core::shell;
 use axum::extract::Path;
 use axum::http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
@@ -24,7 +25,7 @@ pub(crate) fn action(who: &Principal, id: &str) -> Action {
                 .to_owned(),
         unavailable: missing(who, &[Permission::Payload]),
         path: format!("/bulk/{}/export", segment(id)),
-        command: format!("countersign bulk export {id}"),
+        command: shell::command("bulk export", id),
         ..Action::default()
     }
 }
@@ -45,7 +46,7 @@ pub(crate) async fn form(
     }
 
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
-    let body = confirmation(&action, &form, refused.as_ref(), &back, &html! {});
+    let body = sheet(&action, &form, refused.as_ref(), &back, &html! {});
     Ok(form_page(&context, &action, refused.as_ref(), &body))
 }
 

@@ -3,144 +3,184 @@
 //! Form URLs and request members use the API's names: `fence` and `lift` pause and unpause,
 //! and `resume` unfreezes.
 
-use crate::console::action::{Action, Field, field, missing, missing_or_limited, quoted};
+use crate::console::action::{Action, Field, Input, field, missing, missing_or_limited};
 use crate::console::context::Params;
+use crate::console::suggestions::Known;
 use application_core::operator::Principal;
+use application_core::shell::quoted;
 use domain_core::authority::Authority;
 use domain_core::permission::Permission;
 use library_operator_api::view::{OutboxStatus, PauseLine};
-use serde_json::{Value, json};
+use serde_json::json;
+
+const NEEDED: &[Permission] = &[Permission::Control];
 
 /// The actions that the overview offers: pausing, and undoing a pause or a freeze.
-pub(crate) fn actions_on_outbox(
-    who: &Principal,
-    status: &OutboxStatus,
-    params: &Params,
-) -> Vec<Action> {
-    let denied = missing(who, &[Permission::Control]);
-    let not_paused = status.pauses.is_empty().then(|| "no operator pause is active".to_owned());
-    let mut actions = vec![
-        unless(denied.clone(), set_paused(true, params)),
-        unless(denied.or(not_paused), set_paused(false, params)),
-    ];
-    if status.frozen {
-        actions.push(unless(denied_globally(who), set_frozen(false)));
-    }
+pub(crate) fn actions_on_outbox(who: &Principal, status: &OutboxStatus) -> Vec<Action> {
+    let params = Params::default();
+    let mut actions = vec![pause(who, &params), unpause(who, status, &params)];
+    actions.extend(status.frozen.then(|| unfreeze(who, status)));
     actions
 }
 
 /// The actions that only the Controls page offers, because they are rarely needed and can stop
 /// applications.
-pub(super) fn controls(who: &Principal, status: &OutboxStatus, params: &Params) -> Vec<Action> {
-    let not_frozen = (!status.frozen).then(|| "freeze appends first".to_owned());
+pub(super) fn controls(who: &Principal, status: &OutboxStatus) -> Vec<Action> {
+    let admission = if status.frozen { unfreeze(who, status) } else { freeze(who, status) };
+    vec![rebind(who), admission, switch_authority(who, status, &Params::default())]
+}
+
+/// Every action, whatever the state, with the values of its form.
+pub(super) fn forms(who: &Principal, status: &OutboxStatus, params: &Params) -> Vec<Action> {
     vec![
-        unless(missing(who, &[Permission::Control]), rebind()),
-        unless(denied_globally(who), set_frozen(!status.frozen)),
-        unless(denied_globally(who).or(not_frozen), switch_authority(status, params)),
+        pause(who, params),
+        unpause(who, status, params),
+        rebind(who),
+        freeze(who, status),
+        unfreeze(who, status),
+        switch_authority(who, status, params),
     ]
 }
 
-fn denied_globally(who: &Principal) -> Option<String> {
-    missing_or_limited(who, &[Permission::Control])
-}
-
-fn unless(unavailable: Option<String>, action: Action) -> Action {
-    Action { unavailable, ..action }
-}
-
-fn set_paused(paused: bool, params: &Params) -> Action {
-    let (word, name, effect) = if paused {
-        (
-            "fence",
-            "Pause outbox publishing",
-            "Stops publishing to the broker for a destination, an aggregate or the whole outbox. \
-             Appends continue, and so do subscriptions and their retries.",
-        )
-    } else {
-        (
-            "lift",
-            "Unpause outbox publishing",
-            "Removes an operator pause, so that publishing resumes.",
-        )
-    };
-
-    let target = PauseLine {
-        kind: params.get("kind").unwrap_or_default().to_owned(),
-        name: params.get("name").map_or_else(|| "NAME".to_owned(), quoted),
-    };
-
-    let kind = Field {
-        choices: vec![
-            ("DESTINATION", "A destination"),
-            ("SCOPE", "An aggregate"),
-            ("EVERYTHING", "The whole outbox"),
-        ],
-        ..field("kind", "Target", "", "")
-    };
-
-    let hint = "The destination's name, or the aggregate's ordering key. Leave blank for the whole outbox.";
-    let target_name = field("name", "Name", hint, "").optional();
+fn pause(who: &Principal, params: &Params) -> Action {
+    let kinds = [
+        ("EVERYTHING", "The whole outbox"),
+        ("DESTINATION", "A destination"),
+        ("SCOPE", "An aggregate"),
+    ];
+    let hint = "The destination's name, or the aggregate's id. Leave blank for the whole outbox.";
+    let kind = params.get("kind").unwrap_or("EVERYTHING");
+    let target = target(kind, params.get("name").unwrap_or("NAME"));
     Action {
-        fields: vec![kind, target_name],
-        command: target.command(paused),
-        ..action(word, name, effect, "/fences", json!({ "raised": paused }))
+        word: "fence",
+        name: "Pause outbox publishing",
+        effect:
+            "Stops publishing to the broker for a destination, an aggregate or the whole outbox. \
+                 Appends continue, and so do subscriptions and their retries."
+                .to_owned(),
+        confirmation: "Paused publishing. Appends continue.",
+        unavailable: missing(who, NEEDED),
+        path: "/fences".to_owned(),
+        body: json!({ "raised": true }),
+        fields: vec![
+            Field { input: Input::choice(kinds), ..field("kind", "Target", "", "") },
+            field("name", "Name", hint, "").suggesting(Known::Destination).optional(),
+        ],
+        command: target.pause_command(),
+        ..Action::default()
     }
 }
 
-fn rebind() -> Action {
-    let effect = "Reassigns a destination's pending events to its topic's current partitions.";
+/// Its form lists the active pauses, each as `KIND:NAME`. A link selects one by `kind` and `name`.
+fn unpause(who: &Principal, status: &OutboxStatus, params: &Params) -> Action {
+    let linked = params.get("kind").map(|kind| (kind, params.get("name").unwrap_or_default()));
+    let first = status.pauses.first().map(|pause| (&*pause.kind, &*pause.name));
+    let chosen = params.get("pause").and_then(|value| value.split_once(':')).or(linked).or(first);
+    let (kind, name) = chosen.unwrap_or(("EVERYTHING", ""));
+
+    // A browser selects the first entry.
+    let is_chosen = |pause: &PauseLine| pause.kind == kind && pause.name == name;
+    let mut pauses = Vec::from_iter(&status.pauses);
+    pauses.sort_by_key(|pause| !is_chosen(pause));
+    let choices = pauses.iter().map(|pause| (format!("{}:{}", pause.kind, pause.name), pause));
+    let obstacle = match pauses.first() {
+        None => Some("no operator pause is active"),
+        Some(pause) => (!is_chosen(pause)).then_some("this pause is no longer active"),
+    };
+
+    Action {
+        word: "lift",
+        name: "Unpause outbox publishing",
+        effect: "Removes an operator pause, so that publishing resumes.".to_owned(),
+        confirmation: "Removed the pause.",
+        unavailable: missing(who, NEEDED).or(obstacle.map(str::to_owned)),
+        path: "/fences".to_owned(),
+        body: json!({ "raised": false, "kind": kind, "name": name }),
+        fields: vec![Field {
+            input: Input::choice(choices),
+            is_sent: false,
+            ..field("pause", "Pause of", "", "")
+        }],
+        command: target(kind, name).unpause_command(),
+        ..Action::default()
+    }
+}
+
+fn target(kind: &str, name: &str) -> PauseLine {
+    PauseLine { kind: kind.to_owned(), name: name.to_owned(), aggregate: None }
+}
+
+fn rebind(who: &Principal) -> Action {
     let hint = "Its name in the profile and the contracts.";
     Action {
-        fields: vec![field("destination", "Destination", hint, "--destination")],
-        ..action("rebind", "Rebind", effect, "/rebindings", json!({}))
+        word: "rebind",
+        name: "Rebind",
+        effect: "Reassigns a destination's pending events to its topic's current partitions."
+            .to_owned(),
+        confirmation: "Reassigned the pending events.",
+        unavailable: missing(who, NEEDED),
+        path: "/rebindings".to_owned(),
+        body: json!({}),
+        fields: vec![
+            field("destination", "Destination", hint, "--destination")
+                .suggesting(Known::Destination),
+        ],
+        command: "countersign outbox rebind".to_owned(),
+        ..Action::default()
     }
 }
 
-fn set_frozen(frozen: bool) -> Action {
-    let (word, subcommand, name, effect) = if frozen {
-        (
-            "freeze",
-            "freeze",
-            "Freeze appends",
-            "Makes every append fail. Delivery continues, and so do transactions that append no event.",
-        )
-    } else {
-        ("resume", "unfreeze", "Unfreeze appends", "Allows applications to append events again.")
-    };
-
+fn freeze(who: &Principal, status: &OutboxStatus) -> Action {
+    let obstacle = status.frozen.then(|| "appends are frozen already".to_owned());
     Action {
-        command: format!("countersign outbox {subcommand}"),
-        ..action(word, name, effect, "/admission", json!({ "frozen": frozen }))
+        word: "freeze",
+        name: "Freeze appends",
+        effect: "Makes every append fail. Delivery continues, and so do transactions that append no event.".to_owned(),
+        confirmation: "Froze the outbox. Every append fails until you unfreeze it.",
+        unavailable: missing_or_limited(who, NEEDED).or(obstacle),
+        path: "/admission".to_owned(),
+        body: json!({ "frozen": true }),
+        command: "countersign outbox freeze".to_owned(),
+        ..Action::default()
+    }
+}
+
+fn unfreeze(who: &Principal, status: &OutboxStatus) -> Action {
+    let obstacle = (!status.frozen).then(|| "appends are not frozen".to_owned());
+    Action {
+        word: "resume",
+        name: "Unfreeze appends",
+        effect: "Allows applications to append events again.".to_owned(),
+        confirmation: "Appends are accepted again.",
+        unavailable: missing_or_limited(who, NEEDED).or(obstacle),
+        path: "/admission".to_owned(),
+        body: json!({ "frozen": false }),
+        command: "countersign outbox unfreeze".to_owned(),
+        ..Action::default()
     }
 }
 
 /// The form keeps the epoch that was current when it was first shown.
-fn switch_authority(status: &OutboxStatus, params: &Params) -> Action {
+fn switch_authority(who: &Principal, status: &OutboxStatus, params: &Params) -> Action {
     let expected = params.get("seen").and_then(|epoch| epoch.parse().ok()).unwrap_or(status.epoch);
-    let authority = params.get("authority").map_or_else(|| "AUTHORITY".to_owned(), quoted);
-    let choices = Authority::ALL.iter().map(|choice| (choice.as_str(), choice.as_str()));
-    let effect = "Starts a new epoch in which another system is responsible for publishing.";
-
+    let authority = quoted(params.get("authority").unwrap_or("AUTHORITY"));
+    let choices = Input::choice(Authority::ALL.iter().map(|choice| (choice, choice)));
+    let obstacle = (!status.frozen).then(|| "freeze appends first".to_owned());
     Action {
+        word: "epoch",
+        name: "Switch authority",
+        effect: "Starts a new epoch in which another system is responsible for publishing."
+            .to_owned(),
+        confirmation: "Switched the authority. Appends fail until you unfreeze them.",
+        unavailable: missing_or_limited(who, NEEDED).or(obstacle),
         seen: expected.to_string(),
+        path: "/epoch".to_owned(),
+        body: json!({ "expected": expected }),
         fields: vec![Field {
-            choices: choices.collect(),
+            input: choices,
             ..field("authority", "New publishing authority", "", "")
         }],
         command: format!("countersign outbox epoch --expected {expected} {authority}"),
-        ..action("epoch", "Switch authority", effect, "/epoch", json!({ "expected": expected }))
-    }
-}
-
-/// An available, non-destructive action without fields of its own.
-fn action(word: &'static str, name: &'static str, effect: &str, path: &str, body: Value) -> Action {
-    Action {
-        word,
-        name,
-        effect: effect.to_owned(),
-        path: path.to_owned(),
-        body,
-        command: format!("countersign outbox {word}"),
         ..Action::default()
     }
 }

@@ -1,10 +1,10 @@
 //! The overview: current problems, key figures and the status of the outbox.
 
-use super::aggregates::{pause_target, pause_url};
+use super::aggregates::pause_url;
 use super::chart::{deliveries, last_hour};
 use crate::advice;
 use crate::console::action::actions_on_outbox;
-use crate::console::context::{Context, Form, Params};
+use crate::console::context::{Context, Form};
 use crate::console::form::{Placement, buttons, serve_form};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
 use crate::console::page::{duration, seconds_between};
@@ -58,7 +58,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
         (facts(&status))
         section aria-labelledby="acts" {
             h2 #acts { "Outbox actions" }
-            (buttons("/console/outbox", &actions_on_outbox(&context.who, &status, &Params::default())))
+            (buttons("/console/outbox", &actions_on_outbox(&context.who, &status)))
             p { a href=(super::described::URL) { "More actions" } }
             (command("countersign outbox status"))
         }
@@ -73,8 +73,8 @@ pub(crate) async fn action_form(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
-    let actions = actions_on_outbox(&context.who, &status, &form.params);
-    let placement = Placement { subject: &html! {}, back: "/console", done: "/console" };
+    let actions = super::outbox_actions::forms(&context.who, &status, &form.params);
+    let placement = Placement { subject: &html! {}, back: "/console", done: None };
     serve_form(&context, actions, &word, form, placement).await
 }
 
@@ -84,9 +84,13 @@ fn figures(status: &OutboxStatus) -> Markup {
     // An event in flight is only seconds old, which is no reason for alarm.
     let old = seconds >= Some(60);
 
+    let undelivered = match status.exhausted + status.held {
+        0 => "/console/history?state=READY&first=oldest",
+        _ => "/console/events",
+    };
     html! {
         ul.figures {
-            (figure("Oldest undelivered", "/console/events", old, &html! { (oldest.as_deref().unwrap_or("none")) }))
+            (figure("Oldest undelivered", undelivered, old, &html! { (oldest.as_deref().unwrap_or("none")) }))
             (figure("Blocked aggregates", "/console/scopes", status.aggregates > 0, &html! { (at_least(status.aggregates, 1_000)) }))
             (figure("Exhausted events", "/console/events?state=EXHAUSTED", status.exhausted > 0, &html! { (at_least(status.exhausted, OutboxStatus::COUNTED)) }))
             (figure("Events on hold", "/console/events?state=HOLD", status.held > 0, &html! { (at_least(status.held, OutboxStatus::COUNTED)) }))
@@ -133,7 +137,7 @@ fn facts(status: &OutboxStatus) -> Markup {
                 @if let Some(oldest) = &status.oldest { ", oldest appended " (timestamp(oldest)) } }
             dt { "Operator pauses" } dd {
                 @if status.pauses.is_empty() { "none" }
-                @for pause in &status.pauses { div { (badge("PAUSED")) " " (pause_target(pause)) " " a href=(pause_url("lift", &pause.kind, &pause.name)) { "Unpause" } } }
+                @for pause in &status.pauses { div { (badge("PAUSED")) " " (pause) " " a href=(pause_url("lift", &pause.kind, &pause.name)) { "Unpause" } } }
             }
         }
     }

@@ -1,16 +1,17 @@
 //! A notice for invalid or expired events: it offers to append them again as new events instead of
 //! skipping them.
 
-use crate::console::context::url;
+use crate::console::context::Params;
 use application_core::operator::Principal;
 use domain_core::failure::FailureClass;
 use domain_core::permission::Permission;
 use maud::{Markup, html};
 
 /// A link to the bulk compensation of a contract's events, if that suits the failure, which starts
-/// with its class.
+/// with its class. It keeps the list's filter.
 pub(super) fn keep_events(
     who: &Principal,
+    filter: &Params,
     contract: &str,
     failure: Option<&str>,
 ) -> Option<Markup> {
@@ -23,10 +24,9 @@ pub(super) fn keep_events(
         _ => return None,
     };
 
-    let form = url(
-        "/console/actions/preview_compensation",
-        &[("contract", contract), ("failure", class.as_str())],
-    );
+    let query = filter.only(&["aggregate", "tenant", "before"]);
+    let query = query.with("contract", Some(contract)).with("failure", Some(class.as_str()));
+    let form = format!("/console/actions/preview_compensation?{}", query.query());
 
     Some(html! {
         p.notice {

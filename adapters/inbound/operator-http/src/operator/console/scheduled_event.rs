@@ -10,6 +10,7 @@ use crate::console::page::{ErrorPage, badge, command, page, timestamp};
 use crate::console::table::aggregate_link;
 use application_core::operator::Principal;
 use application_core::operator::actions::ActionKind;
+use application_core::shell;
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use library_operator_api::scheduled::ScheduledLine;
@@ -32,7 +33,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
             h2 #acts { "Actions" }
             (buttons(&url(&id), &actions(&context.who, &event)))
         }
-        (command(&format!("countersign scheduled show {id}")))
+        (command(&shell::command("scheduled show", &id)))
     };
 
     let title = format!("{} · {}", event.contract, event.aggregate);
@@ -54,22 +55,30 @@ pub(crate) async fn action_form(
     Path((id, word)): Path<(String, String)>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let event = find(&context, &id).await?.ok_or_else(not_scheduled)?;
-    let actions = actions(&context.who, &event);
-
     let event_url = url(&id);
-    let subject = html! {
-        p.subject {
-            a href=(event_url) { (id) } " " (badge(&event.state))
-            " " (event.contract) " of " (event.aggregate)
-            ", due " (timestamp(&event.due_at))
+    let (actions, subject) = match find(&context, &id).await? {
+        Some(event) => (actions(&context.who, &event), subject(&event)),
+        // The API recognizes a repeated submission, although the first one has removed the event.
+        None if form.sent => {
+            (vec![send_now(&context.who, &id), cancel(&context.who, &id)], html! {})
         }
+        None => return Err(not_scheduled()),
     };
 
-    // A cancelled event has no page, so that action returns to the list.
-    let done = if word == CANCEL { scheduled::URL } else { &event_url };
+    // A cancelled event has no page to return to.
+    let is_stranded = word == CANCEL && form.origin_or(&event_url) == event_url;
+    let done = is_stranded.then_some(scheduled::URL);
     let placement = Placement { subject: &subject, back: &event_url, done };
     serve_form(&context, actions, &word, form, placement).await
+}
+
+fn subject(event: &ScheduledLine) -> Markup {
+    html! {
+        p.subject {
+            a href=(url(&event.event_id)) { (event.event_id) } " " (badge(&event.state)) " " (event.contract)
+            " of " (event.aggregate) ", due " (timestamp(&event.due_at))
+        }
+    }
 }
 
 async fn find(context: &Context, id: &str) -> Result<Option<ScheduledLine>, ErrorPage> {
@@ -89,23 +98,39 @@ fn url(id: &str) -> String {
 }
 
 fn actions(who: &Principal, event: &ScheduledLine) -> Vec<Action> {
-    let target = Params::default().with("eventId", Some(&event.event_id));
-    // The page names the event, so the form has no field for it.
-    let action = |kind: ActionKind| Action {
-        fields: Vec::new(),
-        ..described::action(kind.descriptor(), who, &target)
-    };
-
-    let mut send_now =
-        Action { word: SEND_NOW, name: "Send now", ..action(ActionKind::SendScheduledNow) };
+    let id = &event.event_id;
+    let mut send_now = send_now(who, id);
     if let Some(reason) = why_not_sendable(event) {
         send_now.unavailable = Some(reason.to_owned());
     }
-    let cancel =
-        Action { word: CANCEL, name: "Cancel event", ..action(ActionKind::CancelScheduled) };
-
     let sensitivity = event.sensitivity.as_deref().unwrap_or("unknown");
-    vec![send_now, cancel, read_payload(who, Stage::Scheduled, &event.event_id, sensitivity)]
+    vec![send_now, cancel(who, id), read_payload(who, Stage::Scheduled, id, sensitivity)]
+}
+
+fn send_now(who: &Principal, id: &str) -> Action {
+    let confirmation = "The event is due now. A running relay moves it to the outbox.";
+    Action {
+        word: SEND_NOW,
+        name: "Send now",
+        confirmation,
+        ..action(who, id, ActionKind::SendScheduledNow)
+    }
+}
+
+fn cancel(who: &Principal, id: &str) -> Action {
+    let confirmation = "Cancelled the scheduled event.";
+    Action {
+        word: CANCEL,
+        name: "Cancel event",
+        confirmation,
+        ..action(who, id, ActionKind::CancelScheduled)
+    }
+}
+
+/// The page names the event, so the form has no field for it.
+fn action(who: &Principal, id: &str, kind: ActionKind) -> Action {
+    let target = Params::default().with("eventId", Some(id));
+    Action { fields: Vec::new(), ..described::action(kind.descriptor(), who, &target) }
 }
 
 fn why_not_sendable(event: &ScheduledLine) -> Option<&'static str> {

@@ -6,18 +6,22 @@
 //! changed since the operator saw it is left alone.
 
 use crate::api::Code;
+use crate::console::action::PREVIEWED;
 use crate::console::action::{
-    Action, FILTER, actions_on_selected_events, actions_on_selected_records, quoted,
+    Action, FILTER, actions_on_selected_events, actions_on_selected_records,
 };
+use crate::console::confirmation;
 use crate::console::context::{Context, Form, Params, segment};
-use crate::console::form::{confirmation, form_page, label_errors};
-use crate::console::page::{ErrorPage, badge, missing, page, prose, quantity};
+use crate::console::form::{form_page, label_errors, sheet};
+use crate::console::page::{ErrorPage, missing, page, prose, quantity};
 use crate::console::table::{MAX_SELECTED, PREFIX, aggregate_link, event_link, table};
 use crate::console::words::label;
 use crate::inbox::api::records::HeldLine;
 use crate::inbox::console::filters::RECORD_FILTER;
+use application_core::operator::actions::retry_warning;
+use application_core::shell;
 use axum::extract::Path;
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::Response;
 use domain_core::delivery::Disposition;
 use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
@@ -43,6 +47,9 @@ impl Row {
         format!("{}@{}", self.id, self.seen)
     }
 }
+
+/// What has become of a row, or why nothing has.
+type RowResult = Result<String, String>;
 
 /// The list that the rows were selected from.
 struct Source {
@@ -180,11 +187,8 @@ async fn handle(
     if is_bulk {
         action = as_bulk(action, source, &included);
     } else {
-        for target in &included {
-            action.command += &format!(" {}", quoted(target));
-        }
+        action.command = shell::with_ids(&action.command, &included);
     }
-
     if included.is_empty() && action.unavailable.is_none() {
         action.unavailable = Some(format!("it applies to none of the selected {}", source.noun));
     }
@@ -213,7 +217,7 @@ async fn handle(
         td.line.wrap { @if let Some(why) = &row.excluded { "Left out: " (why) "." } }
     } } };
     let body = html! {
-        (confirmation(&action, form, refused.as_ref(), &source.url, &subject))
+        (sheet(&action, form, refused.as_ref(), &source.url, &subject))
         h2 { "Selection" }
         (table("Selection", &html! { (source.head) th { "Note" } }, &body))
     };
@@ -229,7 +233,7 @@ fn as_bulk(action: Action, source: &Source, targets: &[String]) -> Action {
 
     Action {
         effect: format!(
-            "{} This creates a bulk action, which a second operator must approve before anything changes.",
+            "{} This creates a bulk action, which one operator must approve and a different one start.",
             action.effect
         ),
         approval: false,
@@ -246,7 +250,7 @@ async fn preview(context: &Context, action: &Action, form: &Form) -> Result<Resp
     let request = action.request(&form.params);
     context.post(&action.path, &form.key, &request).await?;
     let bulk = format!("/console/bulk/{}?{}", form.key, form.params.reasons());
-    Ok(Redirect::to(&bulk).into_response())
+    Ok(confirmation::redirect(&bulk, PREVIEWED))
 }
 
 /// The result for each row. Fails, having changed nothing, if the API rejects the form's own
@@ -256,8 +260,8 @@ async fn apply(
     action: &Action,
     form: &Form,
     rows: &[Row],
-) -> Result<Vec<Result<(), String>>, ErrorPage> {
-    let mut results: Vec<Result<(), String>> = Vec::new();
+) -> Result<Vec<RowResult>, ErrorPage> {
+    let mut results: Vec<RowResult> = Vec::new();
     for (index, row) in rows.iter().enumerate() {
         if let Some(why) = &row.excluded {
             results.push(Err(format!("Left out: {why}.")));
@@ -272,7 +276,7 @@ async fn apply(
         let path = format!("{}/{}/dispositions", action.path, segment(&row.id));
         let key = format!("{}.{index}", form.key);
         results.push(match context.post(&path, &key, &request).await {
-            Ok(_) => Ok(()),
+            Ok(outcome) => Ok(format!("{}{}", action.confirmation, retry_warning(&outcome))),
             Err(error) if is_about_form(&error) && results.iter().all(Result::is_err) => {
                 return Err(error);
             }
@@ -286,18 +290,18 @@ fn is_about_form(error: &ErrorPage) -> bool {
     error.0.status == 400 || error.0.code == Code::NO_APPROVAL.as_str()
 }
 
-fn report(source: &Source, rows: &[Row], results: &[Result<(), String>]) -> Markup {
+fn report(source: &Source, rows: &[Row], results: &[RowResult]) -> Markup {
     let applied = results.iter().filter(|result| result.is_ok()).count();
     let mut outcomes: Vec<_> = rows.iter().zip(results).collect();
     outcomes.sort_by_key(|(_, result)| result.is_ok());
     let body = html! { @for (row, result) in outcomes { tr {
         (row.cells)
-        td.line.wrap { @match result { Ok(()) => (badge("APPLIED")), Err(why) => (prose(why)) } }
+        td.line.wrap { @match result { Ok(text) | Err(text) => (prose(text)) } }
     } } };
 
     html! {
         p.subject.refused[applied < rows.len()] role="status" data-no-refresh {
-            "Applied to " (applied) " of " (quantity(&rows.len().to_string(), source.noun)) ". "
+            "Changed " (applied) " of " (quantity(&rows.len().to_string(), source.noun)) ". "
             a href=(source.url) { "Back to the list" }
         }
         (table("Results", &html! { (source.head) th { "Result" } }, &body))

@@ -3,6 +3,7 @@
 //! `path` is the collection that the rows belong to, and `command` lacks their ids.
 
 use crate::console::action::{Action, missing};
+use crate::inbox::console::record_actions;
 use application_core::operator::Principal;
 use domain_core::delivery::Disposition;
 use domain_core::inbox::Resume;
@@ -53,6 +54,7 @@ pub(crate) fn actions_on_selected_events(
             path: "/outbox".to_owned(),
             body: json!({ "disposition": disposition.as_str() }),
             command: format!("countersign events {word}"),
+            confirmation: super::event_actions::confirmation(disposition),
             ..Action::default()
         })
         .collect()
@@ -79,12 +81,13 @@ pub(crate) fn actions_on_selected_records(who: &Principal) -> Vec<Action> {
         word,
         name,
         effect: effect.to_owned(),
-        unavailable: missing(who, crate::inbox::console::record_actions::needed(how)),
+        unavailable: missing(who, record_actions::needed(how)),
         destructive: how == Resume::Skip,
         approval: how == Resume::Skip,
         path: "/inbox".to_owned(),
         body: json!({ "disposition": how.as_str() }),
         command: format!("countersign inbox {word}"),
+        confirmation: record_actions::confirmation(how),
         ..Action::default()
     };
     all.map(action).into()

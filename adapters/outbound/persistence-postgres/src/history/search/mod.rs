@@ -5,12 +5,16 @@
 //! events that are not indexed yet are scanned, so a search is complete whether or not the
 //! background job has run.
 
+mod compensations;
+
+use self::compensations::Links;
 use crate::PostgresStore;
 use crate::columns::Columns;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::history::ports::search::{
-    ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundEvent, FoundPage, TailBatch,
+    Compensations, ConsumerOutcome, ErasedEvents, EventQuery, EventSearch, FoundEvent, FoundPage,
+    TailBatch,
 };
 use application_core::inbox::ports::Consumer;
 use application_core::operator::ports::AuditCriteria;
@@ -23,12 +27,13 @@ use domain_core::audit::AuditRow;
 use domain_core::consumption::Consumption;
 use domain_core::delivery::State;
 use domain_core::envelope::Envelope;
-use domain_core::identity::SYSTEM_SCOPE;
+use domain_core::identity::{EventId, SYSTEM_SCOPE};
 use domain_core::inbox::Trouble;
 use domain_core::instant::DatabaseInstant;
 use domain_core::tail::{Poll, TailCursor};
 use serde_json::json;
 use sqlx::QueryBuilder;
+use std::collections::BTreeMap;
 
 /// Ranges of 960 positions that one transaction indexes.
 const INDEX_STEP: i32 = 25;
@@ -44,6 +49,36 @@ impl EventSearch for PostgresStore {
     async fn outcomes(&self, positions: &[i64]) -> Result<Vec<ConsumerOutcome>, StoreError> {
         let find = || sqlx::query(include_str!("outcomes.sql")).bind(positions);
         Ok(self.run_query(find).await?.each(outcome)?)
+    }
+
+    async fn compensations(&self, position: i64) -> Result<Compensations, StoreError> {
+        self.run(async |mut tx| {
+            let links = Links::read(&mut tx, &[position]).await?;
+            tx.commit().await.map(|()| links.of(position))
+        })
+        .await
+    }
+
+    async fn paused_aggregates(
+        &self,
+        keys: &[&str],
+    ) -> Result<BTreeMap<String, String>, StoreError> {
+        let find =
+            || sqlx::query(include_str!("../../operator/sql/paused_aggregates.sql")).bind(keys);
+        let heads: Vec<(String, String)> = self.run_query(find).await?.all()?;
+        let named = heads.into_iter().filter_map(|(key, head)| {
+            let head = Envelope::read(&head).ok()?;
+            Some((key, format!("{} {}", head.aggregate_type, head.aggregate_id)))
+        });
+        Ok(named.collect())
+    }
+
+    async fn event_at(&self, record: &HeldRecord) -> Result<Option<EventId>, StoreError> {
+        let find = || {
+            let find = sqlx::query(include_str!("event_at.sql"));
+            find.bind(&record.topic).bind(record.partition).bind(record.offset)
+        };
+        Ok(self.run_query(find).await?.first(|row| row.id("event_id"))?)
     }
 
     async fn erasures(&self, query: &EventQuery) -> Result<Vec<ErasedEvents>, StoreError> {
@@ -151,7 +186,23 @@ async fn search(mut tx: Tx, query: &EventQuery, page: PageRequest) -> Result<Fou
         .bind(i32::try_from(page.limit).unwrap_or(i32::MAX));
     let found = tx.fetch(find).await?;
     let found = found.row()?;
-    Ok(FoundPage { events: events(tx, found.get("positions")?).await?, next: found.get("next")? })
+    let mut positions: Vec<i64> = found.get("positions")?;
+    let mut links = Links::read(&mut tx, &positions).await?;
+
+    // Only a search by state or by event id can match one event of a pair without the other.
+    if query.state.is_none() && !names_an_event(&mut tx, query).await? {
+        positions.sort_unstable();
+        positions = links.restore_order(&mut tx, &positions).await?;
+        if page.newest_first {
+            positions.reverse();
+        }
+    }
+    Ok(FoundPage { events: events(tx, positions, &links).await?, next: found.get("next")? })
+}
+
+async fn names_an_event(tx: &mut Tx, query: &EventQuery) -> Result<bool> {
+    let find = sqlx::query("SELECT FROM countersign.outbox_event WHERE event_id = $1");
+    Ok(query.or_event_id && tx.exists(find.bind(&query.aggregate)).await?)
 }
 
 async fn start_tail(mut tx: Tx, query: &EventQuery, last: u32) -> Result<TailBatch> {
@@ -186,9 +237,10 @@ async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> R
     let matching = sqlx::query("SELECT countersign.matching_events($1, $2::jsonb)")
         .bind(&poll.positions[..passed])
         .bind(filter(query));
-    let matching = tx.scalar(matching).await?;
+    let matching: Vec<i64> = tx.scalar(matching).await?;
+    let links = Links::read(&mut tx, &matching).await?;
     Ok(TailBatch {
-        events: events(tx, matching).await?,
+        events: events(tx, matching, &links).await?,
         cursor,
         more: passed == usize::from(TAIL_BATCH),
     })
@@ -213,12 +265,12 @@ fn filter(query: &EventQuery) -> String {
     filter.to_string()
 }
 
-async fn events(tx: Tx, positions: Vec<i64>) -> Result<Vec<FoundEvent>> {
+async fn events(tx: Tx, positions: Vec<i64>, links: &Links) -> Result<Vec<FoundEvent>> {
     let read = sqlx::query(include_str!("events.sql")).bind(positions);
-    tx.fetch_and_commit(read).await?.each(event)
+    tx.fetch_and_commit(read).await?.each(|row| event(row, links))
 }
 
-fn event(row: Columns<'_>) -> Decoded<FoundEvent> {
+fn event(row: Columns<'_>, links: &Links) -> Decoded<FoundEvent> {
     // An event with a corrupt envelope must still be listed.
     let head = Envelope::read(row.text("head")?).ok();
     let text = |field: fn(&Envelope<'_>) -> String| head.as_ref().map(field).unwrap_or_default();
@@ -236,6 +288,7 @@ fn event(row: Columns<'_>) -> Decoded<FoundEvent> {
         aggregate_type: text(|head| head.aggregate_type.to_owned()),
         aggregate_id: text(|head| head.aggregate_id.to_string()),
         sequence: head.as_ref().map_or(0, |head| head.sequence.unsigned_abs()),
+        compensations: links.of(row.get("position")?),
     })
 }
 

@@ -8,21 +8,25 @@ WITH stalled AS MATERIALIZED (
       FROM countersign.live_relays() AS r, jsonb_array_elements(r.findings) AS finding
      WHERE finding ->> 'code' = 'CONSUMER_WAITS' GROUP BY 1
 )
-SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, p.unread, p.reported_at, h.stored, h.held, h.retrying,
+SELECT s.consumer_id, s.topic, s.group_id, s.cluster_id, s.topic_id, s.loss, pause.is_paused,
+       s.worker_contracts IS NOT NULL AS has_workers,
+       p.partitions, p.unread, p.reported_at, h.stored, h.held, h.retrying,
        CASE WHEN s.found_cluster_id IS NOT NULL THEN 'CLUSTER_CHANGED'
             WHEN p.truncated THEN 'LOG_TRUNCATED'
             WHEN stalled.reason IS NOT NULL THEN 'STALLED'
             WHEN p.live IS NOT TRUE THEN 'INACTIVE'
             WHEN p.reason IS NOT NULL THEN 'STALLED'
-            WHEN EXISTS (SELECT FROM countersign.inbox_pause u WHERE u.consumer_id = s.consumer_id AND u.resumed_at IS NULL)
-                THEN CASE WHEN p.paused THEN 'PAUSED' ELSE 'PAUSE_PENDING' END
+            WHEN pause.is_paused THEN CASE WHEN p.paused THEN 'PAUSED' ELSE 'PAUSE_PENDING' END
             ELSE 'ACTIVE' END AS state,
        coalesce(cause.reason, p.reason) AS reason,
        coalesce(to_json(CASE WHEN cause.reason IS NULL THEN p.stalls END), '[]')::text AS stalls
   FROM countersign.inbox_subscription s
   LEFT JOIN stalled ON stalled.consumer_id = s.consumer_id AND s.moved_to IS NULL
+ CROSS JOIN LATERAL (SELECT EXISTS (SELECT FROM countersign.inbox_pause u
+                                     WHERE u.consumer_id = s.consumer_id AND u.resumed_at IS NULL)) AS pause (is_paused)
  CROSS JOIN LATERAL (
         SELECT coalesce(sum(greatest(end_offset - next_offset - ahead.stored, 0)), 0)::bigint AS unread,
+               coalesce(max(i.partition) + 1, 0)::bigint AS partitions,
                bool_or(truncated) AS truncated,
                max(reported_at) > clock_timestamp() - interval '1 minute' AS live,
                (extract(epoch FROM max(reported_at)) * 1000000)::bigint AS reported_at,

@@ -1,0 +1,150 @@
+//! Compares a replay request with what the database knows, because a replay with a mistyped name
+//! would otherwise wait forever or match nothing.
+
+use crate::api::Api;
+use crate::api::problem::ApiError;
+use application_core::operator::ports::SubscriptionStatus;
+use application_core::operator::{Denial, Principal};
+use domain_core::topic::LogTopic;
+use library_operator_api::status::DeploymentStatus;
+use library_operator_api::wire::ReplayRequest;
+
+/// Returns the request with its topic and contract in the spelling that consumers use.
+pub(super) async fn checked(
+    api: &Api,
+    who: &Principal,
+    mut request: ReplayRequest,
+) -> Result<ReplayRequest, ApiError> {
+    check_ranges(&request)?;
+    let subscriptions = match api.subscriptions(who).await {
+        Ok(subscriptions) if !subscriptions.is_empty() => subscriptions,
+        Err(Denial::Store(error)) => return Err(error.into()),
+        // Either nothing is known, or the action itself is denied and audited.
+        _ => return Ok(request),
+    };
+
+    let own = Vec::from_iter(subscriptions.iter().filter(|one| one.consumer == request.consumer));
+    if own.is_empty() {
+        let names = listed(subscriptions.iter().map(|one| &one.consumer));
+        return Err(invalid("consumer", &format!("must be a consumer that has run: {names}")));
+    }
+
+    let deployment = DeploymentStatus::from(api.status.read(who, Vec::new()).await?);
+    request.topic = topic(&request.topic, &own, &deployment)?;
+    if let Some(subscription) = own.iter().find(|one| one.topic == request.topic) {
+        check_partition(request.partition, subscription, &deployment)?;
+    }
+    with_known_contract(request, &deployment)
+}
+
+fn check_ranges(request: &ReplayRequest) -> Result<(), ApiError> {
+    if request.contract.is_none() && request.payload_version.is_some() {
+        return Err(invalid("contract", "missing; a payload version requires it"));
+    }
+    if request.partition.is_none() && (request.begin, request.end) != (0, None) {
+        return Err(invalid(
+            "partition",
+            "missing; offsets belong to one partition, so they require it",
+        ));
+    }
+    if request.end.is_some_and(|end| end <= request.begin) {
+        return Err(invalid(
+            "end",
+            "must be greater than the start offset, because it is exclusive",
+        ));
+    }
+    Ok(())
+}
+
+/// The consumer's own topic, which a destination's name also stands for. Dead-letter topics are not
+/// stored, so a consumer of Kafka may have any other topic that no destination uses.
+fn topic(
+    typed: &str,
+    own: &[&SubscriptionStatus],
+    deployment: &DeploymentStatus,
+) -> Result<String, ApiError> {
+    let mut destinations = deployment.destinations.iter();
+    let destination = destinations.find(|one| one.name == typed || one.topic == typed);
+    let log = format!("@{}", destination.map_or(typed, |one| &one.name));
+    let spellings = [typed, &log, destination.map_or(typed, |one| &one.topic)];
+    if let Some(topic) = spellings.iter().find(|topic| own.iter().any(|one| one.topic == **topic)) {
+        return Ok((*topic).to_owned());
+    }
+
+    let is_log = |topic: &str| LogTopic::parse(topic).is_some();
+    if destination.is_some() || is_log(typed) || own.iter().all(|one| is_log(&one.topic)) {
+        let topics = listed(own.iter().map(|one| &one.topic));
+        return Err(invalid(
+            "topic",
+            &format!("must be a topic that the consumer reads: {topics}"),
+        ));
+    }
+    Ok(typed.to_owned())
+}
+
+fn check_partition(
+    partition: Option<i32>,
+    subscription: &SubscriptionStatus,
+    deployment: &DeploymentStatus,
+) -> Result<(), ApiError> {
+    let destinations = deployment.destinations.iter().filter(|one| one.topic == subscription.topic);
+    let count =
+        destinations.map(|one| one.partitions.into()).fold(subscription.partitions, u64::max);
+    if count > 0 && partition.is_some_and(|number| u64::from(number.unsigned_abs()) >= count) {
+        return Err(invalid("partition", &format!("must be from 0 to {}", count - 1)));
+    }
+    Ok(())
+}
+
+/// Splits `NAME.vN`, as lists print a contract. Only a destination's topic has known contracts.
+fn with_known_contract(
+    mut request: ReplayRequest,
+    deployment: &DeploymentStatus,
+) -> Result<ReplayRequest, ApiError> {
+    let Some(typed) = request.contract.clone() else {
+        return Ok(request);
+    };
+    let is_published = |name: &str| deployment.contracts.iter().any(|one| one.name == name);
+    if let Some((name, version)) = typed.rsplit_once(".v")
+        && let Ok(version) = version.parse()
+        && !is_published(&typed)
+        && request.payload_version.is_none_or(|given| given == version)
+    {
+        request.contract = Some(name.to_owned());
+        request.payload_version = Some(version);
+    }
+
+    let mut destinations = deployment.destinations.iter();
+    let Some(destination) = destinations
+        .find(|one| one.topic == request.topic || format!("@{}", one.name) == request.topic)
+    else {
+        return Ok(request);
+    };
+    let published =
+        || deployment.contracts.iter().filter(|one| one.destination == destination.name);
+    let versions =
+        Vec::from_iter(published().filter(|one| Some(&one.name) == request.contract.as_ref()));
+    if versions.is_empty() {
+        let names = listed(published().map(|one| &one.name));
+        return Err(invalid("contract", &format!("must be a contract of this topic: {names}")));
+    }
+    if request
+        .payload_version
+        .is_some_and(|wanted| versions.iter().all(|one| one.version != wanted))
+    {
+        let versions = listed(versions.iter().map(|one| one.version));
+        return Err(invalid("payloadVersion", &format!("must be a published version: {versions}")));
+    }
+    Ok(request)
+}
+
+fn invalid(member: &str, problem: &str) -> ApiError {
+    ApiError::invalid(format!("/{member}: {problem}"))
+}
+
+/// Joins sorted values, and omits repetitions.
+fn listed(values: impl Iterator<Item = impl ToString>) -> String {
+    let mut values = Vec::from_iter(values.map(|value| value.to_string()));
+    values.dedup();
+    values.join(", ")
+}

@@ -1,0 +1,28 @@
+//! Gives workers the headers and the body of a webhook request, so that the libraries read an event
+//! in one way.
+
+use crate::metadata;
+use application_core::inbox::ports::{Received, WorkerRequest};
+use library_http::header::HeaderMap;
+use serde_json::{Map, Value};
+
+/// `destination` is posted for a record that names none, and `forwarded` names the record headers to
+/// pass on.
+pub fn worker_request(event: &Received, destination: &str, forwarded: &[String]) -> WorkerRequest {
+    let mut metadata = HeaderMap::new();
+    metadata::add(&mut metadata, event, forwarded);
+
+    let own = [
+        ("webhook-id", Some(event.event_id.as_str())),
+        ("traceparent", event.record.headers.traceparent.as_deref()),
+        ("tracestate", event.record.headers.tracestate.as_deref()),
+    ];
+    let headers =
+        metadata.iter().map(|(name, value)| (name.as_str(), value.to_str().ok())).chain(own);
+    let headers: Map<_, _> =
+        headers.filter_map(|(name, value)| Some((name.to_owned(), value?.into()))).collect();
+    WorkerRequest {
+        headers: Value::Object(headers).to_string(),
+        body: event.envelope(destination).into_owned(),
+    }
+}

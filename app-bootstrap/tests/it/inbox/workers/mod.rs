@@ -1,0 +1,258 @@
+//! Subscriptions with `delivery = "worker"`. The libraries test their own loops.
+
+mod faults;
+mod requests;
+mod worker;
+
+use self::worker::{ERROR, Handling, PLACED, Worker, await_effects, subscribe};
+use super::external::Reader;
+use super::topics::fixture::{
+    Billing, await_row_count, await_subscription, query_column, run_audited,
+};
+use crate::app::{TestApp, eventually};
+use crate::receiver::append;
+use crate::status::await_status_problems;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use testkit::service::second_operator::{approve_erasure, operators, why};
+
+const QUICK_RETRIES: &str = "timeout = '1s'\nretry-schedule = ['100ms', '100ms']";
+
+fn is_of(event: &Value, aggregate: &str) -> bool {
+    event["aggregate"]["id"] == aggregate
+}
+
+/// The id of the only held record, once there is one.
+async fn await_held(app: &TestApp) -> String {
+    await_row_count(app, "inbox_stored_record WHERE is_held AND NOT released", 1).await;
+    app.run(&["inbox", "list"]).split(' ').next().unwrap().to_owned()
+}
+
+async fn await_reason(app: &TestApp, text: &str) {
+    eventually(text, async || app.run(&["subscriptions", "list"]).contains(text).then_some(()))
+        .await;
+}
+
+on_both_brokers!(applies_each_event_once_and_in_order);
+
+async fn applies_each_event_once_and_in_order(app: TestApp) {
+    subscribe(&app, "").await;
+    let _workers = [Worker::start(&app, 2), Worker::start(&app, 2)];
+    let _serving = app.serve_fast();
+    append(&app, "order", 200, 10).await;
+    await_effects(&app, 200).await;
+
+    await_subscription(&app, json!({ "workers": true, "lag": 0 })).await;
+    await_row_count(&app, "inbox_request", 0).await;
+    assert!(app.run(&["events", "history", "--aggregate", "order-1"]).contains("billing=APPLIED"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_handler_holds_only_its_key_and_its_error_is_an_audited_read() {
+    let app = super::log::app().await;
+    subscribe(&app, QUICK_RETRIES).await;
+    let is_fixed = Arc::new(AtomicBool::new(false));
+    let fixed = Arc::clone(&is_fixed);
+    let _worker =
+        Worker::with(&app, PLACED, 2, move |event| match event["aggregate"]["id"].as_str() {
+            Some("failing-0") if !fixed.load(Ordering::Relaxed) => Handling::Fail,
+            Some("rejected-0") => Handling::Reject,
+            _ => Handling::Commit,
+        });
+    let serving = app.serve_fast();
+    append(&app, "failing", 2, 1).await;
+    append(&app, "order", 5, 5).await;
+    let record = await_held(&app).await;
+    await_effects(&app, 5).await;
+
+    let attempts = run_audited(&app, &format!("inbox attempts {record}"));
+    assert_eq!(attempts.matches(ERROR).count(), 3, "{attempts}");
+    assert!(attempts.contains("  worker  "), "{attempts}");
+    assert!(!(app.run(&["inbox", "show", &record]) + &serving.log()).contains(ERROR));
+
+    is_fixed.store(true, Ordering::Relaxed);
+    run_audited(&app, &format!("inbox retry {record}"));
+    await_effects(&app, 7).await;
+
+    append(&app, "rejected", 1, 1).await;
+    let record = await_held(&app).await;
+    assert!(app.run(&["inbox", "list"]).contains("the worker's handler rejected the event"));
+    run_audited(&app, &format!("inbox skip {record} --approval CHG-1"));
+    await_subscription(&app, json!({ "lag": 0 })).await;
+    await_effects(&app, 7).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_that_overruns_cannot_commit_and_is_finally_held() {
+    let app = super::log::app().await;
+    subscribe(&app, "timeout = '1s'\nretry-schedule = ['100ms']").await;
+    let _worker = Worker::with(&app, PLACED, 4, |event| {
+        if is_of(event, "slow-0") {
+            Handling::CommitAfter(Duration::from_millis(1_500))
+        } else {
+            Handling::Commit
+        }
+    });
+    let _serving = app.serve_fast();
+    append(&app, "slow", 1, 1).await;
+    append(&app, "order", 10, 5).await;
+
+    await_held(&app).await;
+    assert!(app.run(&["inbox", "list"]).contains("did not finish within `timeout`"));
+    await_effects(&app, 10).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_a_busy_worker_is_no_failure() {
+    let app = super::log::app().await;
+    subscribe(&app, "timeout = '1s'\nretry-schedule = ['1h']").await;
+    let _worker =
+        Worker::with(&app, PLACED, 1, |_| Handling::CommitAfter(Duration::from_millis(200)));
+    let _serving = app.serve_fast();
+
+    // The last one waits for longer than the time limit, and than an offer lasts.
+    append(&app, "order", 15, 15).await;
+    await_effects(&app, 15).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_without_a_handler_wait_for_a_worker_that_has_one() {
+    let app = super::log::app().await;
+    subscribe(
+        &app,
+        "retry-schedule = ['1s', '1s', '1s', '1s', '1s', '1s', '1s', '1s', '1s', '1s', '1m']",
+    )
+    .await;
+    let _older = Worker::with(&app, "shop.order.noted", 1, |_| Handling::Commit);
+    let _serving = app.serve_fast();
+    await_row_count(&app, "inbox_partition", 1).await;
+    await_status_problems(&app, &[]).await;
+
+    let age = "UPDATE countersign.inbox_subscription SET workers_since = workers_since - interval '1 minute' RETURNING topic";
+    query_column(&app, age).await;
+    let status = await_status_problems(&app, &["WORKER_MISSING"]).await;
+    assert_eq!(status["problems"][0]["severity"], "ticket");
+    assert!(status["problems"][0]["text"].as_str().unwrap().contains(PLACED), "{status}");
+
+    append(&app, "order", 1, 1).await;
+    await_reason(&app, "no running worker has a handler").await;
+    await_status_problems(&app, &["CONSUMER_WAITS"]).await;
+
+    let _newer = Worker::start(&app, 1);
+    await_effects(&app, 1).await;
+    await_status_problems(&app, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_switch_from_a_webhook_keeps_the_position_and_a_replay_can_reprocess() {
+    let app = super::log::app().await;
+    let profile = app.path().join("countersign.toml");
+    let without_subscription = std::fs::read_to_string(&profile).unwrap();
+    let billing = Billing::subscribe(&app, "").await;
+    let serving = app.serve_fast();
+    append(&app, "posted", 3, 3).await;
+    billing.receives(3).await;
+    run_audited(&app, "subscriptions pause billing");
+    await_subscription(&app, json!({ "state": "PAUSED" })).await;
+    serving.stop().await;
+
+    std::fs::write(profile, without_subscription).unwrap();
+    subscribe(&app, "").await;
+    let (_serving, _worker) = (app.serve_fast(), Worker::start(&app, 2));
+    append(&app, "order", 2, 2).await;
+    await_subscription(&app, json!({ "state": "PAUSED", "workers": true, "lag": 2 })).await;
+    run_audited(&app, "subscriptions unpause billing");
+    await_effects(&app, 2).await;
+
+    run_audited(&app, "replay count billing --topic shop-events --reprocess --key again");
+    await_row_count(&app, "inbox_replay WHERE matched = 5", 1).await;
+    let action = application_core::operator::ports::OperatorAction::ReplayStep {
+        replay: "again".parse().unwrap(),
+        step: domain_core::bulk::BulkStep::Approve,
+    };
+    let request = application_core::operator::ActionRequest {
+        id: "approval".parse().unwrap(),
+        why: why(),
+        action,
+    };
+    let approver = application_core::operator::Principal::owner("grace".parse().unwrap());
+    operators(&app).act(&approver, request).await.unwrap();
+    run_audited(&app, "replay begin again");
+    await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
+    assert_eq!(query_column(&app, "SELECT event FROM public.effect").await.len(), 2 + 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_deletes_the_request_of_an_event_that_no_worker_has_claimed() {
+    let app = super::log::app().await;
+    subscribe(&app, "timeout = '1s'").await;
+    // A worker that is alive, but never has a free slot.
+    let alive = "INSERT INTO countersign.inbox_handler VALUES ('billing', '*', now() + interval '1 hour') RETURNING contract_id";
+    query_column(&app, alive).await;
+    let _serving = app.serve_fast();
+    append(&app, "order", 2, 2).await;
+    await_row_count(&app, "inbox_request", 2).await;
+
+    run_audited(&app, "events erase --aggregate order-0 --key erasure");
+    approve_erasure(&app, "erasure").await;
+    run_audited(&app, "erasures apply erasure --discard-undelivered");
+    let requested = "SELECT convert_from(body, 'UTF8')::json #>> '{aggregate,id}' FROM countersign.inbox_request";
+    assert_eq!(query_column(&app, requested).await, ["order-1"]);
+
+    let _worker = Worker::start(&app, 2);
+    await_subscription(&app, json!({ "lag": 0 })).await;
+    assert_eq!(query_column(&app, "SELECT aggregate FROM public.effect").await, ["order-1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_teams_records_arrive_with_their_forwarded_headers() {
+    let reader = Reader::new("").await;
+    let app = &reader.app;
+    let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
+    let webhook =
+        profile.lines().filter(|line| line.starts_with("url = ") || line.starts_with("secret = "));
+    webhook.for_each(|line| app.edit(line, ""));
+    app.edit("[subscriptions.billing]", "[subscriptions.billing]\ndelivery = 'worker'\nid = 'json:/n'\nforward-headers = ['X-Tenant']");
+    worker::create_effects(app).await;
+
+    let (_serving, _worker) = (app.serve_fast(), Worker::with(app, "*", 1, |_| Handling::Commit));
+    for _ in 0..2 {
+        reader.send(b"k", Some(br#"{"n": 7}"#), &[("X-Tenant", "acme")]).await;
+    }
+    await_effects(app, 1).await;
+    await_subscription(app, json!({ "lag": 0 })).await;
+    let seen =
+        "SELECT event || ' ' || (headers ->> 'countersign-header-x-tenant') FROM public.effect";
+    assert_eq!(query_column(app, seen).await, ["7 acme"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_delivers_to_workers_and_prints_each_event() {
+    let app = TestApp::new().await;
+    subscribe(&app, "").await;
+    let dev = app.spawn(&["dev", "--port", "0"], &[]);
+    dev.logged("waiting for events").await;
+    let _worker = Worker::start(&app, 1);
+    append(&app, "order", 1, 1).await;
+    await_effects(&app, 1).await;
+    dev.logged("subscription billing: delivered shop.order.placed v1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_profile_has_either_workers_or_the_settings_of_a_webhook() {
+    let app = TestApp::new().await;
+    let problems = || String::from_utf8(app.output(&["config", "check"]).stderr).unwrap();
+    subscribe(&app, "url = 'http://127.0.0.1:1/'\nbasic-auth = 'a:b'").await;
+    for key in ["url", "basic-auth"] {
+        assert!(
+            problems().contains(&format!("billing.{key}: applies only to a webhook")),
+            "{}",
+            problems()
+        );
+    }
+
+    app.edit("delivery = \"worker\"\nurl = 'http://127.0.0.1:1/'", "");
+    assert!(problems().contains("billing.url: missing"), "{}", problems());
+}

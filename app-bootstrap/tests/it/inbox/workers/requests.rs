@@ -1,0 +1,100 @@
+//! The request table's functions, with the test in the roles of both `serve` and a worker.
+
+use crate::app::TestApp;
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+
+struct Requests {
+    _app: TestApp,
+    database: PgConnection,
+}
+
+impl Requests {
+    async fn new() -> Self {
+        let app = TestApp::without_broker().await;
+        Self { database: app.connect().await, _app: app }
+    }
+
+    async fn text(&mut self, query: &str) -> Result<Option<String>, String> {
+        let value = sqlx::query_scalar(AssertSqlSafe(format!("SELECT ({query})::text")));
+        let result = value.fetch_one(&mut self.database).await;
+        result.map_err(|error| error.as_database_error().unwrap().code().unwrap().into_owned())
+    }
+
+    async fn run(&mut self, statements: &str) {
+        self.database.execute(AssertSqlSafe(statements)).await.unwrap();
+    }
+
+    async fn offer_in(&mut self, epoch: &str, event: &str) -> Result<Option<String>, String> {
+        self.text(&format!(
+            "(countersign.offer_requests('billing', 0, {epoch}, '15 s', '{{system}}', '{{{event}}}', '{{a.b}}', \
+             ARRAY[sha256('')], ARRAY[NULL::bytea], '{{\"{{}}\"}}', ARRAY['{{}}'::bytea]))[1]"
+        ))
+        .await
+    }
+
+    async fn offer(&mut self, event: &str) -> Option<String> {
+        self.offer_in("NULL", event).await.unwrap()
+    }
+
+    async fn claim(&mut self) -> Option<String> {
+        self.text("SELECT token FROM countersign.claim_requests('billing', '{a.b}', 1)")
+            .await
+            .unwrap()
+    }
+}
+
+#[tokio::test]
+async fn a_new_owner_adopts_a_request_and_maintenance_deletes_an_abandoned_one() {
+    let mut requests = Requests::new().await;
+    let token = requests.offer("e-1").await;
+    assert_eq!(requests.claim().await, token);
+    assert_eq!(requests.offer("e-1").await, token);
+    assert_eq!(requests.claim().await, None);
+
+    requests.offer("e-2").await;
+    let age = "UPDATE countersign.inbox_request SET expires_at = now() - interval '61 s' WHERE event_id = 'e-1'";
+    requests.run(&format!("{age}; SELECT countersign.maintain(false)")).await;
+    assert_eq!(
+        requests.text("SELECT event_id FROM countersign.inbox_request").await,
+        Ok(Some("e-2".to_owned()))
+    );
+}
+
+#[tokio::test]
+async fn a_handler_cannot_commit_an_event_that_was_skipped_meanwhile() {
+    let mut requests = Requests::new().await;
+    requests.offer("e-1").await;
+    let token = requests.claim().await.unwrap();
+    requests.run("INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'system', 'e-1', sha256(''))").await;
+    assert_eq!(
+        requests.text(&format!("countersign.finish_request('{token}')")).await,
+        Err("CS022".to_owned())
+    );
+}
+
+#[tokio::test]
+async fn nothing_is_offered_with_a_receipt_or_in_a_past_epoch_and_nothing_is_claimed_in_a_pause() {
+    let mut requests = Requests::new().await;
+    requests.run("DO $$ BEGIN PERFORM countersign.receive('billing', 'e-1', ''); END $$").await;
+    assert_eq!(requests.offer("e-1").await, None);
+    let recorded = requests.text("SELECT event_id FROM countersign.inbox_consumption").await;
+    assert_eq!(recorded, Ok(Some("e-1".to_owned())));
+    assert!(requests.offer_in("'past'", "e-2").await.is_err());
+
+    assert!(requests.offer("e-2").await.is_some());
+    requests.run("INSERT INTO countersign.inbox_pause (consumer_id) VALUES ('billing')").await;
+    assert_eq!(requests.claim().await, None);
+}
+
+#[tokio::test]
+async fn operators_and_readers_cannot_read_requests() {
+    let mut requests = Requests::new().await;
+    for role in ["operator", "reader"] {
+        requests.run(&format!("SET ROLE countersign_{role}")).await;
+        for source in ["inbox_request", "claim_requests('billing', '{*}', 1)"] {
+            let read = requests.text(&format!("SELECT body FROM countersign.{source}")).await;
+            assert_eq!(read, Err("42501".to_owned()), "{role} reads {source}");
+        }
+        requests.run("RESET ROLE").await;
+    }
+}

@@ -154,16 +154,19 @@ func (i Inbox) guarded(ctx context.Context, tx transaction, event Event, handler
 		err = tx.exec(ctx, closeGuard)
 	}
 
+	return isNew && err == nil, explainMisuse(ctx, err)
+}
+
+// explainMisuse wraps an error that shows that the handler ended or aborted its transaction.
+func explainMisuse(ctx context.Context, err error) error {
 	switch state := SQLState(err); {
-	case err == nil:
-		return isNew, nil
 	case state == "25P02":
-		return false, fmt.Errorf("%w (%w)", ErrTransactionAborted, err)
+		return fmt.Errorf("%w (%w)", ErrTransactionAborted, err)
 	case state == "42704" && strings.Contains(err.Error(), earlyCommit),
 		state == "34000" && strings.Contains(err.Error(), "countersign_guard"),
 		// database/sql also ends a transaction whose context is cancelled.
 		ctx.Err() == nil && (errors.Is(err, sql.ErrTxDone) || errors.Is(err, pgx.ErrTxClosed)):
-		return false, fmt.Errorf("%w (%w)", ErrTransactionEnded, err)
+		return fmt.Errorf("%w (%w)", ErrTransactionEnded, err)
 	}
-	return false, err
+	return err
 }

@@ -99,6 +99,17 @@ func (h Handlers[Tx]) apply(ctx context.Context, tx Tx, event Event) error {
 	return fmt.Errorf("%w for the contract %s; add one, or remove the contract from the subscription", ErrMissingHandler, event.Contract)
 }
 
+// contracts returns the names that have a handler, each once.
+func (h Handlers[Tx]) contracts() []string {
+	var names []string
+	for _, route := range h {
+		names = append(names, route.contract)
+	}
+
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 func (h Handlers[Tx]) index(contract string, version int) int {
 	return slices.IndexFunc(h, func(route Route[Tx]) bool { return route.contract == contract && route.version == version })
 }

@@ -169,10 +169,10 @@ func TestRecordsABatchOfTheNewestVersion(t *testing.T) {
 func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	sources := words(string(must(os.ReadFile("guide_test.go"))) + string(must(os.ReadFile("consumers_test.go"))) +
-		string(must(os.ReadFile("metadata_test.go"))))
+		string(must(os.ReadFile("metadata_test.go"))) + string(must(os.ReadFile("workerkill_test.go"))))
 	guide := string(must(os.ReadFile("../../../../docs/guides/go.md")))
 	examples := regexp.MustCompile("(?s)```go\n(.*?)\n```").FindAllStringSubmatch(guide, -1)
-	equal(t, len(examples), "17")
+	equal(t, len(examples), "18")
 	for _, example := range examples {
 		limit := 15
 		if strings.Contains(example[1], "process") { // The Kafka recipe is longer.

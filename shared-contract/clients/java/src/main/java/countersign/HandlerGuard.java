@@ -19,20 +19,30 @@ final class HandlerGuard {
     private HandlerGuard() {}
 
     static void open(Connection connection) throws SQLException {
+        open(connection, "");
+    }
+
+    /** {@code first} is empty or a statement with its semicolon, which is sent in the same round trip. */
+    static void open(Connection connection, String first) throws SQLException {
         try (var statement = connection.createStatement()) {
-            statement.execute("DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR"
+            statement.execute(first + "DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR"
                     + " SELECT pg_catalog.current_setting('" + MISSING_SETTING + "')");
         }
     }
 
     /** Allows the commit if the guarded transaction is still intact, and returns its id. */
     static long close(Connection connection) throws SQLException {
+        return close(connection, "");
+    }
+
+    /** {@code last} is empty or a statement, which is sent in the same round trip. */
+    static long close(Connection connection, String last) throws SQLException {
         if (Thread.currentThread().isInterrupted()) {
             throw new HandlerTransactionException(Reason.INTERRUPTED);
         }
 
         try (var statement = connection.createStatement()) {
-            statement.execute("CLOSE countersign_guard; SELECT pg_catalog.pg_current_xact_id()");
+            statement.execute("CLOSE countersign_guard; SELECT pg_catalog.pg_current_xact_id();" + last);
             statement.getMoreResults();
             var rows = statement.getResultSet();
             rows.next();

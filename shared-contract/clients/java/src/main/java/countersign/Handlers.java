@@ -3,6 +3,7 @@ package countersign;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import tools.jackson.databind.JsonNode;
@@ -69,10 +70,20 @@ public final class Handlers {
 
     /** A topic also has other consumers' contracts, whereas a subscription delivers only those that it lists. */
     boolean ignores(ReceivedEvent event) {
+        requireHandlers();
+        return event.isFromKafka() && namesContract(event.event()) && !hasContract(event.event().contract());
+    }
+
+    /** The names that have a handler, each once. */
+    List<String> contracts() {
+        requireHandlers();
+        return routes.keySet().stream().map(Key::contract).distinct().toList();
+    }
+
+    private void requireHandlers() {
         if (routes.isEmpty()) {
             throw new IllegalArgumentException("the set of handlers is empty; keep the result of `on`, which returns a copy");
         }
-        return event.isFromKafka() && namesContract(event.event()) && !hasContract(event.event().contract());
     }
 
     /** Calls the event's handler. */

@@ -57,9 +57,11 @@ final class Hint extends Exception {
         }
 
         boolean receives = statement.contains("countersign.receive");
-        String role = receives ? "countersign_consumer" : "countersign_business";
+        boolean claims = statement.contains("countersign.claim_requests");
+        String role = receives || claims ? "countersign_consumer" : "countersign_business";
         String migrate = "run `countersign migrate`"
-                + (receives ? ", with `--only receipts` if the database only receives events" : "");
+                + (receives ? ", with `--only receipts` if the database only receives events" : "")
+                + (claims ? "; a worker must connect to the database of `countersign serve`" : "");
 
         return switch (String.valueOf(state)) {
             case "3F000" -> "this database has no Countersign schema; check the database's name, and " + migrate;

@@ -7,11 +7,13 @@ import java.sql.SQLNonTransientConnectionException;
 import java.sql.SQLTransientConnectionException;
 import java.time.Duration;
 import java.time.ZoneOffset;
+import java.util.List;
 import java.util.Objects;
 import javax.sql.DataSource;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
 import org.postgresql.util.PSQLException;
+import tools.jackson.databind.JsonNode;
 
 /**
  * Deduplicates received events. It is immutable and thread-safe. With Spring, wrap it in a {@link SpringInbox}, and with
@@ -29,6 +31,10 @@ public final class Inbox {
     public interface Handler<E extends Exception> {
         /** Returns to commit, or throws to roll back. */
         void apply(Connection connection) throws SQLException, E;
+    }
+
+    private interface Dispatch {
+        void apply(Connection connection, ReceivedEvent event) throws SQLException;
     }
 
     /** The inbox of one consumer, which keeps receipts for 60 days. */
@@ -53,6 +59,20 @@ public final class Inbox {
      */
     public <E extends Exception> boolean handle(Connection connection, Event event, Handler<E> handler)
             throws SQLException, E {
+        Transactions.Work<Boolean> begin = open -> {
+            boolean isNew = receive(open, event);
+            if (isNew) {
+                HandlerGuard.open(open);
+            }
+            return isNew;
+        };
+        return transact(connection, begin, handler, HandlerGuard::close);
+    }
+
+    /** {@code begin} opens the guard, unless it returns false to skip the handler. {@code end} closes it. */
+    private static <E extends Exception> boolean transact(
+            Connection connection, Transactions.Work<Boolean> begin, Handler<E> handler, Transactions.Work<Long> end)
+            throws SQLException, E {
         if (Transactions.inSpringTransaction() || isInTransaction(connection)) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
         }
@@ -65,11 +85,10 @@ public final class Inbox {
 
         try (cleanup) {
             connection.setAutoCommit(false);
-            boolean applied = receive(connection, event);
+            boolean applied = begin.run(connection);
             if (applied) {
-                HandlerGuard.open(connection);
                 handler.apply(connection);
-                HandlerGuard.close(connection);
+                end.run(connection);
             }
             connection.commit();
             return applied;
@@ -87,6 +106,39 @@ public final class Inbox {
      */
     public boolean handle(Connection connection, ReceivedEvent event, Handlers handlers) throws SQLException {
         return !handlers.ignores(event) && handle(connection, event.event(), open -> handlers.apply(open, event));
+    }
+
+    /**
+     * Runs a worker for the subscription that this inbox names, which needs {@code delivery = "worker"}. It applies each
+     * event in a transaction of its own, up to {@code concurrency} at once, and retries after database errors. At the
+     * subscription's timeout, it closes a handler's connection and interrupts its thread.
+     *
+     * <p>Interrupt the calling thread to stop. This method then waits for the running handlers, and returns with the
+     * interrupt flag set. Handlers must write through the connection that they get; in Spring, use {@link SpringInbox#run}.
+     *
+     * @throws SQLException only if the database lacks the workers' functions, or the user may not call them
+     */
+    public void run(DataSource dataSource, Handlers handlers, int concurrency) throws SQLException {
+        run(dataSource, handlers.contracts(), handlers::apply, concurrency);
+    }
+
+    /** {@link #run(DataSource, Handlers, int)} with one handler for every contract. */
+    public void run(DataSource dataSource, Handlers.Handler<JsonNode> handler, int concurrency) throws SQLException {
+        Objects.requireNonNull(handler, "handler");
+        run(dataSource, List.of("*"), (connection, event) ->
+                handler.apply(connection, new TypedEvent<>(event, PayloadReader.DEFAULT.read(event.event(), JsonNode.class))), concurrency);
+    }
+
+    private void run(DataSource dataSource, List<String> contracts, Dispatch dispatch, int concurrency) throws SQLException {
+        new Worker(consumer, dataSource, contracts, concurrency, (request, event) -> {
+            try (Connection connection = dataSource.getConnection()) {
+                transact(connection, request::start, open -> dispatch.apply(open, event), request::finish);
+            }
+        }).run();
+    }
+
+    String consumer() {
+        return consumer;
     }
 
     private static boolean isInTransaction(Connection connection) throws SQLException {

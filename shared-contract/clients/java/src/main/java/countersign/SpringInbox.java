@@ -4,6 +4,7 @@ import countersign.HandlerTransactionException.Reason;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Objects;
+import java.util.function.Predicate;
 import javax.sql.DataSource;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
@@ -32,6 +33,9 @@ public final class SpringInbox {
         void apply() throws E;
     }
 
+    /** The statements around a handler, which differ between {@code handle} and a worker. */
+    private record Steps(Predicate<DataSource> isNew, Transactions.Work<?> openGuard, Transactions.Work<Long> closeGuard) {}
+
     /** Uses the transaction manager's default isolation level and timeout. */
     public SpringInbox(Inbox inbox, PlatformTransactionManager manager) {
         this(inbox, manager, TransactionDefinition.withDefaults());
@@ -55,13 +59,21 @@ public final class SpringInbox {
      * @throws HandlerTransactionException if a transaction is already active, or the handler interfered with its own
      */
     public <E extends Exception> boolean handle(Event event, Handler<E> handler) throws E {
+        Transactions.Work<Void> open = connection -> {
+            HandlerGuard.open(connection);
+            return null;
+        };
+        return transact(new Steps(dataSource -> inbox.receive(dataSource, event), open, HandlerGuard::close), handler);
+    }
+
+    private <E extends Exception> boolean transact(Steps steps, Handler<E> handler) throws E {
         if (TransactionSynchronizationManager.isActualTransactionActive()) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
         }
 
         TransactionStatus status = manager.getTransaction(definition);
         try {
-            boolean applied = apply(status, event, handler);
+            boolean applied = apply(status, steps, handler);
             manager.commit(status);
             return applied;
         } catch (Exception error) {
@@ -81,25 +93,37 @@ public final class SpringInbox {
      * @throws MissingHandlerException if the set has no handler for any other event
      */
     public boolean handle(ReceivedEvent event, Handlers handlers) {
-        Transactions.Work<Void> work = connection -> {
-            handlers.apply(connection, event);
-            return null;
-        };
-        return !handlers.ignores(event)
-                && handle(event.event(), () -> Spring.unchecked(holderOf(transactionDataSource()).getConnection(), work));
+        return !handlers.ignores(event) && handle(event.event(), () -> dispatch(event, handlers));
     }
 
-    private <E extends Exception> boolean apply(TransactionStatus status, Event event, Handler<E> handler) throws E {
+    /**
+     * {@link Inbox#run(DataSource, Handlers, int)} with each handler in a Spring transaction.
+     *
+     * @param dataSource the transaction manager's
+     */
+    public void run(DataSource dataSource, Handlers handlers, int concurrency) throws SQLException {
+        new Worker(inbox.consumer(), dataSource, handlers.contracts(), concurrency, (request, event) ->
+                transact(new Steps(source -> true, request::start, request::finish), () -> dispatch(event, handlers))).run();
+    }
+
+    private static void dispatch(ReceivedEvent event, Handlers handlers) {
+        Spring.unchecked(holderOf(transactionDataSource()).getConnection(), connection -> {
+            handlers.apply(connection, event);
+            return null;
+        });
+    }
+
+    private <E extends Exception> boolean apply(TransactionStatus status, Steps steps, Handler<E> handler) throws E {
         if (!status.isNewTransaction()) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
         }
 
         DataSource dataSource = transactionDataSource();
-        if (!inbox.receive(dataSource, event)) {
+        if (!steps.isNew.test(dataSource)) {
             return false;
         }
 
-        var transaction = new GuardedTransaction(status, dataSource);
+        var transaction = new GuardedTransaction(status, dataSource, steps);
         transaction.open();
         handler.apply();
         transaction.closeBeforeCommit();
@@ -134,11 +158,13 @@ public final class SpringInbox {
         private final TransactionStatus status;
         private final DataSource dataSource;
         private final Connection connection;
+        private final Steps steps;
         private long id;
 
-        GuardedTransaction(TransactionStatus status, DataSource dataSource) {
+        GuardedTransaction(TransactionStatus status, DataSource dataSource, Steps steps) {
             this.status = status;
             this.dataSource = dataSource;
+            this.steps = steps;
             connection = holder().getConnection();
         }
 
@@ -171,10 +197,7 @@ public final class SpringInbox {
                 }
             });
 
-            Spring.unchecked(null, none -> {
-                HandlerGuard.open(connection);
-                return null;
-            });
+            Spring.unchecked(null, none -> steps.openGuard.run(connection));
         }
 
         /** The guard stays open for the handler's before-commit callbacks, and for entity callbacks in the flush. */
@@ -186,7 +209,7 @@ public final class SpringInbox {
                     requireIntact();
                     status.flush();
                     requireIntact();
-                    id = Spring.unchecked(connection, HandlerGuard::close);
+                    id = Spring.unchecked(connection, steps.closeGuard);
                 }
             });
         }

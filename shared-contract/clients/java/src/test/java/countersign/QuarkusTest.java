@@ -67,7 +67,7 @@ class QuarkusTest {
             connection.commit();
         }
         database.jdbc.execute("""
-                CREATE TABLE shipments (id uuid PRIMARY KEY, event text CHECK (event <> 'rejected'), position serial,
+                CREATE TABLE shipments (id uuid PRIMARY KEY, event text CHECK (event <> 'rejected'), position serial, customer text,
                     parent text GENERATED ALWAYS AS (substring(event FROM 'orphan')) STORED REFERENCES orders);
                 CREATE FUNCTION pause() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
                     PERFORM pg_advisory_xact_lock(hashtext(NEW.event));
@@ -152,9 +152,9 @@ class QuarkusTest {
     @Test
     void appliesEveryEventOnceThroughAKillAndADatabaseRestart() throws Exception {
         List<String> ids = IntStream.range(0, 60).mapToObj("e-%02d"::formatted).toList();
-        List<String> good = ids.stream().map(id -> ConsumersTest.envelope(id, "a")).toList();
-        List<String> bad = List.of("not JSON", ConsumersTest.envelope("rejected", "a"), ConsumersTest.envelope("e-00", "other"),
-                ConsumersTest.envelope("orphan", "a"));
+        List<String> good = ids.stream().map(id -> envelope(id, "a")).toList();
+        List<String> bad = List.of("not JSON", envelope("rejected", "a"), envelope("e-00", "other"),
+                envelope("orphan", "a"));
         List<String> records = Stream.of(good.subList(0, 50), bad, good).flatMap(List::stream).toList();
 
         try (Connection first = pauseAfterWriting("e-20"); Connection second = pauseAfterWriting("e-40")) {
@@ -179,8 +179,15 @@ class QuarkusTest {
 
         assertEquals(ids, column(RECEIPTS));
         assertEquals(column(RECEIPTS), column(SHIPMENTS));
+        assertEquals(List.of("Ada"), column("SELECT DISTINCT customer FROM shipments"));
         assertEquals(bad, deadLetters());
         awaitRetries("53"); // the orphan
+    }
+
+    private static String envelope(String id, String aggregate) {
+        return """
+                {"eventId": "%s", "contractId": "shop.order.placed", "payloadVersion": 1, "aggregate": {"id": "%s"},
+                 "payload": {"customer": "Ada", "total": "19.90"}}""".formatted(id, aggregate);
     }
 
     /** The event's handler waits between its write and its commit for as long as this connection holds its lock. */

@@ -30,7 +30,7 @@ public class FailingDeliveries {
     @Path("after-service")
     public void afterService() throws IOException {
         inbox.handle(EVENT, () -> {
-            shipments.ship(EVENT);
+            shipments.ship(EVENT.id(), "Ada");
             throw new IOException("declined");
         });
     }
@@ -40,7 +40,7 @@ public class FailingDeliveries {
     @Transactional
     public void inTransaction() throws SQLException {
         try (var connection = dataSource.getConnection()) {
-            PLAIN.handle(connection, EVENT, open -> shipments.ship(EVENT));
+            PLAIN.handle(connection, EVENT, open -> shipments.ship(EVENT.id(), "Ada"));
         }
     }
 

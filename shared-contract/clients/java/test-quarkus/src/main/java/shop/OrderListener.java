@@ -2,7 +2,8 @@ package shop;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import countersign.Event;
+import countersign.EventType;
+import countersign.Handlers;
 import countersign.Inbox;
 import countersign.JtaInbox;
 import countersign.KafkaEvents;
@@ -27,13 +28,19 @@ class OrderListener {
 
     private final int parentWaitSeconds = 3;
 
+    record Placed(String customer, String total) {}
+
+    static final EventType<Placed> ORDER_PLACED = new EventType<>("shop.order.placed", Placed.class, 1);
+
+    final Handlers handlers = new Handlers().on(ORDER_PLACED, (connection, event) ->
+            shipments.ship(event.id(), event.payload().customer()));
+
     @Channel("dead-letters")
     MutinyEmitter<ProducerRecord<byte[], byte[]>> deadLetters;
 
     private void process(ConsumerRecord<byte[], byte[]> record, String source, boolean parentMayArrive) {
         try {
-            Event event = KafkaEvents.from(record);
-            inbox.handle(event, () -> shipments.ship(event));
+            inbox.handle(KafkaEvents.received(record), handlers);
         } catch (Exception error) {
             if (!Inbox.isPermanentFailure(error) || parentMayArrive && "23503".equals(Inbox.sqlState(error))) {
                 throw error;

@@ -13,4 +13,5 @@ public class Shipment extends PanacheEntityBase {
     @Id
     public UUID id = UUID.randomUUID();
     public String event;
+    public String customer;
 }

@@ -1,6 +1,5 @@
 package shop;
 
-import countersign.Event;
 import jakarta.inject.Singleton;
 import jakarta.transaction.Transactional;
 
@@ -8,9 +7,10 @@ import jakarta.transaction.Transactional;
 @Singleton
 class Shipments {
     @Transactional
-    void ship(Event event) {
+    void ship(String eventId, String customer) {
         var shipment = new Shipment();
-        shipment.event = event.id();
+        shipment.event = eventId;
+        shipment.customer = customer;
         shipment.persist();
     }
 }

@@ -1,0 +1,51 @@
+package countersign
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// RunOptions are a worker's settings.
+type RunOptions struct {
+	// The most handlers that run at once: 8 if zero, and never more than the pool has connections.
+	Concurrency int
+}
+
+// PgxPool is a *pgxpool.Pool. Naming that type would add its dependencies to every user's module.
+type PgxPool interface {
+	Query(ctx context.Context, statement string, arguments ...any) (pgx.Rows, error)
+	Reset() // A single connection lacks this method.
+}
+
+// Run is a worker for the subscription that Consumer names, which needs delivery = "worker". It applies each event in a
+// transaction of its own, and retries after database errors. An error or a panic in a handler fails that attempt. The
+// handler's context ends at the subscription's timeout, after which its transaction cannot commit.
+//
+// Once ctx is cancelled, Run waits for the running handlers and returns nil. It returns an error only for invalid
+// arguments, and if the database lacks the workers' functions or the privilege to call them.
+func (i Inbox) Run(ctx context.Context, pool PgxPool, handlers Handlers[pgx.Tx], options RunOptions) error {
+	if err := handlers.check(); err != nil {
+		return err
+	}
+	return worker[pgx.Tx]{i.Consumer, pgxWorkerPool{pool}, handlers.contracts(), handlers.apply}.run(ctx, options)
+}
+
+// RunSQL is [Inbox.Run] for database/sql.
+func (i Inbox) RunSQL(ctx context.Context, db *sql.DB, handlers Handlers[*sql.Tx], options RunOptions) error {
+	if err := handlers.check(); err != nil {
+		return err
+	}
+	return worker[*sql.Tx]{i.Consumer, sqlWorkerPool{db}, handlers.contracts(), handlers.apply}.run(ctx, options)
+}
+
+// RunFunc is [Inbox.Run] with one handler for every contract.
+func (i Inbox) RunFunc(ctx context.Context, pool PgxPool, handler func(context.Context, pgx.Tx, Event) error, options RunOptions) error {
+	return worker[pgx.Tx]{i.Consumer, pgxWorkerPool{pool}, []string{"*"}, handler}.run(ctx, options)
+}
+
+// RunFuncSQL is [Inbox.RunFunc] for database/sql.
+func (i Inbox) RunFuncSQL(ctx context.Context, db *sql.DB, handler func(context.Context, *sql.Tx, Event) error, options RunOptions) error {
+	return worker[*sql.Tx]{i.Consumer, sqlWorkerPool{db}, []string{"*"}, handler}.run(ctx, options)
+}

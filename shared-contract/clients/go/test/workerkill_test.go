@@ -42,7 +42,8 @@ func TestWorkerAppliesEveryEventOnceThroughAKill(t *testing.T) {
 		timeout = "3s"
 		retry-schedule = ["100ms", "100ms", "1s", "1s"]`)
 	d.write("contracts/shop.order.placed.v1.toml", "aggregate = 'order'\ndestination = 'shop'")
-	d.write("contracts/shop.order.placed.v1.schema.json", `{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object"}`)
+	d.write("contracts/shop.order.placed.v1.schema.json", `{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object",
+		"properties": {"customer": {"type": "string"}, "total": {"type": "string"}, "lines": {"type": "null"}}, "additionalProperties": false}`)
 	succeed(t, d.command("countersign", "contracts", "publish"))
 
 	// While the test holds the lock, handlers wait between their write of a total of 10 and their commit.

@@ -96,15 +96,16 @@ class WorkerKillTest {
 
     private static void appendEvents(Database database) throws Exception {
         Files.writeString(database.contracts.resolve("shop.order.placed.v1.toml"), "aggregate = 'order'\ndestination = 'shop'");
-        Files.writeString(database.contracts.resolve("shop.order.placed.v1.schema.json"),
-                "{\"$schema\": \"https://json-schema.org/draft/2020-12/schema\", \"type\": \"object\"}");
+        Files.writeString(database.contracts.resolve("shop.order.placed.v1.schema.json"), """
+                {"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object", "additionalProperties": false,
+                 "properties": {"customer": {"type": "string"}, "total": {"type": "string"}, "lines": {"type": "null"}}}""");
         Database.succeed(database.command("contracts publish"));
 
         var outbox = new Outbox(database.contracts);
         try (Connection connection = database.pool.getConnection()) {
             connection.setAutoCommit(false);
             for (int index = 0; index < 400; index++) {
-                outbox.append(connection, ORDER_PLACED, "order-" + index % 20, new Placed("Ada", new BigDecimal(index / 20 + 1), List.of()));
+                outbox.append(connection, ORDER_PLACED, "order-" + index % 20, new Placed("Ada", new BigDecimal(index / 20 + 1), null));
             }
             connection.commit();
         }

@@ -19,12 +19,13 @@ from uuid import UUID
 from ._contracts import ContractMismatch, check_published, check_published_async, contract_text, contracts_directory
 from ._event import Event, InboxError, MalformedEvent
 from ._event_type import EventType
+from ._failures import is_permanent_failure
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
 from ._handlers import AsyncHandlers, Handlers, InvalidPayload, MissingHandler
 from ._hints import (
     NOT_JSON, OTHER_RULE, UNDECLARED_RULES, Hint, payload_hint, unknown_contract_hint, unknown_option_finding, with_note,
 )
-from ._inbox import IdentityCollision, Inbox, TooOld, is_permanent_failure
+from ._inbox import IdentityCollision, Inbox, TooOld
 from ._lost_numbers import reject_lost_numbers
 from ._metadata import inherited_options, request_id, trace_context
 from ._misuse import TransactionWarning

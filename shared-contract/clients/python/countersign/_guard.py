@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from copy import copy
 from inspect import iscoroutinefunction
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._savepoints import watch_django, watch_session
 from ._transactions import _adapt, _is, _is_psycopg, _require_postgresql, sqlstate
@@ -17,6 +17,7 @@ _EARLY_COMMIT = "countersign: a handler must not commit its transaction"
 _DECLARE = (
     f"DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('{_EARLY_COMMIT}')")
 _CLOSE = "CLOSE countersign_guard"
+_IF_GUARDED = " WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'countersign_guard')"
 # The SQLSTATE and text of an early COMMIT's error, and of CLOSE's error in another transaction.
 _ENDINGS = ("42704", _EARLY_COMMIT), ("34000", "countersign_guard")
 
@@ -47,6 +48,29 @@ class TransactionAborted(RuntimeError):
     """The handler caught an error that had aborted its transaction. Nothing was committed."""
 
 
+class Steps(NamedTuple):
+    """A SELECT without parameters for each end of the transaction. `last` has no effect in any other transaction."""
+
+    first: str = ""
+    last: str = ""
+
+    def opening(self) -> list[str]:
+        return [_DECLARE, self.first] if self.first else [_DECLARE]
+
+    def closing(self) -> list[str]:
+        return [self.last + _IF_GUARDED, _CLOSE] if self.last else [_CLOSE]
+
+    def opening_message(self) -> str:
+        """`opening` in one round trip, for a driver that can send several statements at once."""
+        return "; ".join(self.opening())
+
+    def closing_message(self) -> str:
+        return f"{_CLOSE}; {self.last}" if self.last else _CLOSE
+
+
+_NO_STEPS = Steps()
+
+
 def pin_session(handle: Any) -> Any:
     """Returns a copy of a scoped session that has the current session in every scope, or any other handle as it is."""
     if _is(handle, "sqlalchemy.orm", "scoped_session") or _is(handle, "sqlalchemy.ext.asyncio", "async_scoped_session"):
@@ -57,25 +81,25 @@ def pin_session(handle: Any) -> Any:
     return handle
 
 
-def run_guarded(handle: Any, body: Callable[[], bool]) -> bool:
+def run_guarded(handle: Any, body: Callable[[], bool], steps: Steps = _NO_STEPS) -> bool:
     """Runs `body` in a new transaction, and returns its result only if that transaction has committed."""
-    with _explain_failure(), _transaction(handle):
+    with _explain_failure(), _transaction(handle, steps):
         return body()
 
 
-async def run_guarded_async(handle: Any, body: Callable[[], Awaitable[bool]]) -> bool:
+async def run_guarded_async(handle: Any, body: Callable[[], Awaitable[bool]], steps: Steps = _NO_STEPS) -> bool:
     """`run_guarded` for asynchronous handles."""
     if _is(handle, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         handle = handle()
     if _is(handle, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection"):
         from sqlalchemy.util import await_only
 
-        return bool(await handle.run_sync(run_guarded, lambda: await_only(body())))
+        return bool(await handle.run_sync(run_guarded, lambda: await_only(body()), steps))
 
     if hasattr(handle, "is_in_transaction"):
-        transaction = _asyncpg(handle)
+        transaction = _asyncpg(handle, steps)
     elif _is_psycopg(handle) and iscoroutinefunction(handle.commit):
-        transaction = _psycopg_async(handle)
+        transaction = _psycopg_async(handle, steps)
     else:
         raise TypeError(
             f"{type(handle).__name__} is not an asynchronous connection: pass a SQLAlchemy AsyncSession or"
@@ -87,15 +111,15 @@ async def run_guarded_async(handle: Any, body: Callable[[], Awaitable[bool]]) ->
             return await body()
 
 
-def _transaction(handle: Any) -> AbstractContextManager[None]:
+def _transaction(handle: Any, steps: Steps) -> AbstractContextManager[None]:
     if _is(handle, "sqlalchemy.orm", "scoped_session"):
         handle = handle()
     if _is(handle, "sqlalchemy.orm", "Session") or _is(handle, "sqlalchemy", "Connection"):
-        return _sqlalchemy(handle)
+        return _sqlalchemy(handle, steps)
     if hasattr(handle, "in_atomic_block"):
-        return _django(handle)
+        return _django(handle, steps)
     if hasattr(handle, "get_transaction_status") or (_is_psycopg(handle) and not iscoroutinefunction(handle.commit)):
-        return _psycopg(handle)
+        return _psycopg(handle, steps)
 
     raise TypeError(
         f"{type(handle).__name__} is not a synchronous connection: pass Django's connection, a SQLAlchemy Session or"
@@ -117,14 +141,18 @@ def _explain_failure() -> Iterator[None]:
         raise
 
 
-@contextmanager
-def _django(connection: Any) -> Iterator[None]:
-    from django.db import transaction
-
+def prepare_django(connection: Any) -> None:
+    """Rejects another database, and discards a lost connection, which Django does by itself only between requests."""
     _require_postgresql(connection.vendor)
     if not connection.in_atomic_block and connection.connection is not None and connection.connection.closed:
-        connection.close()  # outside a request, Django never replaces a lost connection by itself
+        connection.close()
 
+
+@contextmanager
+def _django(connection: Any, steps: Steps) -> Iterator[None]:
+    from django.db import transaction
+
+    prepare_django(connection)
     autocommit, blocks = connection.get_autocommit(), connection.atomic_blocks
     # As with atomic(durable=True), a TestCase's own transaction does not count.
     in_test_case = blocks and all(block._from_testcase for block in blocks)
@@ -132,18 +160,18 @@ def _django(connection: Any) -> Iterator[None]:
         raise AlreadyInTransaction(_IN_TRANSACTION)
 
     with transaction.atomic(using=connection.alias):
-        _execute(connection, _DECLARE)
+        _execute(connection, *steps.opening())
         with watch_django(connection) as savepoints:
             yield
         if savepoints.has_lost_writes:
             raise TransactionAborted(_LOST_WRITES)
         if connection.needs_rollback:
             raise TransactionAborted(_ABORTED)
-        _execute(connection, _CLOSE)
+        _execute(connection, *steps.closing())
 
 
 @contextmanager
-def _sqlalchemy(handle: Any) -> Iterator[None]:
+def _sqlalchemy(handle: Any, steps: Steps) -> Iterator[None]:
     from sqlalchemy import Connection
 
     is_session = not isinstance(handle, Connection)
@@ -156,7 +184,8 @@ def _sqlalchemy(handle: Any) -> Iterator[None]:
         with handle.begin() as transaction:  # the block rejects statements after the handler's commit() or rollback()
             adapted = _adapt(handle, appends=False)  # rejects autocommit and other databases
             connection = handle.connection() if is_session else handle
-            connection.exec_driver_sql(_DECLARE)
+            for statement in steps.opening():
+                connection.exec_driver_sql(statement)
             with watch_session(handle) if is_session else nullcontext() as savepoints:
                 yield
 
@@ -168,22 +197,23 @@ def _sqlalchemy(handle: Any) -> Iterator[None]:
             if is_session:
                 handle.flush()
                 adapted.mark_for_rollback()  # fails the commit if a before_commit hook aborts the transaction
-            connection.exec_driver_sql(_CLOSE)
+            for statement in steps.closing():
+                connection.exec_driver_sql(statement)
     finally:
         handle.rollback()  # a Connection is unusable until then if the handler's commit() has failed
 
 
 @contextmanager
-def _psycopg(connection: Any) -> Iterator[None]:
+def _psycopg(connection: Any, steps: Steps) -> Iterator[None]:
     """For psycopg 2 and 3. Without autocommit, writes after the handler's rollback() can still be rolled back."""
     if _is_busy(connection):
         raise AlreadyInTransaction(_IN_TRANSACTION)
 
     autocommit, connection.autocommit = connection.autocommit, False
     try:
-        _execute(connection, _DECLARE)
+        _send(connection, steps.opening(), steps.opening_message())
         yield
-        _execute(connection, _CLOSE)
+        _send(connection, steps.closing(), steps.closing_message())
         connection.commit()
     finally:
         with suppress(Exception):  # the connection may be lost
@@ -192,20 +222,22 @@ def _psycopg(connection: Any) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def _psycopg_async(connection: Any) -> AsyncIterator[None]:
+async def _psycopg_async(connection: Any, steps: Steps) -> AsyncIterator[None]:
     if _is_busy(connection):
         raise AlreadyInTransaction(_IN_TRANSACTION)
     autocommit = connection.autocommit
     await connection.set_autocommit(False)
 
     try:
-        await connection.execute(_DECLARE)
+        for statement in steps.opening() if connection.pgconn.pipeline_status else [steps.opening_message()]:
+            await connection.execute(statement, prepare=False)
         yield
         if connection.pgconn.pipeline_status:  # it takes only single statements, and commit() reports their errors
-            await connection.execute(_CLOSE)
+            for statement in steps.closing():
+                await connection.execute(statement)
             await connection.commit()
         else:  # one message, so that a task which the handler left running cannot abort the transaction in between
-            await connection.execute(f"{_CLOSE}; COMMIT", prepare=False)
+            await connection.execute(f"{steps.closing_message()}; COMMIT", prepare=False)
     finally:
         with suppress(Exception):
             await connection.rollback()
@@ -213,13 +245,13 @@ async def _psycopg_async(connection: Any) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def _asyncpg(connection: Any) -> AsyncIterator[None]:
+async def _asyncpg(connection: Any, steps: Steps) -> AsyncIterator[None]:
     if connection.is_in_transaction():
         raise AlreadyInTransaction(_IN_TRANSACTION)
     async with connection.transaction():
-        await connection.execute(_DECLARE)
+        await connection.execute(steps.opening_message())
         yield
-        await connection.execute(_CLOSE)
+        await connection.execute(steps.closing_message())
 
 
 def _is_busy(connection: Any) -> bool:
@@ -227,6 +259,17 @@ def _is_busy(connection: Any) -> bool:
     return connection.info.transaction_status in (1, 2, 3)
 
 
-def _execute(connection: Any, sql: str) -> None:
+def _send(connection: Any, statements: list[str], message: str) -> None:
+    """Sends the statements as one message, unless psycopg 3 is in pipeline mode."""
+    if not _is_psycopg(connection):
+        _execute(connection, message)
+    elif len(statements) == 1 or connection.pgconn.pipeline_status:
+        _execute(connection, *statements)
+    else:
+        connection.execute(message, prepare=False)
+
+
+def _execute(connection: Any, *statements: str) -> None:
     with connection.cursor() as cursor:
-        cursor.execute(sql)
+        for statement in statements:
+            cursor.execute(statement)

@@ -41,10 +41,13 @@ def setup_hint(state: str | None, statement: str) -> str | None:
         return None  # it needs the schema's owner, and not a role
 
     receives = "countersign.receive" in statement
-    role = "countersign_consumer" if receives else "countersign_business"
+    claims = "countersign.claim_requests" in statement
+    role = "countersign_consumer" if receives or claims else "countersign_business"
     migrate = "run `countersign migrate`"
     if receives:
         migrate += ", with `--only receipts` if the database only receives events"
+    if claims:
+        migrate += "; a worker must connect to the database of `countersign serve`"
 
     match state:
         case "3F000":

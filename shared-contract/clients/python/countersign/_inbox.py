@@ -1,7 +1,10 @@
 """Deduplicates received events in the consumer's own transaction."""
 
+import asyncio
 import re
+import threading
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -10,7 +13,8 @@ from ._fence import fenced
 from ._guard import pin_session, run_guarded, run_guarded_async
 from ._handlers import AsyncHandlers, Handlers, HandlerSet
 from ._returned_work import finish, finish_async
-from ._transactions import AsyncHandle, Handle, detail, is_statement_error, run, run_async, sqlstate, to_boolean
+from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate, to_boolean
+from ._worker import AsyncWorker, ThreadWorker
 
 _Sync = TypeVar("_Sync", bound=Handle)
 _Async = TypeVar("_Async", bound=AsyncHandle)
@@ -25,25 +29,6 @@ class IdentityCollision(InboxError):
 
 class TooOld(InboxError):
     """The event is older than the inbox's retention, so it may already have been applied."""
-
-
-def is_permanent_failure(error: BaseException) -> bool:
-    """Whether an error from parsing or handling an event means that it can never be applied.
-
-    That is so for an `InboxError`, when PostgreSQL rejected a statement's data (SQLSTATE class 22 or 23), and for text
-    that it cannot store. Dead-letter such an event, and retry after any other error, such as a failed login.
-    """
-    if isinstance(error, InboxError):
-        return True
-    if is_statement_error(error):
-        return str(sqlstate(error)).startswith(("22", "23"))
-
-    while error.__cause__:
-        error = error.__cause__
-    # The drivers reject an unpaired surrogate, and psycopg a NUL, before the server can.
-    if isinstance(error, UnicodeEncodeError):
-        return error.reason == "surrogates not allowed"
-    return "cannot contain NUL (0x00)" in str(error)
 
 
 class Inbox:
@@ -95,6 +80,29 @@ class Inbox:
             return is_new
 
         return await run_guarded_async(connection, apply)
+
+    def run(
+        self, connect: Callable[[], AbstractContextManager[_Sync]],
+        handler: Callable[[_Sync, Event], object] | Handlers[_Sync], *,
+        concurrency: int = 8, stop: threading.Event | None = None,
+    ) -> None:
+        """Runs a worker for the subscription that has this inbox's name, with up to `concurrency` handlers in threads.
+
+        `connect` lends a connection to the database of `countersign serve`, as `pool.connection`, `engine.connect` and
+        a `sessionmaker` do. The connection and `handler` are as for `handle`.
+
+        It returns once `stop` is set and each running handler has ended or passed its deadline. It logs database errors
+        and tries again, but raises if the database lacks the schema or its user lacks the role.
+        """
+        ThreadWorker(self._consumer, connect, handler, concurrency).run(stop or threading.Event())
+
+    async def run_async(
+        self, connect: Callable[[], AbstractAsyncContextManager[_Async]],
+        handler: Callable[[_Async, Event], Awaitable[object]] | AsyncHandlers[_Async], *,
+        concurrency: int = 8, stop: asyncio.Event | None = None,
+    ) -> None:
+        """`run` with tasks, on the connections of `handle_async`. Cancelling it also waits for the running handlers."""
+        await AsyncWorker(self._consumer, connect, handler, concurrency).run(stop or asyncio.Event())
 
     def receive(self, connection: Handle, event: Event) -> bool:
         """Records the event in the transaction. Returns True if you must apply it, and False for a duplicate.

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Lints, type-checks and tests the client. The tests create their own databases and topics, and run the `countersign`
-# binary from target/debug, or else from PATH. `test.sh extended` runs the rest: packaging, Next.js, and what needs Node.js 22.
+# binary from target/debug, or else from PATH. `test.sh extended` runs the rest: packaging, Next.js, workers on each
+# framework, and what needs Node.js 22.
 set -eu
 cd "$(dirname "$0")"
 : "${COUNTERSIGN_TEST_POSTGRES_URL:?names a PostgreSQL 16 where databases may be created}"
@@ -38,7 +39,7 @@ if [ "${1-}" = extended ]; then
     (tsc -p test-node22 && eslint --max-warnings 0 test-node22 test-next) &
     lint=$!
     PATH="$node22/bin:$PATH" node --test --test-concurrency=1 test-node22/*.test.ts || status=$?
-    node --test --test-concurrency=1 dist/test/packaging.test.js dist/test/next-build.js || status=$?
+    node --test --test-concurrency=1 dist/test/packaging.test.js dist/test/next-build.js dist/test/worker-extended.js || status=$?
 else
     eslint --max-warnings 0 src test &
     lint=$!

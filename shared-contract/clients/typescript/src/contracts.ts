@@ -91,7 +91,7 @@ export async function checkPublished(database: object, hashes: Record<string, st
   };
 
   try {
-    await runGuarded(database, read, () => Promise.resolve(true));
+    await runGuarded(database, read);
   } catch (error) {
     if (!(error instanceof AlreadyInTransaction)) {
       throw error;

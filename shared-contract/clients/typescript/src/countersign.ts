@@ -26,6 +26,7 @@ export * from "./inbox-errors.js";
 export * from "./inbox.js";
 export * from "./record-metadata.js";
 export { type Handle, sqlstate } from "./transactions.js";
+export type { RunOptions } from "./worker.js";
 
 const APPEND: Call = {
   expression: `countersign.append($1::text, $2::text, $3::text, $4::text::bigint, $5::text::integer, $6::text::integer,

@@ -14,6 +14,7 @@ import { diagnostics, type Handle, has, type Transaction, transactionOf } from "
 const EARLY_COMMIT = "countersign: a handler must not commit its transaction";
 const DECLARE = `DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('${EARLY_COMMIT}')`;
 const CLOSE = "CLOSE countersign_guard";
+const IF_GUARDED = " WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'countersign_guard')";
 /** The errors of postgres.js 4, Knex and Kysely for a statement after their own commit or rollback method. */
 const ENDED_IN_FRAMEWORK = /^TRANSACTION_ROLLED_BACK|Transaction query already complete|^Transaction is in an unknown state/;
 /** In a simple query, the two times are equal only if that query began the transaction. */
@@ -60,18 +61,23 @@ interface PgPool {
   connect(): Promise<PgClient & Record<"on" | "off", (event: "error", listener: () => void) => unknown> & { release(destroy: boolean): void }>;
 }
 
-/**
- * Runs `body` in a new transaction, and returns its result only if that transaction has committed.
- *
- * `isCommitted` looks for the body's writes from a later transaction. It is called if the body returned true.
- * `ambient` takes the place of the framework's own way to run a transaction.
- */
+interface GuardOptions {
+  /** Takes the place of the framework's own way to run a transaction. */
+  ambient?: Begin;
+  /** Looks for the body's writes from a later transaction. It is called if the body returned true. */
+  isCommitted?: (later: Transaction) => Promise<boolean>;
+  /** A SELECT without parameters for each end of the transaction. `last` has no effect in any other transaction. */
+  steps?: { first: string; last: string };
+}
+
+/** Runs `body` in a new transaction, and returns its result only if that transaction has committed. */
 export async function runGuarded(
-  database: object, body: (tx: Handle) => Promise<boolean>, isCommitted: (later: Transaction) => Promise<boolean>, ambient?: Begin,
+  database: object, body: (tx: Handle) => Promise<boolean>, { ambient, isCommitted, steps }: GuardOptions = {},
 ): Promise<boolean> {
   const own = await frameworkOf(database); // rejects an open transaction
   const framework = ambient ?? own;
   const begin = framework ?? ((work: Body) => pgTransaction(database, work));
+  const [opening, closing] = guardStatements(steps, !framework);
   let wrote: boolean | undefined;
   let failure: { error: unknown } | undefined;
   let [hasBegun, hasEnded] = [false, false];
@@ -82,9 +88,11 @@ export async function runGuarded(
       hasBegun = true;
       try {
         const tx = fence.enclose(unfenced, database);
-        await transactionOf(tx).query(DECLARE, []);
+        for (const statement of opening) {
+          await transactionOf(tx).query(statement, []);
+        }
         const result = await body(tx);
-        await closeGuard(tx, fence);
+        await closeGuard(tx, fence, closing);
         wrote = result;
       } catch (error) {
         failure = { error: explain(error) };
@@ -114,7 +122,7 @@ export async function runGuarded(
 
   // A statement that the handler did not await, or an ORM's hook, can still fail between CLOSE and COMMIT. The server
   // then answers COMMIT with ROLLBACK, which most frameworks neither report nor expose.
-  if (wrote && framework) {
+  if (wrote && framework && isCommitted) {
     await framework(async (later) => {
       if (!(await isCommitted(transactionOf(later)))) {
         throw new TransactionAborted();
@@ -124,7 +132,31 @@ export async function runGuarded(
   return wrote;
 }
 
-async function closeGuard(tx: Handle, fence: Fence): Promise<void> {
+/** Runs `use` without a guard: in autocommit on a pool of pg, and otherwise in a transaction of its own. */
+export async function runAlone(database: object, ambient: Begin | undefined, use: (transaction: Transaction) => Promise<string>): Promise<string> {
+  const own = await frameworkOf(database);
+  const framework = ambient ?? own;
+  if (!framework) {
+    const pool = database as { query(text: string, values: unknown[]): Promise<{ rows: unknown[] }> };
+    return use({ query: async (text, values) => (await pool.query(text, values)).rows });
+  }
+
+  let result = "";
+  await framework(async (tx) => {
+    result = await use({ ...transactionOf(tx), probe: false });
+  });
+  return result;
+}
+
+/** The messages before and after the body. Only pg is sure to accept several statements in one. */
+function guardStatements(steps: GuardOptions["steps"], isPg: boolean): [string[], string[]] {
+  if (!steps) {
+    return [[DECLARE], [CLOSE]];
+  }
+  return isPg ? [[`${DECLARE}; ${steps.first}`], [`${CLOSE}; ${steps.last}`]] : [[DECLARE, steps.first], [steps.last + IF_GUARDED, CLOSE]];
+}
+
+async function closeGuard(tx: Handle, fence: Fence, statements: string[]): Promise<void> {
   let transaction: Transaction;
   try {
     transaction = transactionOf(tx); // again, because an ended transaction's connection may now have another handler's guard
@@ -133,7 +165,10 @@ async function closeGuard(tx: Handle, fence: Fence): Promise<void> {
   }
 
   await transaction.flush?.();
-  await fence.finish(transaction, CLOSE);
+  for (const statement of statements.slice(0, -1)) {
+    await transaction.query(statement, []);
+  }
+  await fence.finish(transaction, statements.at(-1)!);
 }
 
 function explain(error: unknown): unknown {

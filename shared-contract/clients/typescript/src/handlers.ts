@@ -4,7 +4,9 @@ import { MAX_FINDINGS } from "./bounds.js";
 import { contractName, type EventType, isEventType, type NoInfer } from "./event-type.js";
 import { InvalidPayload, MissingHandler } from "./inbox-errors.js";
 import type { ReceivedEvent } from "./inbox.js";
+import { runHandler } from "./returned-work.js";
 import { place } from "./schema.js";
+import type { Handle } from "./transactions.js";
 
 /** A received event whose payload is the output of its event type's schema. */
 export interface TypedEvent<Payload> extends ReceivedEvent {
@@ -42,6 +44,10 @@ export class HandlerSet<Tx> {
       throw new TypeError("the set of handlers is empty; pass a list such as [on(OrderPlaced, bill)]");
     }
     routes.forEach((route) => this.#add(route));
+  }
+
+  get contracts(): string[] {
+    return [...this.#routes.keys()];
   }
 
   /** A topic also has other consumers' contracts, whereas a subscription delivers only those that it lists. */
@@ -97,6 +103,12 @@ export class HandlerSet<Tx> {
     }
     return route;
   }
+}
+
+/** Calls the event's handler in the transaction, and finishes the work that it returns. */
+export async function dispatch<Tx>(handlers: Handler<Tx> | HandlerSet<Tx>, tx: Handle, event: ReceivedEvent): Promise<void> {
+  const bound = handlers instanceof HandlerSet ? await handlers.bind(event) : (tx: Tx) => handlers(tx, event);
+  await runHandler(tx, bound as (tx: Handle) => unknown);
 }
 
 function isList<Tx>(handlers: Handlers<Tx>): handlers is readonly Route<Tx>[] {

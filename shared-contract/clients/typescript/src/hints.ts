@@ -36,8 +36,10 @@ export function setupHint(state: string | undefined, statement: string): string 
   }
 
   const receives = /countersign\.(try_)?receive/.test(statement);
-  const role = receives ? "countersign_consumer" : "countersign_business";
-  const migrate = `run \`countersign migrate\`${receives ? ", with `--only receipts` if the database only receives events" : ""}`;
+  const claims = statement.includes("countersign.claim_requests");
+  const role = receives || claims ? "countersign_consumer" : "countersign_business";
+  const migrate = `run \`countersign migrate\`${receives ? ", with `--only receipts` if the database only receives events" : ""}`
+    + (claims ? "; a worker must connect to the database of `countersign serve`" : "");
 
   switch (state) {
     case "3F000":

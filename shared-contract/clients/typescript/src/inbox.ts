@@ -3,12 +3,12 @@
 import { types } from "node:util";
 import { ambientTransactions } from "./ambient.js";
 import { connectionErrors, runGuarded, type TransactionOf } from "./guard.js";
-import { type Handler, type Handlers, HandlerSet } from "./handlers.js";
+import { dispatch, type Handler, type Handlers, HandlerSet } from "./handlers.js";
 import { bodyHint, withHint } from "./hints.js";
 import { IdentityCollision, InboxError, MalformedEvent, TooOld } from "./inbox-errors.js";
 import { memberText, parseExact } from "./json.js";
-import { runHandler } from "./returned-work.js";
 import { type Call, diagnostics, evaluate, type Handle, invoke, toBoolean, type Transaction, transactionOf } from "./transactions.js";
+import { type RunOptions, Worker } from "./worker.js";
 
 /**
  * Whether an error from parsing or handling an event means that the event can never be applied, and should be dead-lettered.
@@ -99,14 +99,33 @@ export class Inbox {
     const apply = async (tx: Handle): Promise<boolean> => {
       const isNew = await this.receive(tx, event);
       if (isNew) {
-        const bound = handlers instanceof HandlerSet ? await handlers.bind(event) : (tx: TransactionOf<Database>) => handlers(tx, event);
-        await runHandler(tx, bound as (tx: Handle) => unknown);
+        await dispatch(handlers, tx, event);
       }
       return isNew;
     };
     const key = [this.#consumer, event.tenantId ?? "", event.id];
     const hasReceipt = async (later: Transaction): Promise<boolean> => toBoolean(await evaluate(later, HAS_RECEIPT, key));
-    return runGuarded(database, apply, hasReceipt, await ambientTransactions(database));
+    return runGuarded(database, apply, { isCommitted: hasReceipt, ambient: await ambientTransactions(database) });
+  }
+
+  /**
+   * Runs a worker for the subscription that has this inbox's name.
+   *
+   * `database` is a pool of pg or a framework's root object, on the database of `countersign serve`. `handler` is as for `handle`.
+   *
+   * The promise resolves once `signal` is aborted and each running handler has ended or passed its deadline. The worker
+   * logs database errors and tries again, but rejects if the database lacks the schema or its user lacks the role.
+   */
+  async run<Database extends object>(
+    database: Database, handler: Handler<TransactionOf<Database>> | Handlers<TransactionOf<Database>>, options: RunOptions = {},
+  ): Promise<void> {
+    const handlers = typeof handler === "function" ? handler : new HandlerSet(handler);
+    await new Worker(this.#consumer, database, options, {
+      contracts: handlers instanceof HandlerSet ? handlers.contracts : ["*"],
+      parse: fromWebhook,
+      apply: (tx, event) => dispatch(handlers, tx, event),
+      isPermanentFailure,
+    }).run();
   }
 
   /**

@@ -56,7 +56,7 @@ export const FRAMEWORKS: Record<string, (url: string) => Framework> = {
   },
   "Drizzle on postgres.js 3": (url) => {
     const sql = oldPostgres(url);
-    return useDrizzle(drizzlePostgresJs(sql), () => sql.end());
+    return useDrizzle(drizzlePostgresJs(sql), () => sql.end({ timeout: 1 }));
   },
   "Knex": useKnex,
   "Kysely": useKysely,
@@ -128,7 +128,7 @@ function usePostgresJs(sql: postgres.Sql): Framework {
   });
   return {
     pool: sql,
-    close: () => sql.end(),
+    close: () => sql.end({ timeout: 1 }), // after a lost connection, version 3 would wait for ever
     transaction: (body) => sql.begin((tx) => body(work(tx))),
     handle: (event, body) => inbox.handle(sql, event, (tx) => body(work(tx))),
     async example() {

@@ -29,9 +29,6 @@ const (
 	ending      = ".schema.json"
 )
 
-// What encoding/json writes for a part of a character; a replacement character that was there it writes as it is.
-var cut = regexp.MustCompile(`(^|[^\\])(\\\\)*\\ufffd`)
-
 var versioned = regexp.MustCompile(`^(.+)\.v(\d{1,9})$`)
 
 // Unsequenced, given as an event's sequence, leaves the order to the outbox.
@@ -306,7 +303,7 @@ func (o *Outbox) judge(event pgx.NamedArgs, payload any) rejection {
 		if lost := findLoss(pointer); lost != nil {
 			return rejection{findings: []string{"payload" + schema.pointer(lost.path) + ": " + lost.problem}}
 		}
-		if cut.Match(text) {
+		if hasReplacedBytes(text) {
 			return rejection{findings: []string{"payload: contains invalid UTF-8; check for a string truncated mid-character"}}
 		}
 	}

@@ -1,6 +1,7 @@
 package countersign
 
 import (
+	"bytes"
 	"cmp"
 	"encoding"
 	"encoding/json"
@@ -26,6 +27,23 @@ func addressable(payload any) any {
 	pointer := reflect.New(value.Type())
 	pointer.Elem().Set(value)
 	return pointer.Interface()
+}
+
+// hasReplacedBytes reports whether encoding/json met invalid UTF-8, which it writes as the escape \ufffd. It writes a
+// real replacement character unescaped.
+func hasReplacedBytes(text []byte) bool {
+	for {
+		before, after, found := bytes.Cut(text, []byte(`\ufffd`))
+		if !found {
+			return false
+		}
+
+		// After an odd number of backslashes, the match starts with the second half of an escaped backslash.
+		if backslashes := len(before) - len(bytes.TrimRight(before, `\`)); backslashes%2 == 0 {
+			return true
+		}
+		text = after
+	}
 }
 
 // loss is a value that encoding/json writes without its data or without its marshaler.

@@ -14,8 +14,8 @@ use crate::{cargo, ports, run, variables};
 pub(crate) struct Bench {
     /// The benchmark, as its crate calls it: live, outbox, journal, …
     name: String,
-    /// Measure others beside ours: Debezium for live and outbox, Watermill and pg-boss for the
-    /// inbox.
+    /// Measure others beside ours: Debezium for live and outbox, Watermill, pg-boss and River
+    /// for the inbox.
     #[arg(long)]
     peers: bool,
     /// Measure this `countersign` binary, such as a release's.

@@ -1,11 +1,12 @@
 //! Webhook delivery through `countersign serve`, to a receiver that takes 200 ms, from a topic of
 //! three partitions. `cargo xtask bench inbox` runs it together with the benchmark of Rust
-//! handlers. `--https` or `--brokers` runs only the cases of that module.
+//! handlers. `--https`, `--brokers` or `--workers` runs only the cases of that module.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
 mod brokers;
 mod https;
+mod workers;
 
 use app::{TestApp, eventually};
 use receiver::{Receiver, append};
@@ -32,6 +33,13 @@ async fn main() {
     let has = |flag: &str| std::env::args().any(|argument| argument == flag);
     let quick = has("--quick");
     let mut report = Report::default();
+
+    if has("--workers") || has("--peers") && !(has("--brokers") || has("--https")) {
+        workers::measure(&mut report, if quick { 1 } else { 3 }).await;
+    }
+    if has("--workers") {
+        return report.write("workers");
+    }
 
     if !has("--brokers") {
         https::measure(&mut report, if quick { 5 } else { 500 }).await;

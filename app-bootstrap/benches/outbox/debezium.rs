@@ -1,8 +1,8 @@
 //! Debezium with its outbox router under Kafka Connect, on the five-column table that its users
 //! have.
 //!
-//! Invariant: documents of the same size on the same server and broker, with settings for
-//! throughput. A first backlog warms the worker up; a second one is inserted while the connector is
+//! Invariant: documents of the same size on the same server and broker, with the [`Tuning`] that
+//! suits the load. A first backlog warms the worker up; a second one is inserted while the connector is
 //! stopped, and timed by the topic's end offsets once the connector resumes.
 
 use crate::setup::{
@@ -23,6 +23,15 @@ pub(crate) struct Worker {
     pub(crate) pid: u32,
 }
 
+/// What the connector's two waits are set for.
+#[derive(Clone, Copy)]
+pub(crate) enum Tuning {
+    /// Kafka's default `linger.ms`, and a short poll.
+    Steady,
+    Throughput,
+    Latency,
+}
+
 pub(crate) struct Peer {
     pub(crate) rate: f64,
     pub(crate) resident_mib: f64,
@@ -33,6 +42,7 @@ pub(crate) struct Pipeline<'w> {
     worker: &'w Worker,
     pub(crate) database: BenchDatabase,
     pub(crate) topic: Topic,
+    topology: Topology,
     path: String,
 }
 
@@ -46,11 +56,17 @@ impl<'w> Pipeline<'w> {
         // A slot is made in a transaction of its own.
         let slot = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
         database.run(slot).await;
-        let connector =
-            json!({ "name": name, "config": settings(&database, &topic.name, topology) });
+        let config = settings(&database, &topic.name, topology, Tuning::Throughput);
+        let connector = json!({ "name": name, "config": config });
         worker.request("POST", "/connectors", &connector.to_string()).await;
         let path = format!("/connectors/{name}");
-        Self { worker, database, topic, path }
+        Self { worker, database, topic, topology, path }
+    }
+
+    /// Changes the settings of the stopped connector.
+    pub(crate) async fn tune(&self, tuning: Tuning) {
+        let config = settings(&self.database, &self.topic.name, self.topology, tuning);
+        self.worker.request("PUT", &format!("{}/config", self.path), &config.to_string()).await;
     }
 
     /// Does nothing if the connector is running.
@@ -167,13 +183,18 @@ impl Worker {
     }
 }
 
-fn settings(database: &BenchDatabase, topic: &str, topology: Topology) -> Value {
+fn settings(database: &BenchDatabase, topic: &str, topology: Topology, tuning: Tuning) -> Value {
     let url = database.publisher_url(topology);
     let (_, rest) = url.split_once("://").expect("a URL");
     let (login, location) = rest.rsplit_once('@').expect("a URL with a password");
     let (user, password) = login.split_once(':').expect("a URL with a password");
     let (server, _) = location.split_once('/').expect("a URL with a database");
     let (host, port) = server.split_once(':').unwrap_or((server, "5432"));
+    let (linger_ms, poll_interval_ms) = match tuning {
+        Tuning::Steady => ("5", "10"),
+        Tuning::Throughput => ("20", "10"),
+        Tuning::Latency => ("0", "1"),
+    };
 
     json!({
         "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
@@ -192,8 +213,8 @@ fn settings(database: &BenchDatabase, topic: &str, topology: Topology) -> Value 
         "table.include.list": "public.outbox",
         "max.batch.size": "16384",
         "max.queue.size": "65536",
-        "poll.interval.ms": "10",
-        "producer.override.linger.ms": "20",
+        "poll.interval.ms": poll_interval_ms,
+        "producer.override.linger.ms": linger_ms,
         "producer.override.batch.size": "1000000",
         "producer.override.buffer.memory": "134217728",
         "key.converter": "org.apache.kafka.connect.storage.StringConverter",

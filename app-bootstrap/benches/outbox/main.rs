@@ -77,7 +77,7 @@ impl Sizes {
             topology: Topology::LOCAL,
             relays: 1,
             stored: 0,
-            length: Length::Full,
+            length: Length::Turns(5),
             baseline: None,
         };
         let mut arguments = std::env::args().skip(1);
@@ -106,6 +106,7 @@ impl Sizes {
                     sizes.topology.round_trip = Duration::from_millis(number().into())
                 }
                 "--short" => sizes.length = Length::Short,
+                "--turns" => sizes.length = Length::Turns(number()),
                 "--relays" => sizes.relays = number(),
                 "--stored" => sizes.stored = number(),
                 "--quick" => {

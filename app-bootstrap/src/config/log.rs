@@ -15,10 +15,11 @@ use std::collections::BTreeSet;
 const TABLES: [&str; 7] =
     ["postgres", "relay", "retention", "backlog", "metrics", "operators", "nats"];
 const DESTINATION_KEYS: [&str; 4] = ["broker", "record-bytes", "unvalidated-payloads", "format"];
-const SUBSCRIPTION_KEYS: [&str; 15] = [
+const SUBSCRIPTION_KEYS: [&str; 16] = [
     "destination",
     "contracts",
     "start",
+    "delivery",
     "url",
     "allow-http",
     "ca",
@@ -209,7 +210,7 @@ mod tests {
             }));
         assert_eq!(
             accepted.join(" "),
-            "broker format unvalidated-payloads record-bytes destination start contracts url \
+            "broker format unvalidated-payloads record-bytes destination start contracts delivery url \
              allow-http ca certificate key secret concurrency rate-limit timeout retry-schedule \
              headers basic-auth"
         );

@@ -38,6 +38,12 @@ enum Fault {
     Rename,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    Webhook,
+    Worker,
+}
+
 struct Run {
     /// Dropped before the app, which owns their logs.
     processes: Vec<Serving>,
@@ -55,18 +61,23 @@ mod release_tier {
     /// `COUNTERSIGN_FAULT_SECONDS` and `COUNTERSIGN_FAULT_SEED` choose a longer or another run.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_production_log_accounts_for_every_event() {
-        super::run(RunSettings::from_environment()).await;
+        super::run(RunSettings::from_environment(), super::Delivery::Webhook).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_production_log_with_workers_accounts_for_every_event() {
+        super::run(RunSettings::from_environment(), super::Delivery::Worker).await;
     }
 }
 
-async fn run(settings: RunSettings) {
+async fn run(settings: RunSettings, delivery: Delivery) {
     use Fault::{
         CrashDatabase, Erase, Freeze, Kill, Pause, Rename, Replay, RestartDatabase, Retention,
         StallReceiver,
     };
 
     println!("COUNTERSIGN_FAULT_SEED={}", settings.seed);
-    let mut run = Run::start(Random(settings.seed)).await;
+    let mut run = Run::start(Random(settings.seed), delivery).await;
     let is_writing = Arc::new(AtomicBool::new(true));
     let writers = Vec::from_iter((0..WRITERS).map(|number| {
         tokio::spawn(write(run.app.url.clone(), number, run.random.branch(), is_writing.clone()))
@@ -102,7 +113,7 @@ async fn run(settings: RunSettings) {
 }
 
 impl Run {
-    async fn start(random: Random) -> Self {
+    async fn start(random: Random, delivery: Delivery) -> Self {
         let mut database = Server::start("postgres", &[]);
         let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
         let app = TestApp::on(database.url().await, brokers).await;
@@ -116,6 +127,9 @@ impl Run {
         .await;
         fail_at_random(&billing, Random(random.0));
         use_production(&app).await;
+        if delivery == Delivery::Worker {
+            billing.switch_to_workers(&app);
+        }
 
         let processes = vec![app.serve_fast(), app.serve_fast()];
         let started = "SELECT consumer_id FROM countersign.inbox_filter";

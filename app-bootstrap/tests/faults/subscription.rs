@@ -41,6 +41,8 @@ enum Setup {
     Default,
     /// A dead-letter topic, and a memory budget that one record exceeds.
     SmallBudget,
+    /// `delivery = "worker"`.
+    Workers,
 }
 
 struct SubscriptionFaultRun {
@@ -85,6 +87,7 @@ mod release_tier {
         accounts_for_every_record_of_seeds_7_to_11_with_a_small_budget: 7..=11, SmallBudget;
         accounts_for_every_record_of_seeds_12_to_16_with_a_small_budget: 12..=16, SmallBudget;
         accounts_for_every_record_of_seeds_17_to_21_with_a_small_budget: 17..=21, SmallBudget;
+        accounts_for_every_record_of_seeds_2_to_4_with_workers: 2..=4, Workers;
     }
 }
 
@@ -92,7 +95,7 @@ async fn run(seed: u64, setup: Setup) {
     println!("COUNTERSIGN_FAULT_SEED={seed}");
     let mut fault_run = SubscriptionFaultRun::with_late_topic(seed, setup).await;
     // With a dead-letter topic, no record is held that could be erased.
-    let last = if setup == Setup::Default { "erase" } else { "stall" };
+    let last = if setup == Setup::SmallBudget { "stall" } else { "erase" };
     for action in fault_run.random.shuffled(["kill", "truncate", "replay", last]) {
         fault_run.write(15, None).await;
         match action {
@@ -127,6 +130,10 @@ impl SubscriptionFaultRun {
         if setup == Setup::SmallBudget {
             app.edit("[kafka]", "[kafka]\nconsumer-memory = 1024");
             app.edit(SETTINGS, &format!("{SETTINGS}\ndead-letter-topic = '{dead_letters}'"));
+        }
+
+        if setup == Setup::Workers {
+            billing.switch_to_workers(&app);
         }
 
         std::fs::remove_dir_all(app.path().join("messaging")).unwrap();

@@ -5,7 +5,7 @@
 use super::BackgroundJobs;
 use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
 use crate::health::{About, Finding, Job, Role};
-use crate::relay::fast_polls::{FastPolls, TICK};
+use crate::relay::{APPENDING_JOB_TICK, FastPolls};
 use crate::signal::Signal;
 use crate::store::StoreError;
 use crate::watchdog::Liveness;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The most latency that the queue adds to a row of an idle table.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
 /// The shortest pause after a release, in which the next batch forms.
-const BUSY_INTERVAL: Duration = Duration::from_millis(15);
+const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 /// While no table is adopted, or after a failure.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,8 +45,8 @@ impl BackgroundJobs {
                     appended.raise();
                     polls.record_event(started);
 
-                    // Each release starts one of the relay's cycles, so it keeps the relay's pace.
-                    let rest_of_tick = TICK.saturating_sub(took).max(BUSY_INTERVAL);
+                    // Each release starts one of the relay's cycles, so this pause paces both.
+                    let rest_of_tick = APPENDING_JOB_TICK.saturating_sub(took).max(BUSY_INTERVAL);
                     if rows < RELEASE_BATCH { rest_of_tick } else { Duration::ZERO }
                 }
                 None => {

@@ -1,21 +1,27 @@
 //! Paces a worker while it keeps up with the writers.
 //!
-//! A cycle costs about the same for one event as for fifty, so the worker starts one cycle per tick
-//! and batches form in between. After a minute without events, it skips ticks. On a busy database
-//! most cycles are much slower than the fastest, so the tick then grows and leaves more capacity to
-//! the writers. A distant database slows all cycles alike, and has no such effect.
+//! Most of a cycle's cost does not depend on the number of events, so the worker starts one cycle
+//! per tick and batches form in between. The tick grows with the worker's lanes, which make a cycle
+//! more expensive. After an empty cycle, [`FastPolls`] sets it. On a busy database most cycles are
+//! much slower than the fastest, so the tick then grows and leaves more capacity to the writers. A
+//! distant database slows all cycles alike, and has no such effect.
 //!
 //! A job that appends events, such as an adopted table's, wakes the worker. While it does so at
 //! every tick, the worker follows the job instead of its own clock.
 //!
 //! Invariant: the cadence only delays cycles. It never changes what is sent or recorded.
 
-use super::fast_polls::{FastPolls, TICK};
+use super::fast_polls::{BUSY_TICK, FastPolls, LIGHT_TICK};
 use domain_core::instant::MonotonicInstant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// After this long without work, [`FastPolls`] sets the tick, up to `QUIET_TICK`.
+/// The tick of a job that appends events. Each of its cycles causes one of the worker's, so it is
+/// longer than `BUSY_TICK`.
+pub(crate) const APPENDING_JOB_TICK: Duration = Duration::from_millis(14);
+/// Each lane adds this to the tick after work, up to `LIGHT_TICK`.
+const PER_LANE: Duration = Duration::from_micros(20);
+/// The tick after an empty cycle may exceed `LIGHT_TICK` after this long without work.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 const QUIET_TICK: Duration = Duration::from_millis(120);
 /// Each millisecond by which a typical cycle exceeds the fastest one and at least this margin adds
@@ -35,8 +41,9 @@ pub enum Polling {
     /// Polls at [`Settings::poll_interval`](super::Settings::look_every), and sends and records events
     /// at once.
     Fixed,
-    /// Runs a cycle every 22 ms, slowing to 120 ms when the outbox has been idle for a minute or
-    /// the database is busy. This costs the database far less than a short fixed interval.
+    /// Starts a cycle 8 ms after one with work and 4 ms after an empty one. It slows to as much as
+    /// 120 ms when the outbox is idle or the database is busy. This costs the database far less
+    /// than a short fixed interval.
     Adaptive,
 }
 
@@ -69,7 +76,12 @@ impl Cadence {
     }
 
     /// When the next cycle is due, given this one's start and whether it left or did any work.
-    pub(super) fn next(&mut self, started: MonotonicInstant, worked: bool) -> MonotonicInstant {
+    pub(super) fn next(
+        &mut self,
+        started: MonotonicInstant,
+        worked: bool,
+        lanes: usize,
+    ) -> MonotonicInstant {
         // A long tick without any event means that the burst is over.
         if !worked && !self.extra.is_zero() {
             self.samples.clear();
@@ -78,12 +90,20 @@ impl Cadence {
 
         let last_work = self.last_work.filter(|_| !worked).unwrap_or(started);
         self.last_work = Some(last_work);
-        if last_work.until(started) >= QUIET_AFTER {
-            return started.plus(self.fast_polls.interval(started, QUIET_TICK));
-        }
+        let tick = if worked {
+            self.tick_after_work(lanes) + self.extra
+        } else if last_work.until(started) < QUIET_AFTER {
+            self.fast_polls.interval(started, LIGHT_TICK)
+        } else {
+            self.fast_polls.interval(started, QUIET_TICK)
+        };
+        started.plus(tick.min(QUIET_TICK))
+    }
 
-        let grace = if self.was_woken { WAKE_UP_GRACE } else { Duration::ZERO };
-        started.plus(QUIET_TICK.min(TICK + self.extra + grace))
+    fn tick_after_work(&self, lanes: usize) -> Duration {
+        let for_lanes = PER_LANE.saturating_mul(u32::try_from(lanes).unwrap_or(u32::MAX));
+        let own = LIGHT_TICK.min(BUSY_TICK + for_lanes);
+        if self.was_woken { own.max(APPENDING_JOB_TICK + WAKE_UP_GRACE) } else { own }
     }
 
     /// The earliest start of the next cycle, so that wake-ups add no load to a busy database.
@@ -94,6 +114,7 @@ impl Cadence {
 
 #[cfg(test)]
 mod tests {
+    use super::super::fast_polls::EMPTY_TICK;
     use super::*;
 
     #[test]
@@ -101,13 +122,13 @@ mod tests {
         let mut cadence = Cadence::default();
         let mut gap = |millis, worked| {
             let started = MonotonicInstant::since_origin(Duration::from_millis(millis));
-            started.until(cadence.next(started, worked))
+            started.until(cadence.next(started, worked, 0))
         };
-        assert_eq!(gap(5_000, false), TICK);
-        assert_eq!(gap(5_999, false), TICK);
+        assert_eq!(gap(5_000, false), LIGHT_TICK);
+        assert_eq!(gap(5_999, false), LIGHT_TICK);
         assert_eq!(gap(6_000, false), QUIET_TICK);
-        assert_eq!(gap(60_000, true), TICK);
-        assert_eq!(gap(60_999, false), TICK);
+        assert_eq!(gap(60_000, true), BUSY_TICK);
+        assert_eq!(gap(60_999, false), LIGHT_TICK);
     }
 
     #[test]
@@ -115,9 +136,18 @@ mod tests {
         let mut cadence = Cadence::default();
         let at = |millis| MonotonicInstant::since_origin(Duration::from_millis(millis));
         cadence.fast_polls.record_event(at(0));
-        for (millis, tick) in [(0, TICK), (59_999, TICK), (60_000, QUIET_TICK)] {
-            assert_eq!(at(millis).until(cadence.next(at(millis), false)), tick);
+        cadence.fast_polls.record_empty_poll(Duration::ZERO);
+        for (millis, tick) in [(0, EMPTY_TICK), (59_999, LIGHT_TICK), (60_000, QUIET_TICK)] {
+            assert_eq!(at(millis).until(cadence.next(at(millis), false, 0)), tick);
         }
+    }
+
+    #[test]
+    fn the_tick_after_work_grows_with_the_lanes() {
+        let started = MonotonicInstant::since_origin(Duration::ZERO);
+        let tick = |lanes| started.until(Cadence::default().next(started, true, lanes));
+        assert_eq!(tick(250), Duration::from_millis(13));
+        assert_eq!(tick(100_000), LIGHT_TICK);
     }
 
     /// The tick after repeating cycles of these durations in milliseconds.
@@ -126,27 +156,27 @@ mod tests {
             cadence.record(Duration::from_millis(*millis));
         }
         let started = MonotonicInstant::since_origin(Duration::ZERO);
-        started.until(cadence.next(started, true))
+        started.until(cadence.next(started, true, 0))
     }
 
     #[test]
     fn slows_down_for_a_busy_database_but_not_for_one_stall() {
         let cadence = &mut Cadence::default();
-        assert_eq!(tick_after(cadence, &[6], 100), TICK);
-        assert_eq!(tick_after(cadence, &[5_000], 1), TICK);
+        assert_eq!(tick_after(cadence, &[6], 100), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[5_000], 1), BUSY_TICK);
         assert_eq!(
             tick_after(cadence, &[6, 17, 40], 100),
-            TICK + Duration::from_millis(5) * SLOW_FACTOR
+            BUSY_TICK + Duration::from_millis(5) * SLOW_FACTOR
         );
         assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);
-        assert_eq!(tick_after(cadence, &[6], SAMPLES), TICK);
+        assert_eq!(tick_after(cadence, &[6], SAMPLES), BUSY_TICK);
     }
 
     #[test]
     fn a_wake_up_waits_only_for_a_busy_database() {
         let cadence = &mut Cadence { was_woken: true, ..Cadence::default() };
         let started = MonotonicInstant::since_origin(Duration::ZERO);
-        assert_eq!(tick_after(cadence, &[6], 100), TICK + WAKE_UP_GRACE);
+        assert_eq!(tick_after(cadence, &[6], 100), APPENDING_JOB_TICK + WAKE_UP_GRACE);
         assert_eq!(cadence.earliest(started), started);
 
         assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);
@@ -156,8 +186,8 @@ mod tests {
     #[test]
     fn keeps_the_tick_for_a_distant_database_also_after_a_failover() {
         let cadence = &mut Cadence::default();
-        assert_eq!(tick_after(cadence, &[18, 20, 25], 100), TICK);
-        assert_eq!(tick_after(cadence, &[50, 52, 57], SAMPLES), TICK);
+        assert_eq!(tick_after(cadence, &[18, 20, 25], 100), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[50, 52, 57], SAMPLES), BUSY_TICK);
     }
 
     #[test]
@@ -165,16 +195,16 @@ mod tests {
         let cadence = &mut Cadence::default();
         assert_eq!(tick_after(cadence, &[20, 300, 500], 99), QUIET_TICK);
         assert_eq!(tick_after(cadence, &[6], 1), QUIET_TICK);
-        assert_eq!(tick_after(cadence, &[6], 1), TICK);
+        assert_eq!(tick_after(cadence, &[6], 1), BUSY_TICK);
         assert_eq!(tick_after(cadence, &[20, 300, 500], 99), QUIET_TICK);
-        cadence.next(MonotonicInstant::since_origin(Duration::ZERO), false);
-        assert_eq!(tick_after(cadence, &[6], 1), TICK);
+        cadence.next(MonotonicInstant::since_origin(Duration::ZERO), false, 0);
+        assert_eq!(tick_after(cadence, &[6], 1), BUSY_TICK);
     }
 
     #[test]
     fn keeps_the_tick_for_a_distant_database_with_jitter() {
         let cadence = &mut Cadence::default();
-        assert_eq!(tick_after(cadence, &[20, 32, 45], 100), TICK);
-        assert_eq!(tick_after(cadence, &[100, 130, 170], SAMPLES), TICK);
+        assert_eq!(tick_after(cadence, &[20, 32, 45], 100), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[100, 130, 170], SAMPLES), BUSY_TICK);
     }
 }

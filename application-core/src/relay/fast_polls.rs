@@ -1,22 +1,32 @@
 //! Keeps a queue's polls fast for a minute after its last event, so that light traffic has a low
 //! latency.
 //!
-//! Dead rows can make an empty poll slow.
-//! The interval then grows, so that the polls leave the database time for other work.
+//! The interval grows with the silence, which bounds the polls that one event causes. It also grows
+//! when dead rows make an empty poll slow, so that the polls leave the database time for other work.
 
 use domain_core::instant::MonotonicInstant;
 use std::time::Duration;
 
-/// The usual interval. An event waits half of it on average.
-pub(crate) const TICK: Duration = Duration::from_millis(22);
+/// The interval after a poll that found work. The next batch forms in this time.
+pub(super) const BUSY_TICK: Duration = Duration::from_millis(8);
+/// The shortest interval after an empty poll. An event waits half of it on average.
+pub(super) const EMPTY_TICK: Duration = Duration::from_millis(4);
+/// The longest interval that silence causes within the fast minute.
+pub(super) const LIGHT_TICK: Duration = Duration::from_millis(22);
+/// The silence so far is this many times the interval.
+const SILENCE_FACTOR: u32 = 500;
 const FAST_FOR: Duration = Duration::from_mins(1);
 /// The interval is at least this many times an empty poll's excess over the fastest one.
 const SLOW_FACTOR: u32 = 5;
+/// A round trip that is shorter than this adds little to an event's latency.
+const NEARBY: Duration = Duration::from_millis(1);
 
 /// The recent events and polls of one queue.
 #[derive(Debug, Default)]
 pub struct FastPolls {
     last_event: Option<MonotonicInstant>,
+    /// Whether a poll has found nothing since the last event.
+    is_drained: bool,
     fastest: Option<Duration>,
     /// The durations of the last two empty polls.
     /// The shorter one counts, so that a single stall changes nothing.
@@ -26,11 +36,12 @@ pub struct FastPolls {
 impl FastPolls {
     /// Starts the fast minute again.
     pub fn record_event(&mut self, now: MonotonicInstant) {
-        self.last_event = Some(now);
+        (self.last_event, self.is_drained) = (Some(now), false);
     }
 
     /// Takes the duration of a poll that found nothing.
     pub fn record_empty_poll(&mut self, took: Duration) {
+        self.is_drained = true;
         self.fastest = Some(self.fastest.map_or(took, |fastest| fastest.min(took)));
         self.latest = [took, self.latest[0]];
     }
@@ -40,19 +51,29 @@ impl FastPolls {
         self.fastest = None;
     }
 
-    /// Whether the queue has had no event for a minute.
-    pub(super) fn is_idle(&self, now: MonotonicInstant) -> bool {
-        self.last_event.is_none_or(|at| at.until(now) >= FAST_FOR)
+    /// Whether the next poll is so likely to be empty that a cheaper one is worth an extra round
+    /// trip for the next event.
+    pub(super) fn prefers_probe(&self, now: MonotonicInstant) -> bool {
+        let is_nearby = self.fastest.is_some_and(|fastest| fastest < NEARBY);
+        self.silence(now).is_none() || (self.is_drained && is_nearby)
     }
 
     /// The time between two polls. It is `idle` outside the fast minute, and never longer.
     pub fn interval(&self, now: MonotonicInstant, idle: Duration) -> Duration {
-        if self.is_idle(now) {
+        let Some(silence) = self.silence(now) else {
             return idle;
-        }
+        };
+        let shortest = if self.is_drained { EMPTY_TICK } else { BUSY_TICK };
+        let tick = (silence / SILENCE_FACTOR).clamp(shortest, LIGHT_TICK);
+
         let typical = self.latest[0].min(self.latest[1]);
         let excess = typical.saturating_sub(self.fastest.unwrap_or(typical));
-        (excess * SLOW_FACTOR).max(TICK).min(idle)
+        (excess * SLOW_FACTOR).max(tick).min(idle)
+    }
+
+    /// The time since the last event, within the fast minute.
+    fn silence(&self, now: MonotonicInstant) -> Option<Duration> {
+        self.last_event.map(|at| at.until(now)).filter(|silence| *silence < FAST_FOR)
     }
 }
 
@@ -60,22 +81,51 @@ impl FastPolls {
 mod tests {
     use super::*;
 
+    const IDLE: Duration = Duration::from_millis(120);
+
+    fn at(millis: u64) -> MonotonicInstant {
+        MonotonicInstant::since_origin(Duration::from_millis(millis))
+    }
+
     #[test]
     fn waits_five_times_the_excess_of_slow_empty_polls() {
         let (mut polls, millis) = (FastPolls::default(), Duration::from_millis);
-        let now = MonotonicInstant::since_origin(Duration::ZERO);
-        polls.record_event(now);
+        polls.record_event(at(0));
 
         // A distant database, one stall, dead rows, many dead rows, and a vacuum.
-        for (took, interval) in
-            [(9, 22), (9, 22), (500, 22), (19, 50), (90, 50), (90, 120), (9, 22)]
-        {
+        for (took, interval) in [(9, 4), (9, 4), (500, 4), (19, 50), (90, 50), (90, 120), (9, 4)] {
             polls.record_empty_poll(millis(took));
-            assert_eq!(polls.interval(now, millis(120)), millis(interval), "{took}");
+            assert_eq!(polls.interval(at(0), IDLE), millis(interval), "{took}");
         }
 
         polls.record_failure();
         (0..2).for_each(|_| polls.record_empty_poll(millis(40)));
-        assert_eq!(polls.interval(now, millis(120)), TICK);
+        assert_eq!(polls.interval(at(0), IDLE), EMPTY_TICK);
+    }
+
+    #[test]
+    fn the_interval_grows_with_the_silence() {
+        let mut polls = FastPolls::default();
+        polls.record_event(at(0));
+        assert_eq!(polls.interval(at(0), IDLE), BUSY_TICK);
+
+        polls.record_empty_poll(Duration::ZERO);
+        for (silence, interval) in [(2_000, 4), (5_000, 10), (59_999, 22), (60_000, 120)] {
+            assert_eq!(polls.interval(at(silence), IDLE), Duration::from_millis(interval));
+        }
+    }
+
+    #[test]
+    fn a_distant_database_is_probed_only_after_the_fast_minute() {
+        for (took, probes) in [(300, true), (3_000, false)] {
+            let mut polls = FastPolls::default();
+            polls.record_empty_poll(Duration::from_micros(took));
+            polls.record_event(at(0));
+            assert!(!polls.prefers_probe(at(0)));
+
+            polls.record_empty_poll(Duration::from_micros(took));
+            assert_eq!(polls.prefers_probe(at(10)), probes);
+            assert!(polls.prefers_probe(at(60_000)));
+        }
     }
 }

@@ -7,7 +7,7 @@
 pub mod best_effort;
 mod cadence;
 mod check;
-pub(crate) mod fast_polls;
+mod fast_polls;
 mod id;
 mod lane;
 mod log_producer;
@@ -16,6 +16,7 @@ pub mod ports;
 pub(crate) mod render;
 mod worker;
 
+pub(crate) use cadence::APPENDING_JOB_TICK;
 pub use cadence::Polling;
 pub use check::GIVE_UP_AFTER;
 pub use fast_polls::FastPolls;

@@ -9,6 +9,7 @@
 pub mod authority;
 pub mod cancellation;
 #[cfg(feature = "product")]
+pub mod cpu;
 pub mod debezium;
 pub mod http;
 #[cfg(feature = "kafka")]

@@ -179,6 +179,7 @@ BEGIN
     IF millis IS NULL OR millis <= 0 THEN
         RAISE EXCEPTION 'the request has expired or was withdrawn' USING ERRCODE = 'CS022';
     END IF;
+    unused := set_config('countersign.request', request::text, true);
     unused := set_config('statement_timeout', millis::text, true);
     unused := set_config('idle_in_transaction_session_timeout', millis::text, true);
     -- PostgreSQL 17 has this setting.
@@ -193,6 +194,13 @@ CREATE OR REPLACE FUNCTION finish_request(request uuid) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
 BEGIN
+    -- After a rollback, this would record an event that has no effects.
+    IF current_setting('countersign.request', true) IS DISTINCT FROM request::text THEN
+        RAISE EXCEPTION 'finish_request must run in the transaction that called start_request'
+            USING ERRCODE = 'invalid_transaction_state',
+                  HINT = 'Turn autocommit off, and do not commit or roll back in the handler.';
+    END IF;
+
     WITH done AS (
         DELETE FROM inbox_request WHERE token = request AND is_claimed AND is_permanent IS NULL
         RETURNING consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash

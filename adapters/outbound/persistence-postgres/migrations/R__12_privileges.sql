@@ -111,7 +111,7 @@ GRANT INSERT ON outbox_contract, outbox_audit, inbox_consumption, command_update
 GRANT INSERT, UPDATE ON outbox_destination, outbox_bulk, outbox_bulk_item TO countersign_operator;
 GRANT UPDATE ON outbox_gate TO countersign_operator;
 GRANT UPDATE (released, row_version, retry_at, attempts), DELETE ON inbox_hold TO countersign_operator;
-GRANT INSERT, UPDATE (state, approver, started_at) ON inbox_replay TO countersign_operator;
+GRANT INSERT, UPDATE (state, approver, started_at, trouble) ON inbox_replay TO countersign_operator;
 GRANT INSERT, UPDATE (head, taken) ON command_session TO countersign_operator;
 GRANT EXECUTE ON FUNCTION hold_appends, publish_destination, publish_contract, partition_of, release_scope, resend,
     rebind, position_at, document

@@ -1,5 +1,5 @@
 //! Measures the latency and cost of Countersign and Debezium under live load, with default settings
-//! for Countersign.
+//! for Countersign except in the case `tuned`.
 //!
 //! The systems take turns, with the same writers and consumer, so that a slow minute of the machine
 //! affects both. Only one publisher runs at a time.
@@ -9,7 +9,7 @@ mod subject;
 mod traffic;
 mod usage;
 
-use crate::debezium::{Pipeline, Worker};
+use crate::debezium::{Pipeline, Tuning, Worker};
 use crate::report::Report;
 use crate::setup::{BenchOutbox, Topology, settle};
 use std::path::Path;
@@ -20,13 +20,17 @@ use traffic::{APPEND, INSERT, Rate};
 const SECOND: Duration = Duration::from_secs(1);
 const IDLE: (&str, Rate) = ("idle", Rate::Idle);
 const SINGLE: (&str, Rate) = ("single", Rate::Single);
+const SPARSE: (&str, Rate) = ("20", Rate::PerSecond(20.0));
 const LIGHT: (&str, Rate) = ("100", Rate::PerSecond(100.0));
 const STEADY: (&str, Rate) = ("400", Rate::PerSecond(400.0));
 const SATURATED: (&str, Rate) = ("saturated", Rate::Saturated);
 /// The steady rate again, without a lead-in.
 const RECOVERY: (&str, Rate) = ("recovery", STEADY.1);
 const TPC_B: (&str, Rate) = ("tpcb", Rate::TpcB);
-const COMPARED: [&str; 16] = [
+const COMPARED: [&str; 19] = [
+    "20_p50_ms",
+    "20_p99_ms",
+    "20_cores",
     "single_p50_ms",
     "400_p50_ms",
     "single_worst_ms",
@@ -52,7 +56,8 @@ pub(crate) enum Length {
     Quick,
     /// One shorter turn at each rate, within five minutes.
     Short,
-    Full,
+    /// This many turns at each rate.
+    Turns(u32),
 }
 
 struct Comparison<'r> {
@@ -74,8 +79,23 @@ struct Case {
     relays: usize,
     /// The bytes that are added to each payload.
     padding: usize,
+    /// Whether both systems poll every millisecond and send at once.
+    is_tuned_for_latency: bool,
     /// The systems take turns at the rates of one round, and then at those of the next.
     rounds: &'static [&'static [(&'static str, Rate)]],
+}
+
+impl Case {
+    /// Debezium's settings for the round with these rates.
+    fn tuning(&self, rates: &[(&str, Rate)]) -> Tuning {
+        if self.is_tuned_for_latency {
+            Tuning::Latency
+        } else if rates.iter().any(|(_, rate)| matches!(rate, Rate::Saturated)) {
+            Tuning::Throughput
+        } else {
+            Tuning::Steady
+        }
+    }
 }
 
 /// Saturated rounds come last, because they leave work for autovacuum.
@@ -85,12 +105,20 @@ const LOCAL: Case = Case {
     topology: Topology::LOCAL,
     relays: 1,
     padding: 0,
-    rounds: &[&[LIGHT, STEADY], &[TPC_B, SATURATED, RECOVERY]],
+    is_tuned_for_latency: false,
+    rounds: &[&[SPARSE, LIGHT, STEADY], &[TPC_B, SATURATED, RECOVERY]],
 };
-const CASES: [Case; 7] = [
+const CASES: [Case; 8] = [
     Case { name: "single", rounds: &[&[SINGLE], &[IDLE]], ..LOCAL },
     LOCAL,
     Case { name: "steady", prefix: "steady_", rounds: &[&[STEADY]], ..LOCAL },
+    Case {
+        name: "tuned",
+        prefix: "tuned_",
+        is_tuned_for_latency: true,
+        rounds: &[&[SPARSE, STEADY]],
+        ..LOCAL
+    },
     Case { name: "pair", prefix: "two_processes_", relays: 2, rounds: &[&[STEADY]], ..LOCAL },
     Case {
         name: "distant",
@@ -127,7 +155,7 @@ pub(crate) async fn measure(
         let by_default = match case.name {
             // It repeats a part of `local`.
             "steady" => false,
-            "single" | "pair" => length != Length::Short,
+            "single" | "tuned" | "pair" => length != Length::Short,
             _ => true,
         };
         if (by_default && names.is_empty()) || names.iter().any(|name| name == case.name) {
@@ -142,12 +170,15 @@ impl Comparison<'_> {
         let (second, turns) = match self.length {
             Length::Quick => (SECOND / 100, 1),
             Length::Short => (SECOND * 2 / 3, 1),
-            Length::Full => (SECOND, 5),
+            Length::Turns(turns) => (SECOND, turns),
         };
 
         let connect = self.worker.map(|worker| worker.pid);
         let thorough = case.name == LOCAL.name && self.length != Length::Short;
         let mut outboxes = vec![BenchOutbox::with_topology(topology).await];
+        if case.is_tuned_for_latency {
+            outboxes[0].configure("[relay]\npoll-interval = \"1ms\"\n");
+        }
         if WITH_ADOPTED_TABLE.contains(&case.name) {
             outboxes.push(BenchOutbox::adopted().await);
         }
@@ -173,6 +204,9 @@ impl Comparison<'_> {
 
         let mut figures = vec![Figures::new(); subjects.len()];
         for rates in rounds {
+            if let Some(pipeline) = &pipeline {
+                pipeline.tune(case.tuning(rates)).await;
+            }
             let medians = take_turns(&mut subjects, rates, turns).await;
             for (figures, medians) in figures.iter_mut().zip(medians) {
                 figures.extend(medians);

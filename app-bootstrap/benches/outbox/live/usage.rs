@@ -3,9 +3,7 @@
 use crate::setup::{BenchDatabase, server};
 use std::collections::BTreeMap;
 use std::time::Instant;
-
-/// The kernel reports CPU time in hundredths of a second.
-const TICKS_PER_SECOND: f64 = 100.0;
+use testkit::cpu::{self, Process, TICKS_PER_SECOND};
 
 /// The groups of processes whose CPU time is reported.
 pub(super) const GROUPS: [&str; 5] = ["postgres", "relay", "connect", "broker", "generator"];
@@ -47,10 +45,9 @@ impl Usage {
             .expect("the function's statistics");
 
         let mut groups = BTreeMap::from(GROUPS.map(|group| (group, 0.0)));
-        for entry in std::fs::read_dir("/proc").expect("/proc").flatten() {
-            let pid = entry.file_name().to_str().and_then(|name| name.parse().ok());
-            if let Some((group, seconds)) = pid.and_then(|pid| processes.cpu(pid)) {
-                *groups.entry(group).or_default() += seconds;
+        for process in cpu::processes() {
+            if let Some(group) = processes.group_of(&process) {
+                *groups.entry(group).or_default() += process.cpu_seconds;
             }
         }
 
@@ -66,23 +63,15 @@ impl Usage {
 }
 
 impl Processes {
-    /// A process's group and CPU seconds, including those of its ended children.
-    fn cpu(&self, pid: u32) -> Option<(&'static str, f64)> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        let group = match name {
-            _ if pid == std::process::id() => "generator",
-            _ if self.relays.contains(&pid) => "relay",
-            _ if self.connect == Some(pid) => "connect",
-            "postgres" => "postgres",
-            "java" => "broker",
-            _ => return None,
-        };
-
-        // utime, stime, cutime and cstime
-        let times = fields.split(' ').skip(11).take(4);
-        let ticks: f64 = times.filter_map(|time| time.parse::<f64>().ok()).sum();
-        Some((group, ticks / TICKS_PER_SECOND))
+    fn group_of(&self, process: &Process) -> Option<&'static str> {
+        match process.name.as_str() {
+            _ if process.pid == std::process::id() => Some("generator"),
+            _ if self.relays.contains(&process.pid) => Some("relay"),
+            _ if self.connect == Some(process.pid) => Some("connect"),
+            "postgres" => Some("postgres"),
+            "java" => Some("broker"),
+            _ => None,
+        }
     }
 }
 

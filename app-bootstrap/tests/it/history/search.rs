@@ -144,7 +144,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
     run(&app, &format!("events hold {late} {WHY}"));
     assert_eq!(find("--state HOLD"), [1_001]);
     let bad = app.output(&["events", "history", "--since", "yesterday"]);
-    assert!(String::from_utf8_lossy(&bad.stderr).contains("RFC 3339"));
+    assert!(String::from_utf8_lossy(&bad.stderr).contains("such as 2026-"), "{bad:?}");
 
     // A search that runs out of time continues where it stopped.
     let hurried = "SELECT next FROM countersign.search_events('{\"aggregate\": \"order-7\"}', 959, false, 99, '0 s')";

@@ -91,7 +91,9 @@ async fn serve_and_preflight_name_the_key_of_an_unmet_setting() {
 
     Receiver::start(Duration::ZERO).subscribe(&app, "billing", "");
     app.edit("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", "changeme");
-    app.serve().logged("subscriptions.billing.secret: the signing secret must be").await;
+    app.serve()
+        .logged("subscriptions.billing.secret: each line of the signing secret must be")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

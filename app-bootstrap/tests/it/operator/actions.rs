@@ -107,14 +107,17 @@ async fn diagnoses_and_resolves_oversized_events() {
     assert!(details.contains("Message size too large"), "{details}");
 
     let behind = run_remote(&app, &api, &["events", "show", &event_ids[2]]);
-    assert!(behind.ends_with(&format!("countersign events show {first}\n")), "{behind}");
+    assert!(behind.contains(&format!("countersign events show {first} --server http")), "{behind}");
     let audit_flags = ["--reference", "INC-1", "--reason", "who is it about"];
     let payload =
         run_remote(&app, &api, &[&["events", "payload", &first][..], &audit_flags].concat());
     assert!(payload.starts_with("{\"customer\""), "{payload}");
 
     let details = run_remote(&app, &api, &["events", "show", &first]);
-    assert!(details.contains("read_payload by developer: who is it about (INC-1)"), "{details}");
+    assert!(
+        details.contains("Read payload (read_payload) by developer: who is it about (INC-1)"),
+        "{details}"
+    );
 
     // Skip the first with an approval, and requeue the second after raising the topic's limit.
     let skip_flags = ["--reference", "INC-1", "--reason", "nobody needs it"];
@@ -252,7 +255,8 @@ async fn every_interface_writes_the_same_audit_row() {
     let approved =
         run_remote(&app, &api, &[&["bulk", "approve", "many"][..], &audit_flags].concat());
     assert!(
-        approved.contains("approved by developer; a different operator must start it"),
+        approved.contains("approved by developer at ")
+            && approved.contains(": a test (INC-1); a different operator must start it"),
         "{approved}"
     );
 
@@ -318,7 +322,10 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let unconfirmed = app.output(&[&all[..], &audit_flags].concat());
     assert_eq!(unconfirmed.status.code(), Some(EXIT_REJECTED), "confirmation needs a terminal");
     let done = run_remote(&app, &api, &[&all[..], &["--no-input"], &audit_flags].concat());
-    assert!(done.contains("20 requeued, 0 changed since the preview, 0 rejected"), "{done}");
+    assert!(
+        done.contains("20 queued for the relay, 0 changed since the preview, 0 rejected"),
+        "{done}"
+    );
     app.records(40).await;
 
     let export = |name: &str| {
@@ -346,7 +353,7 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     assert!(settings.contains("use_profile"), "{settings}");
 
     let latest = run_remote(&app, &api, &["audit", "list", "--limit", "1"]);
-    assert!(latest.contains("developer  raise_fence"), "{latest}");
+    assert!(latest.contains("developer  Pause publishing (raise_fence)"), "{latest}");
     let first = app.output(&["audit", "list", "--limit", "1"]);
     assert!(String::from_utf8_lossy(&first.stderr).contains("there may be more"));
 

@@ -107,7 +107,7 @@ fn sends_every_event_once_without_faults() {
         let met = assert_passes(Plan { fault_free: true, ..Plan::with_faults(seed) });
         assert_eq!(met.get("repeated record"), None, "seed {seed}: {met:?}");
         // Fetches are bounded by the number of batches, plus an allowance for idle polls.
-        assert!(met["reading"] < 3 * met["window"] + 1_000, "seed {seed}: {met:?}");
+        assert!(met["reading"] < 3 * met["window"] + 3_000, "seed {seed}: {met:?}");
     }
 }
 

@@ -101,7 +101,7 @@ fn wake_ups_start_one_cycle_unless_the_poll_interval_is_fixed() {
 }
 
 #[test]
-fn is_idle_before_the_first_event_and_a_minute_after_the_last() {
+fn is_active_only_between_an_event_and_the_next_empty_fetch() {
     for polling in [Polling::Adaptive, Polling::Fixed] {
         let time = Arc::default();
         let (relay, store) = recorded_relay(&time);
@@ -110,7 +110,7 @@ fn is_idle_before_the_first_event_and_a_minute_after_the_last() {
 
         let mut reads = store.reads_of(running.as_mut());
         reads.dedup();
-        assert_eq!(reads, ["idle", "active"], "{polling:?}");
+        assert_eq!(reads, ["idle", "active", "idle"], "{polling:?}");
 
         time.pass(Duration::from_mins(1));
         assert_eq!(store.reads_of(running).last(), Some(&"idle"), "{polling:?}");

@@ -85,8 +85,7 @@ pub struct Leased {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Activity {
     Active,
-    /// It has found none for a minute. A store MAY make an empty fetch cheaper, and any other
-    /// slower.
+    /// It expects to find none. A store MAY make an empty fetch cheaper, and any other slower.
     Idle,
 }
 

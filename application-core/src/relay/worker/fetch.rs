@@ -78,7 +78,7 @@ impl Worker<'_> {
         }
 
         let routes = self.routes.clone();
-        let is_idle = self.in_flight.is_empty() && self.cadence.fast_polls.is_idle(now);
+        let is_idle = self.in_flight.is_empty() && self.cadence.fast_polls.prefers_probe(now);
         let activity = if is_idle { Activity::Idle } else { Activity::Active };
         let fetch = self.liveness.call(relay.store.read(&requests, activity));
         let Fetched { lanes: fetched, formats } = match self.renew_during(fetch).await {

@@ -1,5 +1,7 @@
 //! A webhook subscription named `billing`, its receiver, and changes to its topic.
 
+mod workers;
+
 use crate::service::app::{TestApp, eventually};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +59,7 @@ impl Billing {
                 if let Some(length) = line.strip_prefix("content-length:") {
                     body.resize(length.trim().parse().unwrap(), 0);
                 } else if let Some((name, value)) = line.split_once(':')
-                    && (name.starts_with("countersign-") || name.starts_with("trace"))
+                    && workers::is_metadata(name)
                 {
                     metadata[name] = value.trim().into();
                 }

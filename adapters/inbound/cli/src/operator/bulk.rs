@@ -261,7 +261,8 @@ async fn wait(session: &Session, id: &str) -> anyhow::Result<BulkProgress> {
         if republish.is_some_and(|republish| republish.blocked_by.is_some())
             || bulk.state != BulkState::Running.as_str() && !is_finishing(&bulk)
         {
-            break bulk;
+            // A republish's totals are read before its open aggregates, so they may lack a batch.
+            break if republish.is_some() { session.get(&path(id)).await? } else { bulk };
         }
 
         let advanced = match &session.store {

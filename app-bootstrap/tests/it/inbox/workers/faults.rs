@@ -27,7 +27,8 @@ on_both_brokers!(a_killed_worker_and_a_killed_serve_lose_and_repeat_nothing);
 
 async fn a_killed_worker_and_a_killed_serve_lose_and_repeat_nothing(app: TestApp) {
     subscribe(&app, PATIENT).await;
-    if std::fs::read_to_string(app.path().join("countersign.toml")).unwrap().contains("[kafka]") {
+    let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
+    if profile.contains("brokers = ") {
         app.edit("[kafka]", "[kafka]\nsession-timeout = \"6s\"");
     }
     let (doomed, _survivor) = (slow_worker(&app), slow_worker(&app));
@@ -72,7 +73,6 @@ async fn a_failover_that_loses_effects_applies_their_events_again() {
     let mut server = Server::start("postgres", &[]);
     let brokers = testkit::environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
     let app = TestApp::on(server.url().await, brokers).await;
-    app.create_topic(&app.topic, 2).await;
     app.prepare();
     subscribe(&app, PATIENT).await;
     append(&app, "order", 300, 10).await;

@@ -256,3 +256,24 @@ async fn a_profile_has_either_workers_or_the_settings_of_a_webhook() {
     app.edit("delivery = \"worker\"\nurl = 'http://127.0.0.1:1/'", "");
     assert!(problems().contains("billing.url: missing"), "{}", problems());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retiring_a_subscription_deletes_its_requests_and_handlers() {
+    let app = super::log::app().await;
+    subscribe(&app, "").await;
+    let _worker = Worker::with(&app, PLACED, 1, |_| Handling::CommitAfter(Duration::from_mins(5)));
+    let mut serving = app.serve_fast();
+    append(&app, "order", 1, 1).await;
+    await_row_count(&app, "inbox_request WHERE is_claimed", 1).await;
+    serving.kill();
+
+    let age = "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute'";
+    crate::wire::sql(&app, age).await;
+    app.edit("[subscriptions.billing]", "[subscriptions.invoicing]");
+    run_audited(&app, "subscriptions retire billing --abandon-unread --approval CHG-1");
+
+    for table in ["inbox_request", "inbox_handler"] {
+        let rows = format!("SELECT consumer_id FROM countersign.{table}");
+        assert_eq!(query_column(&app, &rows).await, [""; 0], "{table}");
+    }
+}

@@ -66,9 +66,22 @@ async fn a_handler_cannot_commit_an_event_that_was_skipped_meanwhile() {
     requests.offer("e-1").await;
     let token = requests.claim().await.unwrap();
     requests.run("INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'system', 'e-1', sha256(''))").await;
+    requests.run(&format!("BEGIN; SELECT countersign.start_request('{token}')")).await;
     assert_eq!(
         requests.text(&format!("countersign.finish_request('{token}')")).await,
         Err("CS022".to_owned())
+    );
+}
+
+#[tokio::test]
+async fn a_request_cannot_be_finished_after_its_transaction_was_rolled_back() {
+    let mut requests = Requests::new().await;
+    requests.offer("e-1").await;
+    let token = requests.claim().await.unwrap();
+    requests.run(&format!("BEGIN; SELECT countersign.start_request('{token}'); ROLLBACK")).await;
+    assert_eq!(
+        requests.text(&format!("countersign.finish_request('{token}')")).await,
+        Err("25000".to_owned())
     );
 }
 

@@ -68,7 +68,9 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         assert_eq!(state(database, "e-1").await, "HOLD");
 
         let review = get_page(&database.operator("bob"), "/console/bulk/k").await;
-        for part in ["by ada", "/console/events/e-1\"", "/console/events/e-2\""] {
+        for part in
+            ["Requested</dt><dd>by <strong>ada", "/console/events/e-1\"", "/console/events/e-2\""]
+        {
             assert!(review.contains(part), "{part}\n{review}");
         }
         assert_eq!(step(database, "bob", "/bulk/k", "APPROVE").await, "OK");

@@ -69,7 +69,10 @@ async fn pages_render_their_expected_content() {
             vec![event, "title=\"EXHAUSTED\">Exhausted<", "/console/runbooks/RECORD_TOO_LARGE"],
         ),
         ("/console/events?state=SKIPPED".to_owned(), vec!["No events match."]),
-        ("/console/events?before=yesterday".to_owned(), vec!["INVALID_REQUEST", "/before"]),
+        (
+            "/console/events?before=yesterday".to_owned(),
+            vec!["INVALID_REQUEST", "In this state since before: must be a date"],
+        ),
         (
             format!("/console/events/{event}"),
             vec![
@@ -278,7 +281,7 @@ async fn shows_a_payload_only_after_a_reason_is_given() {
     let event = &harness.event;
     let details = get_page(&router, &format!("/console/events/{event}")).await;
     assert!(details.contains("Read payload") && !details.contains("<pre"), "{details}");
-    assert!(details.contains("appended by <strong>shop</strong>"), "{details}");
+    assert!(details.contains("appended</span> by <strong>shop</strong>"), "{details}");
 
     let location = format!("/console/events/{event}/payload");
     let form = get_page(&router, &location).await;

@@ -69,11 +69,12 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
         operators.invoke(&ada, &key, why, &action).await.unwrap().unwrap();
 
         let router = database.operator("ada");
-        for (key, expected) in [("k", "no longer waits for consumers"), ("new", "UNCHANGED")] {
+        for (key, expected) in [("k", "no+longer+waits+for+consumers"), ("new", "UNCHANGED")] {
             let form = format!("key={key}&destination=shop-events&reference=INC-1&reason=retired");
             let request = signed_in(Request::post("/console/actions/force_handover"));
-            let page = respond(&router, request, &form).await.into_body();
-            assert!(page.contains(expected), "{key}: {page}");
+            // A confirmation is in a cookie, and a rejection in the page.
+            let response = format!("{:?}", respond(&router, request, &form).await);
+            assert!(response.contains(expected), "{key}: {response}");
         }
         assert_eq!(database.audited("force_handover").await.len(), 1);
     })

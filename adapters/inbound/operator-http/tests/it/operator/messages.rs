@@ -20,7 +20,7 @@ async fn a_validation_error_names_the_field_and_its_limit() {
         (list("state=READY"), "/state: must be one of EXHAUSTED, HOLD,"),
         (list("cursor=x"), "/cursor: must be the `next_cursor` of the previous page"),
         (list("destination=A"), "/destination: must be 1 to 96 lowercase letters"),
-        (list("before=today"), "/before: must be an RFC 3339 timestamp"),
+        (list("before=today"), "/before: must be a date or a time"),
         (list("aggregate="), "/aggregate: "),
         (list("sort%20by=1"), "/sort by: unknown field; the valid fields are aggregate, before,"),
         (action("admission", json!({})), "/frozen: missing; must be true or false"),
@@ -39,7 +39,7 @@ async fn a_validation_error_names_the_field_and_its_limit() {
         (action("admission", json!({ "frozen": true, "reason": "ä".repeat(501) })), "/reason: "),
         (
             action("fences", json!({ "kind": "EVERYTHING", "name": "a", "raised": true })),
-            "/name: must be omitted",
+            "/name: must be empty for the whole outbox",
         ),
         (bulk(json!({ "tenant": "a" })), "/events/tenant: unknown field; the valid fields are"),
         (bulk(json!({ "tenants": [1] })), "/events/tenants/0: must be a string"),

@@ -67,7 +67,7 @@ async fn applies_an_action_once_to_the_selected_events_only() {
 
     for _ in 0..2 {
         let page = respond(&router, signed_in(Request::post(&form)), FORM).await.into_body();
-        for part in ["Applied to 1 of 3 events", "CHANGED", "NOT_FOUND"] {
+        for part in ["Changed 1 of 3 events", "CHANGED", "NOT_FOUND"] {
             assert!(page.contains(part), "{part}\n{page}");
         }
     }
@@ -123,7 +123,7 @@ async fn pages_held_records_and_retries_the_selected_ones() {
 
     let form = "/console/selected/records/retry?row.revenue:shop.events:0:1=1&row.revenue:shop.events:0:2=1";
     let page = respond(&router, signed_in(Request::post(form)), FORM).await;
-    assert!(page.body().contains("Applied to 2 of 2 records"), "{page:?}");
+    assert!(page.body().contains("Changed 2 of 2 records"), "{page:?}");
 
     let mut released = 0;
     for query in ["", "cursor=0-100"] {

@@ -1,0 +1,74 @@
+//! Lets the receiver's script answer as a worker, so that one scenario tests both kinds of delivery.
+
+use super::Billing;
+use crate::service::app::TestApp;
+use crate::wait::pass;
+use serde_json::{Map, Value};
+use sqlx::{Connection as _, PgConnection};
+use std::time::Duration;
+
+const SLOTS: usize = 4;
+const WEBHOOK_KEYS: [&str; 2] = ["secret = ", "allow-http = "];
+/// Serves every subscription, because a scenario may rename one.
+const CLAIM: &str = "SELECT token::text, headers, body \
+                       FROM (SELECT DISTINCT consumer_id FROM countersign.inbox_request LIMIT 1) AS offering, \
+                            countersign.claim_requests(consumer_id, ARRAY['*'], 1)";
+
+impl Billing {
+    /// Changes the profile's subscription to `delivery = "worker"`, and starts a worker.
+    pub fn switch_to_workers(&self, app: &TestApp) {
+        let path = app.path().join("countersign.toml");
+        let profile = std::fs::read_to_string(&path).unwrap();
+        let (before, table) = profile.split_once("[subscriptions.billing]").unwrap();
+        let url = table.lines().find(|line| line.starts_with("url = ")).unwrap();
+        let table = table.replacen(url, "delivery = \"worker\"", 1);
+        let kept =
+            table.lines().filter(|line| !WEBHOOK_KEYS.iter().any(|key| line.starts_with(key)));
+        let table = Vec::from_iter(kept).join("\n");
+        std::fs::write(path, format!("{before}[subscriptions.billing]{table}\n")).unwrap();
+
+        for _ in 0..SLOTS {
+            let (billing, url) = (self.clone(), app.url.clone());
+            tokio::spawn(async move {
+                while billing.work(&url).await.is_err() {
+                    pass(Duration::from_millis(100)).await;
+                }
+            });
+        }
+    }
+
+    /// Answers requests until a statement fails.
+    async fn work(&self, url: &str) -> sqlx::Result<()> {
+        let mut database = PgConnection::connect(url).await?;
+        loop {
+            let claim = sqlx::query_as::<_, (String, String, Vec<u8>)>(CLAIM);
+            let Some((token, headers, body)) = claim.fetch_optional(&mut database).await? else {
+                pass(Duration::from_millis(20)).await;
+                continue;
+            };
+
+            let status = self.handle(serde_json::from_slice(&body).unwrap(), &metadata(&headers));
+            drop(self.1.subscribe().wait_for(|stalled| !stalled).await);
+
+            let outcome = match status {
+                200 => {
+                    "SELECT countersign.start_request($1::uuid), countersign.finish_request($1::uuid)"
+                }
+                400..500 => "SELECT countersign.fail_request($1::uuid, true, 'billing body')",
+                _ => "SELECT countersign.fail_request($1::uuid, false, 'billing body')",
+            };
+            sqlx::query(outcome).bind(token).execute(&mut database).await?;
+        }
+    }
+}
+
+/// The trace and metadata headers, or null if there are none.
+fn metadata(headers: &str) -> Value {
+    let mut headers: Map<String, Value> = serde_json::from_str(headers).unwrap();
+    headers.retain(|name, _| is_metadata(name));
+    if headers.is_empty() { Value::Null } else { headers.into() }
+}
+
+pub(super) fn is_metadata(header: &str) -> bool {
+    header.starts_with("countersign-") || header.starts_with("trace")
+}

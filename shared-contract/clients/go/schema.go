@@ -26,6 +26,8 @@ type schema struct {
 	idle   chan *validator
 	sha256 string
 	source string
+	// Nil if the schema has none.
+	precheck *precheck
 }
 
 var identifier = regexp.MustCompile(`^[\w$/-]{0,64}$`)
@@ -59,27 +61,31 @@ func compile(text []byte) (*schema, error) {
 		return nil, err
 	}
 
-	s := &schema{document, make(chan *validator, maxIdleValidators), jsonSHA256(document), string(text)}
-	first, err := s.newValidator()
+	s := &schema{document, make(chan *validator, maxIdleValidators), jsonSHA256(document), string(text), nil}
+	compiled, err := compileDocument(document)
 	if err != nil {
 		return nil, err
 	}
 
-	s.idle <- first
+	s.precheck = newPrecheck(compiled)
+	s.idle <- bounded(compiled, document)
 	return s, nil
 }
 
-func (s *schema) newValidator() (*validator, error) {
+func compileDocument(document any) (*jsonschema.Schema, error) {
 	compiler := jsonschema.NewCompiler()
 	compiler.AssertFormat()
 	compiler.RegisterFormat(&jsonschema.Format{Name: "uri", Validate: uri("")})
 	compiler.RegisterFormat(&jsonschema.Format{Name: "uri-reference", Validate: uri("?")})
 	compiler.UseLoader(jsonschema.SchemeURLLoader{})
-	if err := compiler.AddResource(root, s.document); err != nil {
+	if err := compiler.AddResource(root, document); err != nil {
 		return nil, err
 	}
+	return compiler.Compile(root)
+}
 
-	compiled, err := compiler.Compile(root)
+func (s *schema) newValidator() (*validator, error) {
+	compiled, err := compileDocument(s.document)
 	if err != nil {
 		return nil, err
 	}
@@ -91,6 +97,9 @@ func (s *schema) check(text []byte) []string {
 	value, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
 	if err != nil {
 		return []string{"payload: invalid JSON"}
+	}
+	if s.precheck != nil && s.precheck.accepts(value) {
+		return nil
 	}
 
 	var v *validator

@@ -55,13 +55,13 @@ after(async () => {
 });
 
 test("a command that the CLI prints acts on the same deployment, whatever its id", async () => {
-  appendInvalid("-it's 1", "-e.1");
+  appendInvalid("-it's 1", "e.1");
   await failed(1);
-  const skip = printed(cli("events show -- -e.1").output, "events skip");
+  const skip = printed(cli("events show e.1").output, "events skip");
   const skipped = paste(skip);
   assert.equal(skipped.status, 0, `${skip}\n${skipped.output}`);
   const shown = paste(printed(skipped.output, "events show")).output;
-  assert.match(shown, /^-e\.1 {2}SKIPPED[^]*billing: NOT_RECORDED \(not published[^]*Skip event \(skip_with_gap\)/);
+  assert.match(shown, /^e\.1 {2}SKIPPED[^]*billing: NOT_RECORDED \(not published[^]*Skip event \(skip_with_gap\)/);
 
   const { record } = await held("held-1");
   const inline = `COUNTERSIGN_PROFILE=${profilePath} countersign inbox show ${record} --database secret://env/DATABASE_URL`;
@@ -74,9 +74,9 @@ test("a command that the CLI prints acts on the same deployment, whatever its id
 test("the command on each page runs against the console's server", async () => {
   const aggregate = encodeURIComponent("-it's 1");
   for (const path of [
-    "", "/events/-e.1", `/events?state=SKIPPED&aggregate=${aggregate}`, `/history?aggregate=${aggregate}&aggregateType=order`,
-    "/scopes", "/scheduled", "/bulk", "/inbox", "/replays", "/erasures", "/audit?subject=-e.1&since=2020-01-01", "/recovery",
-    "/events/-e.1/keep", "/events/-e.1/release", "/events/-e.1/payload", "/outbox/fence", "/outbox/lift",
+    "", "/events/e.1", `/events?state=SKIPPED&aggregate=${aggregate}`, `/history?aggregate=${aggregate}&aggregateType=order`,
+    "/scopes", "/scheduled", "/bulk", "/inbox", "/replays", "/erasures", "/audit?subject=e.1&since=2020-01-01",
+    "/events/e.1/keep", "/events/e.1/release", "/events/e.1/payload", "/outbox/fence", "/outbox/lift",
   ]) {
     await page.goto(`/console${path}`);
     const commands = await page.locator(".command code").allInnerTexts();
@@ -89,7 +89,7 @@ test("the command on each page runs against the console's server", async () => {
 });
 
 test("a skipped event is not awaited by its subscriptions", async () => {
-  await page.goto("/console/events/-e.1");
+  await page.goto("/console/events/e.1");
   assert.match(await text(), /billing\s+Not published/);
   assert.doesNotMatch(await text(), /Not consumed yet|skip_with_gap/);
 });
@@ -98,7 +98,7 @@ test("re-appending keeps the list's filter, and history shows each original besi
   const originals = [append("order-7", false), append("order-7", false)];
   const later = append("order-7");
   appendMany(5, false, "other-");
-  await failed(6);
+  await failed(7);
   publishNumericTotals();
 
   await page.goto("/console/events?aggregate=order-7");

@@ -85,7 +85,7 @@ test("failure reasons are shown whole, and a payload is formatted", async () => 
   await page.context().close();
 });
 
-test("appends are frozen on the Controls page, and unfrozen on the overview", async () => {
+test("appends are frozen and unfrozen on the Controls page", async () => {
   const page = await open();
   assert.doesNotMatch(await page.locator("main").innerText(), /Freeze appends|Switch authority/);
   await navigate(page, "Admin", "Controls");
@@ -93,7 +93,7 @@ test("appends are frozen on the Controls page, and unfrozen on the overview", as
   await submit(page, "Freeze appends");
   await page.getByRole("link", { name: "Unfreeze appends" }).click();
   await submit(page, "Unfreeze appends");
-  await page.waitForURL("**/console");
+  await page.locator(".confirmation").waitFor();
   assert.equal(await page.locator("[data-state=FROZEN]").count(), 0);
   await page.context().close();
 });
@@ -193,7 +193,7 @@ test("an aggregate is kept back and let go", async () => {
   await page.goto(`${origin}/console/events/${append("order-2000")}`);
   await page.getByRole("link", { name: "Pause aggregate" }).click();
   await submit(page, "Pause outbox publishing");
-  await page.waitForURL("**/console");
+  await page.locator(".confirmation").waitFor();
   append("order-2000");
   const kept = page.locator("tr", { hasText: "order order-2000" });
   await eventually("its next event waits", async () => {
@@ -203,7 +203,7 @@ test("an aggregate is kept back and let go", async () => {
   assert.match(await kept.innerText(), /Paused by an operator/);
   await kept.getByRole("link", { name: "Unpause" }).click();
   await submit(page, "Unpause outbox publishing");
-  await page.waitForURL("**/console");
+  await page.waitForURL("**/console/scopes");
   await eventually("it goes", async () => {
     await page.goto(`${origin}/console/scopes`);
     return (await kept.count()) === 0;
@@ -226,7 +226,7 @@ test("a replay is asked for, followed and given up; an approver finds what waits
   await page.locator("[data-state=CANCELLED]").waitFor();
   await navigate(page, "Events", "Bulk actions");
   await page.getByRole("link", { name: /^Skip 4 events/ }).click();
-  await page.getByText("a second operator must approve it first").waitFor();
+  await page.getByText("an operator other than the one who starts it must approve it first").waitFor();
   assert.ok(page.url().endsWith("/console/bulk/selection-1"));
   await page.context().close();
 });

@@ -58,7 +58,7 @@ test("an operator follows an event from a 422 to its retry and delivery", async 
   await submit(page, "Retry", "INC-422", "the account exists now");
   await shows(`/console/events/${event}`, "billing applied it");
   assert.equal(await heading(), "Published Kafka has this event. billing applied it.");
-  assert.deepEqual((await timeline()).slice(-2), ["retry_held_record by developer", "billing: applied"]);
+  assert.deepEqual((await timeline()).slice(-2), ["Retry held record by developer", "billing: applied"]);
 
   await navigate(page, "Admin", "Audit");
   assert.match(await page.locator("tr", { hasText: "why billing rejects it" }).innerText(), /read_failed_attempts/);

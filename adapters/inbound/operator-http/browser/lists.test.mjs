@@ -89,7 +89,7 @@ test("select-all and shift-click select rows, and a refresh keeps them", async (
   assert.equal(await page.getByLabel("Approval").count(), 0);
   await submit(page, "Skip selected");
   await page.getByText("5 events of 5 aggregates").waitFor();
-  await page.getByText("a second operator must approve it first").waitFor();
+  await page.getByText("an operator other than the one who starts it must approve it first").waitFor();
   await checkBothWidths(page, "selected-bulk");
   await approveAndStart(page);
   await page.goto("/console/events");
@@ -118,7 +118,7 @@ test("multi-select works without a script, and leaves a changed event alone", as
   await again.getByText("it applies to none of the selected events").waitFor();
   await again.goto(form.replace("/events/skip?", "/events/requeue?"));
   await submit(again, "Requeue selected");
-  await again.getByText("Applied to 0 of 3 events").waitFor();
+  await again.getByText("Changed 0 of 3 events").waitFor();
   assert.match(await again.locator("tbody tr", { hasText: ids[1] }).innerText(), /CHANGED/);
   await checkBothWidths(again, "selected-results");
   await again.context().close();

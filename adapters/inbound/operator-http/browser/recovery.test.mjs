@@ -129,7 +129,7 @@ test("a republish past the horizon waits for a second operator, whom the audit l
   await search("order-1");
   await link("Preview a republish").click();
   await submit(page, "Preview a republish", "INC-5");
-  await page.getByText("a second operator must approve it first").waitFor();
+  await page.getByText("an operator other than the one who starts it must approve it first").waitFor();
   run("bulk", "approve", idInUrl(), ...why);
   await page.reload();
   await link("Start").click();
@@ -219,7 +219,7 @@ test("the events of a bad deploy are kept, from the list of failed events to the
 
   await page.goto("/console");
   const awaiting = page.getByRole("region", { name: "Awaiting approval" }).getByRole("listitem").filter({ hasText: "Compensate 2 events" });
-  assert.match(await awaiting.innerText(), /needs a second operator/);
+  assert.match(await awaiting.innerText(), /needs an approval/);
   await checkBothWidths(page, "awaiting");
   run("bulk", "approve", bulk, ...why);
   await awaiting.getByRole("link").click();

@@ -64,7 +64,7 @@ test("finds an event by its key, reads its payload and sends it now", async () =
     await page.goto(`/console/scheduled/${event}`);
     return page.getByText("Kafka has this event.").count();
   });
-  assert.match(await page.locator(".story").innerText(), /read_payload by developer[^]*send_scheduled_now by developer[^]*acknowledged/);
+  assert.match(await page.locator(".story").innerText(), /Read payload by developer[^]*Send .* by developer[^]*acknowledged/);
   assert.doesNotMatch(run("audit", "export") + logged(), /example\.org/);
 });
 

@@ -135,7 +135,7 @@ test("a sign-in with a long token spans two processes and two restarts, and its 
 
   await restart();
   await submit(page, "Pause outbox publishing");
-  await explained(page, page.waitForURL("**/console"));
+  await explained(page, page.locator(".confirmation").waitFor());
   await page.goto(`${consoleUrl}/console/audit?reference=INC-9`);
   await page.locator("tbody").getByText("CN=Ada%20Lovelace").waitFor();
   const otherTab = await page.context().newPage();
@@ -208,7 +208,7 @@ test("an SSO proxy's token signs the operator in, but not another site's request
   await signedIn(page, "bob");
   assert.equal(await page.getByRole("button", { name: "Sign out" }).count(), 0);
   await submit(page, "Pause outbox publishing", "INC-10");
-  await explained(page, page.waitForURL("**/console"));
+  await explained(page, page.locator(".confirmation").waitFor());
   await page.goto(`${proxyUrl}/console/audit?reference=INC-10`);
   await page.locator("tbody").getByText("bob").waitFor();
   const api = async (headers) => (await page.request.get(`${proxyUrl}/internal/operations/messaging/standing`, { headers })).status();

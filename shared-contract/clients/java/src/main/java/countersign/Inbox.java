@@ -212,6 +212,22 @@ public final class Inbox {
         return Transactions.run(connection, Transactions.RECEIVE, open -> record(open, event));
     }
 
+    /**
+     * {@link #receive(Connection, Event)}, followed by the event's handler unless it is a duplicate. The caller commits.
+     *
+     * @return whether a handler ran
+     * @throws MissingHandlerException as {@link #handle(Connection, ReceivedEvent, Handlers)} does
+     */
+    public boolean receive(Connection connection, ReceivedEvent event, Handlers handlers) throws SQLException {
+        return !handlers.ignores(event) && Transactions.run(connection, Transactions.RECEIVE, open -> {
+            boolean isNew = record(open, event.event());
+            if (isNew) {
+                handlers.apply(open, event);
+            }
+            return isNew;
+        });
+    }
+
     private boolean record(Connection connection, Event event) throws SQLException {
         if ((event.id() + event.tenantId()).contains("\0")) {
             throw new InboxException.MalformedEvent("the event id or tenant id contains a NUL character");

@@ -1,6 +1,6 @@
 package shop;
 
-import countersign.Event;
+import countersign.TypedEvent;
 import io.micronaut.data.annotation.GeneratedValue;
 import io.micronaut.data.annotation.Id;
 import io.micronaut.data.annotation.MappedEntity;
@@ -26,7 +26,7 @@ class Billing {
     }
 
     @Transactional
-    public void bill(Event event) {
+    public void bill(TypedEvent<Shop.Placed> event) {
         bills.save(new Bill(null, event.id()));
     }
 }

@@ -1,8 +1,11 @@
 package shop;
 
-import countersign.Event;
+import countersign.EventType;
+import countersign.Handlers;
 import countersign.Inbox;
 import countersign.Outbox;
+import countersign.ReceivedEvent;
+import countersign.TypedEvent;
 import io.micronaut.data.annotation.Id;
 import io.micronaut.data.annotation.MappedEntity;
 import io.micronaut.data.jdbc.annotation.JdbcRepository;
@@ -47,23 +50,29 @@ class Shop {
         outbox.append(connection, "shop.order.placed", id, placed);
     }
 
+    static final EventType<Placed> ORDER_PLACED = new EventType<>("shop.order.placed", Placed.class);
+
+    private final Handlers handlers = new Handlers().on(ORDER_PLACED, this::onOrderPlaced);
+
     @Transactional
-    public void apply(Event event) throws SQLException {
-        if (inbox.receive(connection, event)) {
-            billing.bill(event);
-            ship(event);
-        }
+    public void apply(ReceivedEvent event) throws SQLException {
+        inbox.receive(connection, event, handlers);
+    }
+
+    private void onOrderPlaced(Connection transaction, TypedEvent<Placed> event) throws SQLException {
+        billing.bill(event);
+        ship(transaction, event);
     }
 
     /** Uses plain JDBC, so that its failure is a checked exception. */
-    private void ship(Event event) throws SQLException {
-        try (var insert = connection.prepareStatement("INSERT INTO shipments (event) VALUES (?)")) {
+    private void ship(Connection transaction, TypedEvent<Placed> event) throws SQLException {
+        try (var insert = transaction.prepareStatement("INSERT INTO shipments (event) VALUES (?)")) {
             insert.setString(1, event.id());
             insert.executeUpdate();
         }
 
         // Unlike an SQL error, this leaves a transaction that could still commit.
-        if (event.payload().path("customer").asString().equals("declined")) {
+        if ("declined".equals(event.payload().customer())) {
             throw new SQLException("the shipment was declined");
         }
     }

@@ -4,8 +4,8 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.standardwebhooks.Webhook;
 import com.standardwebhooks.exceptions.WebhookVerificationException;
-import countersign.Event;
 import countersign.Inbox;
+import countersign.ReceivedEvent;
 import io.micronaut.http.HttpHeaders;
 import io.micronaut.http.HttpStatus;
 import io.micronaut.http.annotation.Body;
@@ -41,7 +41,7 @@ class ShopController {
     HttpStatus receive(@Body byte[] body, HttpHeaders headers) {
         try {
             new Webhook(SECRET).verify(new String(body, UTF_8), headers.asMap());
-            shop.apply(Event.fromWebhook(body));
+            shop.apply(ReceivedEvent.fromWebhook(body));
             return HttpStatus.NO_CONTENT;
         } catch (WebhookVerificationException error) {
             return HttpStatus.UNAUTHORIZED;

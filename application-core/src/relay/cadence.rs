@@ -1,10 +1,10 @@
 //! Paces a worker while it keeps up with the writers.
 //!
 //! Most of a cycle's cost does not depend on the number of events, so the worker starts one cycle
-//! per tick and batches form in between. The tick grows with the worker's lanes, which make a cycle
-//! more expensive. After an empty cycle, [`FastPolls`] sets it. On a busy database most cycles are
-//! much slower than the fastest, so the tick then grows and leaves more capacity to the writers. A
-//! distant database slows all cycles alike, and has no such effect.
+//! per tick and batches form in between. The tick grows with a cycle's duration, so that many lanes
+//! or a slow machine do not make cycles run back to back. After an empty cycle, [`FastPolls`] sets
+//! it. On a busy database most cycles are much slower than the fastest, so the tick then grows
+//! further and leaves more capacity to the writers. A distant database slows all cycles alike.
 //!
 //! A job that appends events, such as an adopted table's, wakes the worker. While it does so at
 //! every tick, the worker follows the job instead of its own clock.
@@ -19,8 +19,8 @@ use std::time::Duration;
 /// The tick of a job that appends events. Each of its cycles causes one of the worker's, so it is
 /// longer than `BUSY_TICK`.
 pub(crate) const APPENDING_JOB_TICK: Duration = Duration::from_millis(14);
-/// Each lane adds this to the tick after work, up to `LIGHT_TICK`.
-const PER_LANE: Duration = Duration::from_micros(20);
+/// The tick after work lasts this many typical cycles, from `BUSY_TICK` to `LIGHT_TICK`.
+const CYCLES_PER_TICK: u32 = 3;
 /// The tick after an empty cycle may exceed `LIGHT_TICK` after this long without work.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 const QUIET_TICK: Duration = Duration::from_millis(120);
@@ -41,9 +41,9 @@ pub enum Polling {
     /// Polls at [`Settings::poll_interval`](super::Settings::look_every), and sends and records events
     /// at once.
     Fixed,
-    /// Starts a cycle 8 ms after one with work and 4 ms after an empty one. It slows to as much as
-    /// 120 ms when the outbox is idle or the database is busy. This costs the database far less
-    /// than a short fixed interval.
+    /// Starts a cycle 8 to 22 ms after one with work, and 4 ms after an empty one. It slows to as
+    /// much as 120 ms when the outbox is idle or the database is busy. This costs the database far
+    /// less than a short fixed interval.
     Adaptive,
 }
 
@@ -54,6 +54,8 @@ pub(super) struct Cadence {
     /// The durations of the latest cycles that sent events.
     /// Other cycles have fewer round trips, and are not comparable.
     samples: VecDeque<Duration>,
+    /// The duration of a typical one of those cycles.
+    typical: Duration,
     /// The time that a busy database adds to the tick.
     extra: Duration,
     /// Whether a wake-up started the current cycle.
@@ -69,19 +71,14 @@ impl Cadence {
         sorted.sort_unstable();
         // The median alone would keep the long tick for two seconds after the load has ended.
         let latest = self.samples.iter().take(2).fold(took, |slowest, sample| slowest.max(*sample));
-        let typical = sorted[(sorted.len() - 1) / 2].min(latest);
+        self.typical = sorted[(sorted.len() - 1) / 2].min(latest);
         // Network jitter grows with distance.
         let margin = SLOW_MARGIN.max(sorted[0] * 3 / 4);
-        self.extra = typical.saturating_sub(sorted[0] + margin) * SLOW_FACTOR;
+        self.extra = self.typical.saturating_sub(sorted[0] + margin) * SLOW_FACTOR;
     }
 
     /// When the next cycle is due, given this one's start and whether it left or did any work.
-    pub(super) fn next(
-        &mut self,
-        started: MonotonicInstant,
-        worked: bool,
-        lanes: usize,
-    ) -> MonotonicInstant {
+    pub(super) fn next(&mut self, started: MonotonicInstant, worked: bool) -> MonotonicInstant {
         // A long tick without any event means that the burst is over.
         if !worked && !self.extra.is_zero() {
             self.samples.clear();
@@ -91,7 +88,7 @@ impl Cadence {
         let last_work = self.last_work.filter(|_| !worked).unwrap_or(started);
         self.last_work = Some(last_work);
         let tick = if worked {
-            self.tick_after_work(lanes) + self.extra
+            self.tick_after_work() + self.extra
         } else if last_work.until(started) < QUIET_AFTER {
             self.fast_polls.interval(started, LIGHT_TICK)
         } else {
@@ -100,9 +97,8 @@ impl Cadence {
         started.plus(tick.min(QUIET_TICK))
     }
 
-    fn tick_after_work(&self, lanes: usize) -> Duration {
-        let for_lanes = PER_LANE.saturating_mul(u32::try_from(lanes).unwrap_or(u32::MAX));
-        let own = LIGHT_TICK.min(BUSY_TICK + for_lanes);
+    fn tick_after_work(&self) -> Duration {
+        let own = (self.typical * CYCLES_PER_TICK).clamp(BUSY_TICK, LIGHT_TICK);
         if self.was_woken { own.max(APPENDING_JOB_TICK + WAKE_UP_GRACE) } else { own }
     }
 
@@ -122,7 +118,7 @@ mod tests {
         let mut cadence = Cadence::default();
         let mut gap = |millis, worked| {
             let started = MonotonicInstant::since_origin(Duration::from_millis(millis));
-            started.until(cadence.next(started, worked, 0))
+            started.until(cadence.next(started, worked))
         };
         assert_eq!(gap(5_000, false), LIGHT_TICK);
         assert_eq!(gap(5_999, false), LIGHT_TICK);
@@ -138,16 +134,16 @@ mod tests {
         cadence.fast_polls.record_event(at(0));
         cadence.fast_polls.record_empty_poll(Duration::ZERO);
         for (millis, tick) in [(0, EMPTY_TICK), (59_999, LIGHT_TICK), (60_000, QUIET_TICK)] {
-            assert_eq!(at(millis).until(cadence.next(at(millis), false, 0)), tick);
+            assert_eq!(at(millis).until(cadence.next(at(millis), false)), tick);
         }
     }
 
     #[test]
-    fn the_tick_after_work_grows_with_the_lanes() {
-        let started = MonotonicInstant::since_origin(Duration::ZERO);
-        let tick = |lanes| started.until(Cadence::default().next(started, true, lanes));
-        assert_eq!(tick(250), Duration::from_millis(13));
-        assert_eq!(tick(100_000), LIGHT_TICK);
+    fn the_tick_after_work_grows_with_a_cycles_duration() {
+        for (cycle, tick) in [(1, 8), (4, 12), (7, 21), (10, 22)] {
+            let found = tick_after(&mut Cadence::default(), &[cycle], 100);
+            assert_eq!(found, Duration::from_millis(tick), "{cycle}");
+        }
     }
 
     /// The tick after repeating cycles of these durations in milliseconds.
@@ -156,27 +152,27 @@ mod tests {
             cadence.record(Duration::from_millis(*millis));
         }
         let started = MonotonicInstant::since_origin(Duration::ZERO);
-        started.until(cadence.next(started, true, 0))
+        started.until(cadence.next(started, true))
     }
 
     #[test]
     fn slows_down_for_a_busy_database_but_not_for_one_stall() {
         let cadence = &mut Cadence::default();
-        assert_eq!(tick_after(cadence, &[6], 100), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[2], 100), BUSY_TICK);
         assert_eq!(tick_after(cadence, &[5_000], 1), BUSY_TICK);
         assert_eq!(
             tick_after(cadence, &[6, 17, 40], 100),
-            BUSY_TICK + Duration::from_millis(5) * SLOW_FACTOR
+            LIGHT_TICK + Duration::from_millis(5) * SLOW_FACTOR
         );
         assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);
-        assert_eq!(tick_after(cadence, &[6], SAMPLES), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[2], SAMPLES), BUSY_TICK);
     }
 
     #[test]
     fn a_wake_up_waits_only_for_a_busy_database() {
         let cadence = &mut Cadence { was_woken: true, ..Cadence::default() };
         let started = MonotonicInstant::since_origin(Duration::ZERO);
-        assert_eq!(tick_after(cadence, &[6], 100), APPENDING_JOB_TICK + WAKE_UP_GRACE);
+        assert_eq!(tick_after(cadence, &[2], 100), APPENDING_JOB_TICK + WAKE_UP_GRACE);
         assert_eq!(cadence.earliest(started), started);
 
         assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);
@@ -186,25 +182,25 @@ mod tests {
     #[test]
     fn keeps_the_tick_for_a_distant_database_also_after_a_failover() {
         let cadence = &mut Cadence::default();
-        assert_eq!(tick_after(cadence, &[18, 20, 25], 100), BUSY_TICK);
-        assert_eq!(tick_after(cadence, &[50, 52, 57], SAMPLES), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[18, 20, 25], 100), LIGHT_TICK);
+        assert_eq!(tick_after(cadence, &[50, 52, 57], SAMPLES), LIGHT_TICK);
     }
 
     #[test]
     fn recovers_from_a_burst_after_two_fast_cycles_or_an_empty_one() {
         let cadence = &mut Cadence::default();
         assert_eq!(tick_after(cadence, &[20, 300, 500], 99), QUIET_TICK);
-        assert_eq!(tick_after(cadence, &[6], 1), QUIET_TICK);
-        assert_eq!(tick_after(cadence, &[6], 1), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[2], 1), QUIET_TICK);
+        assert_eq!(tick_after(cadence, &[2], 1), BUSY_TICK);
         assert_eq!(tick_after(cadence, &[20, 300, 500], 99), QUIET_TICK);
-        cadence.next(MonotonicInstant::since_origin(Duration::ZERO), false, 0);
-        assert_eq!(tick_after(cadence, &[6], 1), BUSY_TICK);
+        cadence.next(MonotonicInstant::since_origin(Duration::ZERO), false);
+        assert_eq!(tick_after(cadence, &[2], 1), BUSY_TICK);
     }
 
     #[test]
     fn keeps_the_tick_for_a_distant_database_with_jitter() {
         let cadence = &mut Cadence::default();
-        assert_eq!(tick_after(cadence, &[20, 32, 45], 100), BUSY_TICK);
-        assert_eq!(tick_after(cadence, &[100, 130, 170], SAMPLES), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[20, 32, 45], 100), LIGHT_TICK);
+        assert_eq!(tick_after(cadence, &[100, 130, 170], SAMPLES), LIGHT_TICK);
     }
 }

@@ -176,7 +176,7 @@ impl<'r> Worker<'r> {
         }
 
         let worked = progressed || !self.in_flight.is_empty();
-        let due = self.cadence.next(started, worked, self.lanes.len());
+        let due = self.cadence.next(started, worked);
         let backlog = self.lanes.values().any(ActiveLane::has_backlog);
         (!backlog && !self.stopping && self.store_failure.is_none()).then_some(due)
     }

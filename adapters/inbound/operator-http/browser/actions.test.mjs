@@ -277,7 +277,6 @@ test("the replay form refuses what would find nothing, and the next operator see
   for (const [fields, error] of [
     [{ Consumer: "biling" }, /Consumer: must be a consumer that has run: billing/],
     [{ Topic: "@shop-events" }, /Topic: must be a topic that the consumer reads/],
-    [{ Contract: "shop.order.plaecd" }, /Contract: must be a contract of this topic: shop.order.placed/],
     [{ Partition: "1" }, /Partition: must be from 0 to 0/],
     [{ Partition: "0", "Start offset": "5", "End offset": "2" }, /End offset: must be greater/],
     [{ "Written before": "2019-01-01" }, /Written before: must be later/],

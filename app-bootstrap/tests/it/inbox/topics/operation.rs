@@ -151,7 +151,7 @@ async fn replays_one_contract_version() {
     await_row_count(&app, "inbox_partition WHERE next_offset = 3", 1).await;
 
     for (key, filter, matched) in
-        [("none", "placed --payload-version 3", 0), ("all", "placed", 3), ("v2", "placed --payload-version 2", 2)]
+        [("none", "paid", 0), ("all", "placed", 3), ("v2", "placed --payload-version 2", 2)]
     {
         run_audited(
             &app,

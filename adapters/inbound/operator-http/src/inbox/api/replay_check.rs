@@ -34,7 +34,7 @@ pub(super) async fn checked(
     if let Some(subscription) = own.iter().find(|one| one.topic == request.topic) {
         check_partition(request.partition, subscription, &deployment)?;
     }
-    with_known_contract(request, &deployment)
+    Ok(with_split_contract(request, &deployment))
 }
 
 fn check_ranges(request: &ReplayRequest) -> Result<(), ApiError> {
@@ -96,13 +96,11 @@ fn check_partition(
     Ok(())
 }
 
-/// Splits `NAME.vN`, as lists print a contract. Only a destination's topic has known contracts.
-fn with_known_contract(
-    mut request: ReplayRequest,
-    deployment: &DeploymentStatus,
-) -> Result<ReplayRequest, ApiError> {
+/// Splits `NAME.vN`, as lists print a contract. Any name and version is valid, because other
+/// producers may write to the topic.
+fn with_split_contract(mut request: ReplayRequest, deployment: &DeploymentStatus) -> ReplayRequest {
     let Some(typed) = request.contract.clone() else {
-        return Ok(request);
+        return request;
     };
     let is_published = |name: &str| deployment.contracts.iter().any(|one| one.name == name);
     if let Some((name, version)) = typed.rsplit_once(".v")
@@ -113,29 +111,7 @@ fn with_known_contract(
         request.contract = Some(name.to_owned());
         request.payload_version = Some(version);
     }
-
-    let mut destinations = deployment.destinations.iter();
-    let Some(destination) = destinations
-        .find(|one| one.topic == request.topic || format!("@{}", one.name) == request.topic)
-    else {
-        return Ok(request);
-    };
-    let published =
-        || deployment.contracts.iter().filter(|one| one.destination == destination.name);
-    let versions =
-        Vec::from_iter(published().filter(|one| Some(&one.name) == request.contract.as_ref()));
-    if versions.is_empty() {
-        let names = listed(published().map(|one| &one.name));
-        return Err(invalid("contract", &format!("must be a contract of this topic: {names}")));
-    }
-    if request
-        .payload_version
-        .is_some_and(|wanted| versions.iter().all(|one| one.version != wanted))
-    {
-        let versions = listed(versions.iter().map(|one| one.version));
-        return Err(invalid("payloadVersion", &format!("must be a published version: {versions}")));
-    }
-    Ok(request)
+    request
 }
 
 fn invalid(member: &str, problem: &str) -> ApiError {

@@ -99,7 +99,6 @@ codes! {
     SECRETS_REFUSED: Ticket,
     SILENT: Page,
     SLOW_KEY: Ticket,
-    WORKER_MISSING: Ticket,
     STORE_AWAY: Page,
     STORE_REFUSED: Ticket,
     SUBSCRIPTION_FAILING: Page,
@@ -118,6 +117,7 @@ codes! {
     UNKNOWN_PROVIDER_FAILURE: Page,
     UNVERIFIED_EVENTS: Ticket,
     VERIFICATION_PENDING: Ticket,
+    WORKER_MISSING: Ticket,
 }
 
 impl Severity {

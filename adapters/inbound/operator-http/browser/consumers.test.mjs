@@ -61,7 +61,7 @@ test("an operator follows an event from a 422 to its retry and delivery", async 
   assert.deepEqual((await timeline()).slice(-2), ["Retry held record by developer", "billing: applied"]);
 
   await navigate(page, "Admin", "Audit");
-  assert.match(await page.locator("tr", { hasText: "why billing rejects it" }).innerText(), /read_failed_attempts/);
+  assert.match(await page.locator("tr", { hasText: "why billing rejects it" }).innerText(), /Read failed attempts/);
   assert.doesNotMatch((await page.content()) + logged(), /hunter2/);
 });
 

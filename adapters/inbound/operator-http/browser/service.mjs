@@ -63,7 +63,7 @@ export const scheduleByKey = (key, order) =>
                                                '{"customer": "Ada", "total": "1", "lines": []}')`);
 
 /** Records an event as a consumer that only calls `receive` does. */
-export const recordReceipt = (consumer, event) => sql(url, `BEGIN; SELECT countersign.receive('${consumer}', '${event}', ''); COMMIT`);
+export const recordReceipt = (consumer, event) => sql(url, `DO $$ BEGIN PERFORM countersign.receive('${consumer}', '${event}', ''); END $$`);
 
 /** The database's name. */
 export const database = name;

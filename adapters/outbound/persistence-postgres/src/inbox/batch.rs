@@ -237,7 +237,8 @@ impl<'e> Batch<'e> {
                     && status.troubled == Some(false);
 
                 if !released {
-                    let stored = super::holds::store(inbox, record, None).execute(&mut *tx).await?;
+                    let stored =
+                        super::holds::store(inbox.owner(), record, None).execute(&mut *tx).await?;
                     return match stored.rows_affected() {
                         0 => Err(BatchError::Full),
                         _ => Ok((tx, Answer::Stored)),

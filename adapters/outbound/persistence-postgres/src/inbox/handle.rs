@@ -1,5 +1,6 @@
 //! One consumer's handle on the inbox tables, and its constructors.
 
+use super::holds::Owner;
 use super::webhook::WebhookDelivery;
 use crate::PostgresStore;
 use crate::connection::Pool;
@@ -48,6 +49,10 @@ pub struct PostgresInbox {
 }
 
 impl PostgresInbox {
+    pub(super) fn owner(&self) -> Owner<'_> {
+        Owner { consumer: &self.consumer, most_stored: self.most_stored, epoch: self.epoch() }
+    }
+
     /// The default limit of held, retrying and blocked records per partition.
     pub const MOST_STORED: u32 = 10_000;
 

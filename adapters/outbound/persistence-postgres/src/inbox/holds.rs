@@ -1,26 +1,32 @@
 //! Stores records that a consumer cannot apply, and reads them back after an operator has released
 //! them.
 
-use super::handle::PostgresInbox;
 use crate::columns::Columns;
 use crate::errors::Fault;
 use crate::store::{Statement, Tx};
-use application_core::inbox::ports::{Headers, HoldOutcome, Record};
+use application_core::inbox::ports::{Consumer, Headers, HoldOutcome, Record};
 use application_core::operator::ports::rows::Decoded;
 use domain_core::inbox::Trouble;
 use std::sync::Arc;
 
+/// The consumer whose records are stored.
+pub(super) struct Owner<'i> {
+    pub(super) consumer: &'i Consumer,
+    pub(super) most_stored: i64,
+    pub(super) epoch: Option<String>,
+}
+
 /// The statement that stores a failed record, or one blocked behind it, unless the storage limit is
 /// reached.
 pub(super) fn store<'q>(
-    inbox: &'q PostgresInbox,
+    owner: Owner<'q>,
     record: &'q Record,
     failure: Option<&'q Trouble>,
 ) -> Statement<'q> {
     let Headers { id, contract_id, payload_version, traceparent, tracestate } = &record.headers;
     sqlx::query(include_str!("sql/hold.sql"))
-        .bind(inbox.consumer.id.as_str())
-        .bind(inbox.consumer.effect_generation)
+        .bind(owner.consumer.id.as_str())
+        .bind(owner.consumer.effect_generation)
         .bind(&*record.topic)
         .bind(record.partition)
         .bind(record.offset)
@@ -34,33 +40,33 @@ pub(super) fn store<'q>(
         .bind(tracestate)
         .bind(failure.map(|failure| failure.class.as_str()))
         .bind(failure.map(|failure| failure.reason.as_str()))
-        .bind(inbox.most_stored)
+        .bind(owner.most_stored)
         .bind(Record::sha256_of(&record.value).as_bytes().to_vec())
         .bind(Record::tenant_of(&record.value))
-        .bind(inbox.epoch())
+        .bind(owner.epoch)
         .bind(record.twin_hash())
 }
 
 pub(super) async fn hold(
     mut tx: Tx,
-    inbox: &PostgresInbox,
+    owner: Owner<'_>,
     record: &Record,
     failure: &Trouble,
 ) -> Result<HoldOutcome, Fault> {
-    let stored = tx.execute(store(inbox, record, Some(failure))).await?;
+    let stored = tx.execute(store(owner, record, Some(failure))).await?;
     tx.commit().await?;
     Ok(if stored == 0 { HoldOutcome::Full } else { HoldOutcome::Stored })
 }
 
 pub(super) async fn released(
     tx: Tx,
-    inbox: &PostgresInbox,
+    owner: Owner<'_>,
     topic: &str,
     partition: i32,
 ) -> Result<Vec<Record>, Fault> {
     let released = sqlx::query(include_str!("sql/released.sql"))
-        .bind(inbox.consumer.id.as_str())
-        .bind(inbox.consumer.effect_generation)
+        .bind(owner.consumer.id.as_str())
+        .bind(owner.consumer.effect_generation)
         .bind(topic)
         .bind(partition);
     let rows = tx.fetch_and_commit(released).await?;

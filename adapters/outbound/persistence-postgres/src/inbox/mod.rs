@@ -56,11 +56,12 @@ impl Inbox for PostgresInbox {
     }
 
     async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
-        self.store.run(async |tx| holds::hold(tx, self, record, failure).await).await
+        self.store.run(async |tx| holds::hold(tx, self.owner(), record, failure).await).await
     }
 
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
-        let read = self.store.run(async |tx| holds::released(tx, self, topic, partition).await);
+        let read =
+            self.store.run(async |tx| holds::released(tx, self.owner(), topic, partition).await);
         self.unless_idle(topic, partition, read).await
     }
 

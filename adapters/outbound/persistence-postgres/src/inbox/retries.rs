@@ -38,7 +38,7 @@ impl RetryStore for PostgresInbox {
         self.store
             .run(async |mut tx| {
                 let hold = retry.is_none().then_some(failure);
-                let stored = tx.execute(holds::store(self, record, hold)).await?;
+                let stored = tx.execute(holds::store(self.owner(), record, hold)).await?;
 
                 let note = self
                     .record_query(include_str!("sql/note_failure.sql"), record)

@@ -281,7 +281,7 @@ pub(super) async fn screen_and_record(
                 (Some(false), _) => Screening::Rejected(event.collision()),
                 _ if is_forgotten => Screening::Rejected(forgotten::failure()),
                 (None, Some(false)) => {
-                    match tx.execute(holds::store(inbox, &event.record, None)).await? {
+                    match tx.execute(holds::store(inbox.owner(), &event.record, None)).await? {
                         0 => Screening::Full,
                         _ => Screening::Answered(Answer::Stored),
                     }

@@ -1,9 +1,10 @@
 //! Describes the console's actions on a failed record: a consumed event that a subscription has
 //! stored because it could not apply it. Later records with the same key wait behind it.
 
-use super::responses;
+use crate::console::action::missing_or_limited;
 use crate::console::action::{Action, missing};
 use crate::console::context::segment;
+use crate::console::reads::RESPONSES;
 use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
 use application_core::operator::actions::ActionKind;
@@ -50,7 +51,7 @@ pub(crate) fn remedies(
     details: Option<&RecordDetails>,
 ) -> Vec<LinkedAction> {
     let mut buttons = Vec::new();
-    if let Some(read) = details.and_then(|details| responses::offered(who, record, details)) {
+    if let Some(read) = details.and_then(|details| offered_responses(who, record, details)) {
         buttons.push(linked(record, read));
     }
     match state {
@@ -141,4 +142,35 @@ fn backoff_buttons(who: &Principal, record: &str) -> Vec<LinkedAction> {
 
 fn linked(record: &str, action: Action) -> LinkedAction {
     (format!("/console/inbox/{}/{}", segment(record), action.word), action)
+}
+
+/// The action that reads a record's failed attempts, if a webhook or a worker has answered one.
+pub(super) fn offered_responses(
+    who: &Principal,
+    record: &str,
+    details: &RecordDetails,
+) -> Option<Action> {
+    let answered = details.failures.iter().rfind(|failure| failure.status.is_some())?;
+    let mut action = read_responses(who, record);
+    if answered.is_from_worker() {
+        action.name = "Read errors";
+        action.effect = "Shows the error of the worker's handler in each failed attempt, which can quote the payload. \
+                         The read is recorded in the audit log."
+            .to_owned();
+    }
+    Some(action)
+}
+
+pub(super) fn read_responses(who: &Principal, record: &str) -> Action {
+    Action {
+        word: RESPONSES,
+        name: "Read responses",
+        effect: "Shows the start of each failed attempt's response, which can quote the payload. \
+                 The read is recorded in the audit log."
+            .to_owned(),
+        unavailable: missing_or_limited(who, &[Permission::Payload]),
+        path: format!("/inbox/{}/attempts", segment(record)),
+        command: shell::command("inbox attempts", record),
+        ..Action::default()
+    }
 }

@@ -190,5 +190,5 @@ if ! cargo nextest show-config version > /dev/null 2>&1; then
     install_cargo_tool cargo-nextest "$nextest_release"
 fi
 if ! unshare --user --map-root-user --mount true 2> /dev/null; then
-    echo "warning: user namespaces are unavailable, so the journal's full-disk test will fail; see docs/internals/testing.md" >&2
+    echo "warning: user namespaces are unavailable, so the journal's full-disk test will fail; see xtask/README.md" >&2
 fi

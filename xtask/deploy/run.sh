@@ -10,7 +10,7 @@ export PATH=$PWD/target/tools/bin:$PATH:/usr/sbin
 # require DESCRIPTION COMMAND...
 require() {
     if ! "${@:2}" > /dev/null 2>&1; then
-        echo "deploy-test needs $1; see docs/internals/testing.md#deployment-tests" >&2
+        echo "deploy-test needs $1; see xtask/README.md#deployment-tests" >&2
         exit 1
     fi
 }

@@ -1,6 +1,5 @@
-//! Checks that every test named in a case registry (a `*-cases.md` page that maps required cases to
-//! tests) or a card (a capability and its required tests) exists, and that a card claims only
-//! server or driver versions that are tested.
+//! Checks that every test named in a card (a capability and its required tests) exists, and that a
+//! card claims only server or driver versions that are tested.
 #![forbid(unsafe_code)]
 
 use std::path::Path;
@@ -38,35 +37,6 @@ fn has_test(file: &Path, name: &str) -> bool {
         })
     };
     attributes.any(is_test) || is_case()
-}
-
-#[test]
-fn every_test_that_a_registry_names_exists() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut missing = Vec::new();
-    for registry in [
-        "outbox-cases.md",
-        "kafka-cases.md",
-        "consumer-cases.md",
-        "cdc-cases.md",
-        "session-cases.md",
-    ] {
-        let text = std::fs::read_to_string(root.join("docs/internals").join(registry)).unwrap();
-        let named: Vec<_> = text
-            .split('`')
-            .skip(1)
-            .step_by(2)
-            .filter_map(|quoted| quoted.split_once("::"))
-            .collect();
-        assert!(named.len() > 20, "{registry} names {} tests", named.len());
-
-        for (file, name) in named {
-            if !has_test(&root.join(file), name) {
-                missing.push(format!("{registry}: {file}::{name}"));
-            }
-        }
-    }
-    assert!(missing.is_empty(), "{missing:#?}");
 }
 
 #[test]

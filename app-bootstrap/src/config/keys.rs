@@ -248,7 +248,7 @@ keys! {
         "The size of the outbox tables, in bytes, above which health checks report a backlog."),
 
     NATS_BUNDLE = ("nats.bundle", Kind::Path, Default::Nothing,
-        "The directory of the locked bundle whose [operations](../guides/nats-operations.md) are run. Required in `[nats]`, unless that only connects JetStream destinations."),
+        "The directory of the locked bundle whose [operations](../components/nats-operations.md) are run. Required in `[nats]`, unless that only connects JetStream destinations."),
     NATS_APPLICATION = ("nats.application", Kind::Name(1_000), Default::Nothing,
         "The application's ID or directory, if several in the bundle have something to run."),
     NATS_SERVERS = ("nats.servers", Kind::Names, Default::Nothing,

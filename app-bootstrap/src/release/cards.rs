@@ -295,18 +295,6 @@ mod tests {
     }
 
     #[test]
-    fn status_page_lists_each_card_with_its_maturity() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/status.md");
-        let page = std::fs::read_to_string(page).unwrap();
-        for card in cards() {
-            let id = format!("`{}`", card.card_id);
-            let row = page.lines().find(|line| line.contains(&id)).expect(&id);
-            let maturity = serde_json::to_value(card.maturity).unwrap();
-            assert!(row.contains(maturity.as_str().unwrap()), "{id} is {maturity}");
-        }
-    }
-
-    #[test]
     fn every_card_names_existing_runbooks() {
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../runbooks");
         for card in written() {

@@ -42,7 +42,7 @@ pub(crate) async fn command(
         let unreadable =
             library_input::PROFILE.read_to_string(file).err().map(|error| format!(" ({error})"));
         anyhow::bail!(
-            "{}{}: no [nats] table; add one with `bundle` and `servers`, as docs/guides/nats-operations.md shows",
+            "{}{}: no [nats] table; add one with `bundle` and `servers`, as docs/components/nats-operations.md shows",
             file.display(),
             unreadable.unwrap_or_default()
         );

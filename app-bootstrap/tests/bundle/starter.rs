@@ -42,7 +42,7 @@ impl Starter {
     }
 
     fn guide_block(&self, page: &str, index: usize) -> String {
-        let guide = read_to_string(format!("../docs/guides/{page}")).unwrap();
+        let guide = read_to_string(format!("../docs/components/{page}")).unwrap();
         let (_, block) = guide.split("```").nth(2 * index + 1).unwrap().split_once('\n').unwrap();
         block.replace("nats://127.0.0.1:4222", &self.nats.url())
     }

@@ -48,7 +48,7 @@ async fn released_interface_still_exists() {
 
 /// The text of the pages for users.
 fn manual() -> String {
-    let pages = ["README.md", "docs/guides", "docs/reference", "runbooks"];
+    let pages = ["README.md", "docs/guides", "docs/components", "docs/reference", "runbooks"];
     pages.into_iter().flat_map(current_files).map(|page| read(root().join(page))).collect()
 }
 

@@ -6,7 +6,8 @@ use app_bootstrap::commands::Cli;
 use clap::Parser as _;
 use clap::error::ErrorKind;
 
-const FOLDERS: [&str; 3] = ["../runbooks", "../docs/guides", "../docs/reference"];
+const FOLDERS: [&str; 4] =
+    ["../runbooks", "../docs/guides", "../docs/components", "../docs/reference"];
 
 /// The text of each page in a folder, with its continued lines joined.
 fn pages(folder: &str) -> Vec<String> {

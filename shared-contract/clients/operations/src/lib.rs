@@ -1,6 +1,6 @@
 //! Runs the interactions, pipelines and requests of a NATS contract bundle inside your service.
 //! `countersign operation` and `countersign serve` are built on it. See
-//! `docs/guides/nats-operations.md`.
+//! `docs/components/nats-operations.md`.
 //!
 //! ```no_run
 //! use countersign_operations::{Attestation, Config, Invocation, Operations, Store};

@@ -137,7 +137,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
         .map(|destination| (destination.id.clone(), destination.topic.clone()));
     let producer = traces.sending(broker.clone().producer(), topics.collect());
     let contracts = Arc::new(PublishedContracts::from_catalog(stores.relay.clone()));
-    tracing::info!(worker = runtime.worker, tuple = capabilities.tuple_id, "relay started");
+    tracing::info!(worker = runtime.worker, "relay started");
     runtime.spawn_relay(stores.relay.clone(), producer, contracts, relay);
     runtime.spawn_jobs(live, &stores, broker.topic_watch(live, &stores));
     let unused = unused_partitions::report(stores.relay.clone(), broker.clone());

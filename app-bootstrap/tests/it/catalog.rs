@@ -88,6 +88,19 @@ async fn prepare_accepts_a_reformatted_schema() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn prepare_and_serve_leave_the_cards_to_describe() {
+    let app = TestApp::ready().await;
+    let checks = app.run(&["prepare"]);
+    assert!(checks.contains("schema: ok") && !checks.contains("cards"), "{checks}");
+    assert!(app.run(&["--json", "preflight"]).contains(r#""looked-at":"cards""#));
+
+    let serving = app.serve();
+    serving.logged("relay started").await;
+    assert!(!serving.log().contains("tuple"), "{}", serving.log());
+    assert!(app.described()[0]["tupleId"].is_string());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn publishing_to_a_missing_topic_names_the_remedy() {
     let app = TestApp::migrated().await;
     app.edit(&app.topic, &format!("{}.absent", app.topic));

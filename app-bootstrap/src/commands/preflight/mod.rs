@@ -52,7 +52,9 @@ pub(super) async fn finish(
 pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyhow::Result<bool> {
     let mut findings = Findings { stage, results: Vec::new() };
     match Tuple::of(profile).admit(profile.environment) {
-        Ok(()) => findings.pass("cards", "this build supports the profile"),
+        Ok(()) if json => findings.pass("cards", "this build supports the profile"),
+        // A reader needs to know about cards only when they refuse the profile.
+        Ok(()) => {}
         Err(refused) => findings.fail("cards", refused.to_string()),
     }
 

@@ -21,7 +21,10 @@ eventually() {
 # It ends with this shell.
 page_server=$(mktemp -d -p /var/tmp countersign-page.XXXXXX)
 page_port=$(python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])')
-exec 9> >("$COUNTERSIGN_SOURCE/xtask/services/postgres.sh" "$page_server" "$page_port" > postgres.log 2>&1; rm -rf "$page_server")
+# A guide's `wait` would wait for a process substitution too, so the server is no child of this shell.
+mkfifo postgres.stdin
+({ "$COUNTERSIGN_SOURCE/xtask/services/postgres.sh" "$page_server" "$page_port" < postgres.stdin > postgres.log 2>&1 || true; rm -rf "$page_server"; } &)
+exec 9> postgres.stdin
 eventually "[ -s $page_server/url ]"
 DATABASE_URL=$(< "$page_server/url")
 export DATABASE_URL POSTGRES=${DATABASE_URL%/*}

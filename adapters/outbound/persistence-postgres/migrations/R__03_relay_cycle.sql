@@ -1,6 +1,6 @@
 -- Implements the statements of a relay's cycle: it fetches pending events, records a batch, sends it, and records the
 -- result. As functions they keep their plans, although the relay calls them without preparing a statement, in one
--- message with BEGIN or COMMIT. They run with the caller's privileges and planner settings.
+-- message with BEGIN or COMMIT. They run with the caller's privileges.
 --
 -- Entry points, and their callers:
 -- - `any_pending`: an idle relay's poll.
@@ -229,4 +229,18 @@ BEGIN
        AND w.position BETWEEN written.first_position AND written.last_position
        -- The double negation forces a hashed subplan. The planner would turn a plain IN into a join.
        AND NOT w.position NOT IN (SELECT unnest(settled));
+END $$;
+
+-- Table sizes change within seconds, so the planner's statistics are unreliable. These settings force index lookups and
+-- nested loops. The store sends them with its other transactions, where each costs a statement to parse.
+DO $$
+DECLARE
+    entry_point regproc;
+BEGIN
+    FOREACH entry_point IN ARRAY '{fetch_short_queue, lock_lanes, write_batches}'::regproc[] LOOP
+        EXECUTE format('ALTER FUNCTION %s SET enable_seqscan = off SET enable_hashjoin = off '
+                       'SET enable_mergejoin = off SET enable_bitmapscan = off SET enable_memoize = off '
+                       'SET enable_material = off SET plan_cache_mode = force_generic_plan SET jit = off '
+                       'SET max_parallel_workers_per_gather = 0', entry_point);
+    END LOOP;
 END $$;

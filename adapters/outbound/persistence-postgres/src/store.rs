@@ -423,6 +423,11 @@ impl Tx {
         self.simple(AssertSqlSafe(limits(left))).await
     }
 
+    /// For the plain statements in a transaction of [`PostgresStore::without_planner_settings`].
+    pub(crate) async fn apply_planner_settings(&mut self) -> Result<(), sqlx::Error> {
+        self.simple(PLANS).await
+    }
+
     /// Runs statements without parameters and discards their results.
     pub(crate) async fn simple(&mut self, sql: impl sqlx::SqlSafeStr) -> Result<(), sqlx::Error> {
         let deadline = self.deadline;

@@ -76,7 +76,7 @@ pub(super) async fn fetch(
         integers(in_flight().map(|(lane, _)| lane)),
         integers(in_flight().map(|(_, position)| position)),
     );
-    Ok(decode(&store.poll(&statements).await?)?)
+    Ok(decode(&store.without_planner_settings().poll(&statements).await?)?)
 }
 
 fn decode(rows: &[PgRow]) -> Result<Option<Fetched>, Fault> {

@@ -26,7 +26,7 @@ pub(super) async fn write(
     entries: &[LaneWrite],
 ) -> Result<Vec<WriteOutcome>, StoreError> {
     let write = async |tx, rows: Vec<PgRow>| write_locked(tx, &rows, token, entries).await;
-    store.run_after(&lock_statement(token, entries), write).await
+    store.without_planner_settings().run_after(&lock_statement(token, entries), write).await
 }
 
 /// Continues the transaction in which [`lock_statement`] returned the rows `locked`.
@@ -49,6 +49,9 @@ async fn write_locked(
         .filter_map(|(entry, outcome)| evidence(entry, *outcome))
         .map(|(batch_id, _)| batch_id.to_vec())
         .collect();
+    if !possible_repeats.is_empty() || entries.iter().any(has_own_statement) {
+        tx.apply_planner_settings().await?;
+    }
     if !possible_repeats.is_empty() {
         let known = stored_batches(&mut tx, possible_repeats).await?;
         accept_repeats(entries, &mut outcomes, &known);
@@ -114,7 +117,11 @@ async fn stored_batches(
     known.collect()
 }
 
-/// Failures and parking are rare, so each write has a statement of its own.
+/// Failures and parking are rare, so each such write has a statement of its own.
+fn has_own_statement(entry: &LaneWrite) -> bool {
+    matches!(entry, LaneWrite::Trouble { .. } | LaneWrite::Park { .. })
+}
+
 async fn fail_or_park(tx: &mut Tx, entry: &LaneWrite) -> Result<(), Fault> {
     match entry {
         LaneWrite::Trouble { lane, position, state, failure, .. } => {

@@ -16,8 +16,19 @@ const KEYS: usize = 1_000;
 /// The events of one transaction of a backlog.
 const TRANSACTION_EVENTS: usize = 5 * KEYS;
 const DRAIN_LIMIT: Duration = Duration::from_mins(10);
-/// pg-boss is measured with each of these, and its best rate is compared.
-const PG_BOSS_BATCH_SIZES: [usize; 2] = [32, 500];
+/// pg-boss is measured with each of these, and its best rate is compared. A single worker does not
+/// fetch while it posts.
+const PG_BOSS_SETTINGS: [PgBoss; 3] = [
+    PgBoss { workers: 1, batch_size: 500 },
+    PgBoss { workers: 2, batch_size: 250 },
+    PgBoss { workers: 4, batch_size: 100 },
+];
+
+#[derive(Clone, Copy)]
+struct PgBoss {
+    workers: usize,
+    batch_size: usize,
+}
 
 #[derive(Clone, Copy, PartialEq)]
 enum Broker {
@@ -75,9 +86,9 @@ pub(crate) async fn measure(report: &mut Report, size: &Size, with_peers: bool) 
 
     if with_peers {
         let mut best = 0.0_f64;
-        for batch_size in PG_BOSS_BATCH_SIZES {
-            let rate = pg_boss(size.backlog, batch_size).await;
-            report.value(&format!("drain_pg_boss_batches_of_{batch_size}"), rate, "events/s");
+        for settings in PG_BOSS_SETTINGS {
+            let rate = pg_boss(size.backlog, settings).await;
+            report.value(&format!("drain_pg_boss_{}_workers", settings.workers), rate, "events/s");
             best = best.max(rate);
         }
         report.ratio("drain_log_vs_pg_boss", rate / best);
@@ -194,7 +205,7 @@ async fn p99(broker: Broker, samples: usize) -> f64 {
 }
 
 /// The same backlog as jobs of pg-boss, with strict order per key.
-async fn pg_boss(events: usize, batch_size: usize) -> f64 {
+async fn pg_boss(events: usize, PgBoss { workers, batch_size }: PgBoss) -> f64 {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/inbox/pg-boss");
     let mut install = Command::new("npm");
     install.args(["ci", "--engine-strict", "--ignore-scripts", "--no-audit", "--no-fund"]);
@@ -205,7 +216,7 @@ async fn pg_boss(events: usize, batch_size: usize) -> f64 {
     let mut worker = tokio::process::Command::new("node");
     worker.current_dir(&folder).kill_on_drop(true);
     worker.args(["main.mjs", &app.url, &format!("http://{}/events", receiver.address)]);
-    worker.args([events, KEYS, batch_size].map(|number| number.to_string()));
+    worker.args([events, KEYS, batch_size, workers].map(|number| number.to_string()));
 
     let _worker = worker.spawn().unwrap();
     rate(&receiver, events).await

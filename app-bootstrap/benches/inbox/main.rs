@@ -31,40 +31,41 @@ enum Arrival {
 #[tokio::main]
 async fn main() {
     let has = |flag: &str| std::env::args().any(|argument| argument == flag);
-    let quick = has("--quick");
+    let (quick, peers) = (has("--quick"), has("--peers"));
+    let (turns, https_events) = if quick { (1, 5) } else { (3, 500) };
+    let (backlog, latency_samples) = if quick { (5_000, 100) } else { (30_000, 1_500) };
+    let size = brokers::Size { turns, backlog, latency_samples };
     let mut report = Report::default();
 
-    if has("--workers") || has("--peers") && !(has("--brokers") || has("--https")) {
-        workers::measure(&mut report, if quick { 1 } else { 3 }).await;
+    match ["--workers", "--https", "--brokers"].into_iter().find(|part| has(part)) {
+        Some("--workers") => {
+            workers::measure(&mut report, turns).await;
+            return report.write("workers");
+        }
+        Some("--https") => https::measure(&mut report, https_events).await,
+        Some(_) => brokers::measure(&mut report, &size, peers).await,
+        None => {
+            if peers {
+                workers::measure(&mut report, turns).await;
+            }
+            https::measure(&mut report, https_events).await;
+            // Even its smallest run takes a minute.
+            if !quick {
+                brokers::measure(&mut report, &size, peers).await;
+            }
+            slow_receiver(&mut report, quick).await;
+        }
     }
-    if has("--workers") {
-        return report.write("workers");
-    }
+    report.write("webhooks");
+}
 
-    if !has("--brokers") {
-        https::measure(&mut report, if quick { 5 } else { 500 }).await;
-    }
-
-    // Even its smallest run takes a minute, so `--quick` leaves it out unless it is named.
-    if has("--brokers") || !(quick || has("--https")) {
-        let size = if quick {
-            brokers::Size { turns: 1, backlog: 5_000, latency_samples: 100 }
-        } else {
-            brokers::Size { turns: 3, backlog: 30_000, latency_samples: 1_500 }
-        };
-        brokers::measure(&mut report, &size, has("--peers")).await;
-    }
-
-    if has("--brokers") || has("--https") {
-        return report.write("webhooks");
-    }
-
+async fn slow_receiver(report: &mut Report, quick: bool) {
     // Events to deliver per concurrent request, events in the backlog, and latency samples.
     let (rounds, backlog, samples) = if quick { (2, 512, 10) } else { (50, 30_000, 1_000) };
-    let small = throughput(&mut report, 32, rounds, backlog).await;
+    let small = throughput(report, 32, rounds, backlog).await;
     if !quick {
-        throughput(&mut report, 256, rounds, backlog).await;
-        let large = throughput(&mut report, 32, rounds, backlog * 10).await;
+        throughput(report, 256, rounds, backlog).await;
+        let large = throughput(report, 32, rounds, backlog * 10).await;
         report.ratio("memory_at_ten_times_the_backlog", large / small);
     }
 
@@ -80,7 +81,6 @@ async fn main() {
         let beside = healthy_p99(samples, status, arrival).await;
         report.ratio(&format!("p99_beside_200_{name}"), beside / normal);
     }
-    report.write("webhooks");
 }
 
 async fn app() -> (TestApp, Arc<Receiver>) {

@@ -1,12 +1,12 @@
 // Queues a backlog in pg-boss, and then posts it as signed webhooks until it is killed.
-// Usage: node main.mjs DATABASE_URL RECEIVER_URL EVENTS KEYS BATCH_SIZE
+// Usage: node main.mjs DATABASE_URL RECEIVER_URL EVENTS KEYS BATCH_SIZE WORKERS
 import { createHmac } from "node:crypto";
 import { Agent, request } from "node:http";
 import { PgBoss } from "pg-boss";
 
 const QUEUE = "webhooks";
 const [database, receiver, ...sizes] = process.argv.slice(2);
-const [events, keys, batchSize] = sizes.map(Number);
+const [events, keys, batchSize, localConcurrency] = sizes.map(Number);
 const agent = new Agent({ keepAlive: true, maxSockets: 32 });
 
 function order(key, sequence) {
@@ -43,6 +43,6 @@ for (let sequence = 1; sequence <= events / keys; sequence++) {
 }
 await boss.getDb().executeSql("ANALYZE");
 
-await boss.work(QUEUE, { batchSize, burstWhenBatchFull: true, pollingIntervalSeconds: 0.5 }, async (jobs) => {
+await boss.work(QUEUE, { batchSize, localConcurrency, burstWhenBatchFull: true, pollingIntervalSeconds: 0.5 }, async (jobs) => {
   await Promise.all(jobs.map(post));
 });

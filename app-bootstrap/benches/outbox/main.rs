@@ -55,7 +55,7 @@ struct Sizes {
     /// Delivered events that are in the table before that rate is measured.
     stored: u32,
     length: Length,
-    /// Only compare with the binary at this absolute path.
+    /// Compare the live load, or only the drain, with the binary at this absolute path.
     baseline: Option<String>,
 }
 
@@ -162,13 +162,10 @@ async fn main() {
         None => {}
     }
 
-    if let Some(baseline) = &sizes.baseline {
-        let binaries = [&testkit::binary(), Path::new(baseline)];
-        return if sizes.live {
-            live::compare(binaries, sizes.topology, &mut report).await
-        } else {
-            drain::compare(binaries, sizes.topology, sizes.events, &mut report).await
-        };
+    let baseline = sizes.baseline.as_deref().map(Path::new);
+    if let Some(baseline) = baseline.filter(|_| !sizes.live) {
+        let binaries = [&testkit::binary(), baseline];
+        return drain::compare(binaries, sizes.topology, sizes.events, &mut report).await;
     }
 
     if let Some(rate) = sizes.rate {
@@ -178,7 +175,8 @@ async fn main() {
     }
 
     if sizes.live || sizes.length == Length::Quick {
-        live::measure(sizes.length, &sizes.cases, sizes.worker.as_ref(), &mut report).await;
+        live::measure(sizes.length, &sizes.cases, sizes.worker.as_ref(), baseline, &mut report)
+            .await;
     }
     if sizes.live {
         return report.write("live");

@@ -247,12 +247,12 @@ impl BenchOutbox {
     }
 
     /// An outbox that has adopted [`ROUTER_TABLE`].
-    pub(crate) async fn adopted() -> Self {
+    pub(crate) async fn adopted(binary: &Path) -> Self {
         let bench = Self {
             database: BenchDatabase::create().await,
             topic: Topic::create().await,
             folder: tempfile::tempdir().expect("a folder"),
-            binary: testkit::binary(),
+            binary: binary.to_owned(),
         };
         bench.database.run(ROUTER_TABLE.to_owned()).await;
 

@@ -63,6 +63,8 @@ pub(crate) enum Length {
 struct Comparison<'r> {
     length: Length,
     worker: Option<&'r Worker>,
+    /// Another build of Countersign, which takes its turns too.
+    baseline: Option<&'r Path>,
     /// No case has warmed the JVMs up yet.
     is_cold: bool,
     report: &'r mut Report,
@@ -85,7 +87,30 @@ struct Case {
     rounds: &'static [&'static [(&'static str, Rate)]],
 }
 
+/// An outbox of Countersign's, and how its writers add an event.
+struct Outbox {
+    bench: BenchOutbox,
+    statement: &'static str,
+    /// The start of its figures' names, which tells the builds apart.
+    build: &'static str,
+}
+
 impl Case {
+    /// One outbox for direct appends, and in some cases a second with an adopted table.
+    async fn outboxes(&self, binary: &Path, build: &'static str) -> Vec<Outbox> {
+        let bench = BenchOutbox::with_binary(binary, self.topology).await;
+        if self.is_tuned_for_latency {
+            bench.configure("[relay]\npoll-interval = \"1ms\"\n");
+        }
+
+        let mut outboxes = vec![Outbox { bench, statement: APPEND, build }];
+        if WITH_ADOPTED_TABLE.contains(&self.name) {
+            let bench = BenchOutbox::adopted(binary).await;
+            outboxes.push(Outbox { bench, statement: INSERT, build });
+        }
+        outboxes
+    }
+
     /// Debezium's settings for the round with these rates.
     fn tuning(&self, rates: &[(&str, Rate)]) -> Tuning {
         if self.is_tuned_for_latency {
@@ -106,7 +131,7 @@ const LOCAL: Case = Case {
     relays: 1,
     padding: 0,
     is_tuned_for_latency: false,
-    rounds: &[&[SPARSE, LIGHT, STEADY], &[TPC_B, SATURATED, RECOVERY]],
+    rounds: &[&[SPARSE, STEADY], &[TPC_B, SATURATED, RECOVERY]],
 };
 const CASES: [Case; 8] = [
     Case { name: "single", rounds: &[&[SINGLE], &[IDLE]], ..LOCAL },
@@ -136,13 +161,14 @@ const CASES: [Case; 8] = [
         ..LOCAL
     },
 ];
-const WITH_ADOPTED_TABLE: [&str; 4] = ["single", "local", "steady", "pair"];
+const WITH_ADOPTED_TABLE: [&str; 3] = ["local", "steady", "pair"];
 
 /// Measures the named cases, or all of them if there are none.
 pub(crate) async fn measure(
     length: Length,
     names: &[String],
     worker: Option<&Worker>,
+    baseline: Option<&Path>,
     report: &mut Report,
 ) {
     let known = CASES.map(|case| case.name);
@@ -150,7 +176,7 @@ pub(crate) async fn measure(
         assert!(known.contains(&name.as_str()), "--case {name} is not one of {known:?}");
     }
 
-    let mut comparison = Comparison { length, worker, is_cold: true, report };
+    let mut comparison = Comparison { length, worker, baseline, is_cold: true, report };
     for case in &CASES {
         let by_default = match case.name {
             // It repeats a part of `local`.
@@ -174,31 +200,34 @@ impl Comparison<'_> {
         };
 
         let connect = self.worker.map(|worker| worker.pid);
-        let thorough = case.name == LOCAL.name && self.length != Length::Short;
-        let mut outboxes = vec![BenchOutbox::with_topology(topology).await];
-        if case.is_tuned_for_latency {
-            outboxes[0].configure("[relay]\npoll-interval = \"1ms\"\n");
-        }
-        if WITH_ADOPTED_TABLE.contains(&case.name) {
-            outboxes.push(BenchOutbox::adopted().await);
+        let thorough =
+            case.name == LOCAL.name && self.length != Length::Short && self.baseline.is_none();
+        let mut outboxes = case.outboxes(&testkit::binary(), "").await;
+        let own = outboxes.len();
+        if let Some(baseline) = self.baseline {
+            outboxes.extend(case.outboxes(baseline, "baseline_").await);
         }
 
         let pipeline = match self.worker {
             Some(worker) => Some(Pipeline::start(worker, topology).await),
             None => None,
         };
-        let mut subjects = Vec::new();
-        for (bench, statement) in outboxes.iter().zip([APPEND, INSERT]) {
-            subjects.push(Subject::countersign(bench, statement, relays, second, connect).await);
+        let (mut subjects, mut labels) = (Vec::new(), Vec::new());
+        for Outbox { bench, statement, build } in &outboxes {
+            let subject = Subject::countersign(bench, statement, relays, second, connect).await;
+            labels.push(format!("{prefix}{build}{}", subject.name()));
+            subjects.push(subject);
         }
 
         if let Some((pipeline, connect)) = pipeline.as_ref().zip(connect) {
-            subjects.push(Subject::debezium(pipeline, second, connect).await);
+            let subject = Subject::debezium(pipeline, second, connect).await;
+            labels.push(format!("{prefix}{}", subject.name()));
+            subjects.push(subject);
         }
 
-        let is_cold = std::mem::take(&mut self.is_cold);
-        for subject in &mut subjects {
-            warm_up(subject, is_cold).await;
+        // The last subject is Debezium, if there is a peer, and it warms both JVMs up.
+        for subject in subjects.iter_mut().rev() {
+            warm_up(subject, std::mem::take(&mut self.is_cold)).await;
             subject.pad(case.padding);
         }
 
@@ -213,21 +242,21 @@ impl Comparison<'_> {
             }
         }
 
-        for (figures, subject) in figures.iter_mut().zip(&subjects) {
+        for ((figures, subject), label) in figures.iter_mut().zip(&subjects).zip(&labels) {
             figures.insert("memory_mib".to_owned(), subject.memory_mib);
-            show(self.report, &format!("{prefix}{}", subject.name()), figures);
+            show(self.report, label, figures);
         }
 
-        if let (ours, [debezium]) = figures.split_at(outboxes.len()) {
-            for (ours, kind) in ours.iter().zip(["", "adopted_"]) {
-                for name in COMPARED
-                    .into_iter()
-                    .filter(|name| ours.contains_key(*name) && debezium.contains_key(*name))
-                {
-                    self.report.ratio(
-                        &format!("{prefix}{kind}{name}_vs_debezium"),
-                        ours[name] / debezium[name],
-                    );
+        let (countersign, debezium) = figures.split_at(outboxes.len());
+        let (ours, baseline) = countersign.split_at(own);
+        for (index, (ours, kind)) in ours.iter().zip(["", "adopted_"]).enumerate() {
+            let others = [("debezium", debezium.first()), ("baseline", baseline.get(index))];
+            for (other_name, other) in others {
+                let Some(other) = other else { continue };
+                for name in COMPARED.into_iter().filter(|name| other.contains_key(*name)) {
+                    let Some(own) = ours.get(name) else { continue };
+                    let label = format!("{prefix}{kind}{name}_vs_{other_name}");
+                    self.report.ratio(&label, own / other[name]);
                 }
             }
         }
@@ -242,40 +271,9 @@ impl Comparison<'_> {
             pipeline.remove().await;
         }
 
-        for bench in outboxes {
-            bench.remove().await;
+        for outbox in outboxes {
+            outbox.bench.remove().await;
         }
-    }
-}
-
-/// Compares a build with its baseline in five alternating turns: idle, at the steady rate and
-/// saturated.
-pub(crate) async fn compare(binaries: [&Path; 2], topology: Topology, report: &mut Report) {
-    let (mut outboxes, mut subjects) = (Vec::new(), Vec::new());
-    for binary in binaries {
-        outboxes.push(BenchOutbox::with_binary(binary, topology).await);
-    }
-
-    for bench in &outboxes {
-        let mut subject = Subject::countersign(bench, APPEND, 1, SECOND, None).await;
-        warm_up(&mut subject, true).await;
-        subjects.push(subject);
-    }
-
-    // At the steady rate, a relay is still starting producers when the first lead-in ends.
-    for rates in [&[IDLE][..], &[("starting", STEADY.1), STEADY], &[SATURATED]] {
-        let medians = take_turns(&mut subjects, rates, 5).await;
-        show(report, "countersign", &medians[0]);
-        show(report, "baseline", &medians[1]);
-        for name in COMPARED.into_iter().filter(|name| medians[0].contains_key(*name)) {
-            report.ratio(&format!("{name}_vs_baseline"), medians[0][name] / medians[1][name]);
-        }
-    }
-
-    report.ratio("memory_vs_baseline", subjects[0].memory_mib / subjects[1].memory_mib);
-    subjects.into_iter().for_each(Subject::close);
-    for bench in outboxes {
-        bench.remove().await;
     }
 }
 

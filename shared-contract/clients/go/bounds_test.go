@@ -98,3 +98,20 @@ func TestBoundedValidationKeepsTheDynamicScope(t *testing.T) {
 		t.Fatal(valid, invalid)
 	}
 }
+
+func TestRejectsANumberThatCannotBeCompared(t *testing.T) {
+	// The validator hashes the items of a long array, and compares those of a short one.
+	long := strings.Repeat(",0", 30)
+	for _, rule := range []string{`"items": {"minimum": 0}`, `"items": {"exclusiveMaximum": 0}`, `"items": {"multipleOf": 2}`, `"uniqueItems": true`} {
+		compiled := mustCompile(t, []byte(`{"properties": {"totals": {`+rule+`}}}`))
+		for _, number := range []string{"1e9999999", "-1e9999999", "1e-9999999", "1e99999999999999999999"} {
+			findings := compiled.check([]byte(`{"totals": [2,` + number + long + `]}`))
+			if !slices.Equal(findings, []string{"payload/totals/1: the number's exponent is out of range"}) {
+				t.Error(rule, number, findings)
+			}
+		}
+		if findings := compiled.check([]byte(`{"totals": []}`)); findings != nil {
+			t.Error(rule, findings)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"maps"
 	"net/url"
 	"regexp"
 	"slices"
@@ -93,7 +94,7 @@ func (s *schema) newValidator() (*validator, error) {
 }
 
 // check returns up to maxFindings things that are wrong with a payload.
-func (s *schema) check(text []byte) []string {
+func (s *schema) check(text []byte) (found []string) {
 	value, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
 	if err != nil {
 		return []string{"payload: invalid JSON"}
@@ -101,6 +102,17 @@ func (s *schema) check(text []byte) []string {
 	if s.precheck != nil && s.precheck.accepts(value) {
 		return nil
 	}
+
+	// The validator dereferences nil when it compares a number that big.Rat refuses, such as 1e9999999.
+	defer func() {
+		if cause := recover(); cause != nil {
+			location, ok := findOutOfRangeNumber(value)
+			if !ok {
+				panic(cause)
+			}
+			found = []string{"payload" + s.pointer(location) + ": the number's exponent is out of range"}
+		}
+	}()
 
 	var v *validator
 	select {
@@ -122,7 +134,6 @@ func (s *schema) check(text []byte) []string {
 			exceeded.limit + "; reduce the payload's nesting or simplify the schema"}
 	}
 
-	var found []string
 	for _, violation := range violations {
 		for _, finding := range s.findings(violation) {
 			if len(found) < maxFindings && !slices.Contains(found, finding) {
@@ -131,6 +142,28 @@ func (s *schema) check(text []byte) []string {
 		}
 	}
 	return found
+}
+
+// findOutOfRangeNumber returns the location of the first number that cannot be converted to a fraction.
+func findOutOfRangeNumber(value any) (location []string, found bool) {
+	switch value := value.(type) {
+	case json.Number:
+		_, ok := parseExactNumber(value)
+		return nil, !ok
+	case []any:
+		for index, item := range value {
+			if location, found := findOutOfRangeNumber(item); found {
+				return slices.Insert(location, 0, strconv.Itoa(index)), true
+			}
+		}
+	case map[string]any:
+		for _, name := range slices.Sorted(maps.Keys(value)) {
+			if location, found := findOutOfRangeNumber(value[name]); found {
+				return slices.Insert(location, 0, name), true
+			}
+		}
+	}
+	return nil, false
 }
 
 // findings are pointer, rule and bound. The validator's own messages quote values.

@@ -130,13 +130,24 @@ func (w worker[Tx]) start(ctx context.Context, request request, freed chan<- str
 
 		// The error's text may quote the payload, so it is stored and not logged.
 		permanent := IsPermanentFailure(err)
-		warn("the handler failed", "permanent", permanent, "type", fmt.Sprintf("%T", err), "sqlstate", SQLState(err))
+		warn("the handler failed", "permanent", permanent, "type", errorType(err), "sqlstate", SQLState(err))
 		statement := fmt.Sprintf("SELECT countersign.fail_request('%s', %t, %s)",
 			request.token, permanent, literal(fmt.Sprintf("%.512s", err.Error())))
 		if err := w.pool.query(ctx, statement, func(resultRows) error { return nil }); err != nil {
 			warn("cannot record the failure, so the attempt will time out", "error", err)
 		}
 	}()
+}
+
+// errorType names an error without its text.
+func errorType(err error) string {
+	switch {
+	case errors.Is(err, ErrInvalidPayload):
+		return "ErrInvalidPayload"
+	case errors.Is(err, ErrMissingHandler):
+		return "ErrMissingHandler"
+	}
+	return fmt.Sprintf("%T", err)
 }
 
 func (w worker[Tx]) apply(ctx context.Context, token string, event Event) (err error) {

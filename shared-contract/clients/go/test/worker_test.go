@@ -206,6 +206,8 @@ var workerCases = map[string]func(workerTest){
 			"countersign.inbox_request", "{ok,ok,ok,ok,ok,ok,ok,ok,ok}")
 		equal(w.T, w.rows("event_id", "effects")+w.rows("event_id", "countersign.inbox_consumption"), "{}{withdrawn}")
 		equal(w.T, []bool{w.log.has(w.name + " event=error permanent=false"), w.log.has("Ada")}, "[true false]")
+		equal(w.T, []bool{w.log.has(w.name + " event=payload permanent=true type=ErrInvalidPayload"),
+			w.log.has(w.name + " event=version permanent=false type=ErrMissingHandler")}, "[true true]")
 	},
 	"frees the slot and the connection of a handler that hangs": func(w workerTest) {
 		entered, late := make(chan bool, 1), make(chan error, 1)

@@ -1,6 +1,7 @@
 package countersign;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.stream.Collectors.joining;
 
 import java.lang.System.Logger.Level;
 import java.sql.Connection;
@@ -155,7 +156,24 @@ final class Worker {
                 freed.complete(null);
                 wakeUp.release();
             }
+            if (timeout != null) {
+                refillPool();
+            }
         }, threads);
+    }
+
+    /**
+     * Makes the pool replace an abandoned connection. HikariCP with {@code minimumIdle=0} does so only for a new borrower, and
+     * not for one that is already waiting. The deadline's thread and the handler's both call it, because either may be the
+     * one that returns the connection.
+     */
+    private void refillPool() {
+        Thread.interrupted(); // a pool may refuse an interrupted thread
+        try {
+            dataSource.getConnection().close();
+        } catch (SQLException | RuntimeException ignored) {
+            // The next claim reports a pool that fails.
+        }
     }
 
     private void apply(WorkerRequest request) {
@@ -164,7 +182,9 @@ final class Worker {
             event = ReceivedEvent.fromWebhook(request.body);
             transaction.run(request, event);
         } catch (Throwable error) {
-            if (!request.isAbandoned) { // serve notices a timeout by itself
+            if (request.isAbandoned) { // serve notices a timeout by itself
+                refillPool();
+            } else {
                 fail(request, event, error);
             }
         }
@@ -174,8 +194,9 @@ final class Worker {
     private void fail(WorkerRequest request, ReceivedEvent event, Throwable error) {
         boolean isPermanent = Inbox.isPermanentFailure(error);
         String state = Inbox.sqlState(error);
+        String frames = Stream.of(error.getStackTrace()).map(frame -> "\n\tat " + frame).collect(joining());
         warn("failed " + (isPermanent ? "permanently" : "temporarily") + " to apply " + Objects.toString(event, "an event")
-                + ": " + error.getClass().getName() + (state == null ? "" : ", SQLSTATE " + state));
+                + ": " + error.getClass().getName() + (state == null ? "" : ", SQLSTATE " + state) + frames);
 
         Thread.interrupted(); // a pool may refuse a thread that the handler has left interrupted
         try {

@@ -70,7 +70,7 @@ class WorkerTest {
         LOGGER.setFilter(record -> !log.add(record.getMessage()));
 
         pool = database.pool(false);
-        pool.setMinimumIdle(1); // with 0, Hikari replaces a broken connection only for a new borrower
+        pool.setMinimumIdle(0); // Hikari then replaces a broken connection only for a new borrower
         pool.addDataSourceProperty("options", "-c role=countersign_consumer");
         pool.addDataSourceProperty("ApplicationName", "worker");
     }
@@ -221,11 +221,13 @@ class WorkerTest {
         assertEquals(List.of(), column(EFFECTS));
         assertEquals(List.of("withdrawn"), column(INBOX_ROWS));
         assertEquals(9, log.size());
-        assertFalse(log.toString().contains("Ada"), log.toString());
+        assertFalse(log.toString().matches("(?s).*\\bAda\\b.*"), log.toString());
+        assertTrue(log.toString().contains("IllegalStateException\n\tat countersign.WorkerTest."), log.toString());
     }
 
     @ParameterizedTest
     @EnumSource
+    @Timeout(10) // Hikari's own wait for a connection ends after 30 seconds
     void freesTheSlotAndTheConnectionOfAHandlerThatHangs(Framework framework) throws Exception {
         var late = new CompletableFuture<List<Boolean>>();
         offer(PLACED.contract(), "hangs", 1, 7, "700 ms");
@@ -244,6 +246,25 @@ class WorkerTest {
         resume.complete(null);
         assertEquals(List.of(true, true), late.get());
         assertEquals(List.of("next"), column(EFFECTS));
+    }
+
+    @ParameterizedTest
+    @EnumSource
+    @Timeout(10)
+    void refillsAnExhaustedPoolAfterAStatementHangs(Framework framework) throws Exception {
+        offer(PLACED.contract(), "hangs", 1, 7, "700 ms");
+        start(framework, 1, (connection, event) -> {
+            if (event.id().equals("hangs")) {
+                connection.createStatement().execute("SET LOCAL statement_timeout = 0");
+                entered.release();
+                connection.createStatement().execute("SELECT pg_sleep(2)");
+            }
+            write(connection, event);
+        });
+        entered.acquire();
+
+        offer("next");
+        awaitApplied("next");
     }
 
     @Test

@@ -24,6 +24,7 @@ def bill(connection: psycopg.Connection, event: Event[OrderPlaced]) -> None:
     connection.execute("INSERT INTO bills VALUES (%s, %s)", [event.aggregate_id, event.payload.total])
 
 stop = threading.Event()
-signal.signal(signal.SIGTERM, lambda *_: stop.set())
+for number in (signal.SIGINT, signal.SIGTERM):
+    signal.signal(number, lambda *_: stop.set())
 with ConnectionPool(os.environ["DATABASE_URL"], min_size=9) as pool:
     Inbox("billing").run(pool.connection, {ORDER_PLACED: bill}, concurrency=8, stop=stop)

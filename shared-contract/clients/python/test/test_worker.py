@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -365,7 +366,7 @@ def test_the_guides_worker_applies_every_event_once_and_in_order_through_a_kill(
 
         survivor = start(sys.executable, tests / "billing_worker.py")
         wait_until(lambda: count("countersign.inbox_consumption") == 400)
-        survivor.terminate()
+        survivor.send_signal(signal.SIGINT)
         assert survivor.wait(30) == 0
 
         totals = dict(connection.execute("SELECT id, array_agg(total::int ORDER BY position) FROM bills GROUP BY id"))

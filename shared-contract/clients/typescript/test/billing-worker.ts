@@ -13,6 +13,6 @@ const handlers: Handlers<pg.PoolClient> = [
 
 const pool = new pg.Pool({ connectionString: process.env["DATABASE_URL"], max: 9 });
 const stop = new AbortController();
-process.once("SIGTERM", () => stop.abort());
+process.once("SIGINT", () => stop.abort()).once("SIGTERM", () => stop.abort());
 await new Inbox("billing").run(pool, handlers, { concurrency: 8, signal: stop.signal });
 await pool.end();

@@ -63,7 +63,7 @@ test("the guide's worker applies every event once and in order through a kill", 
 
   const survivor = startWorker();
   await waitUntil(async () => (await count("countersign.inbox_consumption")) === 400);
-  survivor.kill("SIGTERM");
+  survivor.kill("SIGINT");
   assert.deepEqual(await once(survivor, "exit"), [0, null]);
 
   const expected = Array.from({ length: 20 }, (_, key) => Array.from({ length: 20 }, (_, turn) => key + 20 * turn));

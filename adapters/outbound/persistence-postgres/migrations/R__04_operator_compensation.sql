@@ -302,6 +302,28 @@ BEGIN
      WHERE d.state = 'READY';
 END $$;
 
+-- Updates what refers to a failed event that the bulk action `bulk` has moved to make room for its replacement.
+CREATE OR REPLACE FUNCTION follow_moved_event(bulk text, old_position bigint, new_position bigint) RETURNS void
+    LANGUAGE plpgsql
+AS $$
+BEGIN
+    -- A legal hold covers both events.
+    INSERT INTO outbox_legal_hold (position, held_at)
+    SELECT new_position, held_at FROM outbox_legal_hold WHERE position = old_position;
+
+    -- Another bulk action selected the failed event, and must not act on its replacement.
+    UPDATE outbox_bulk_item SET position = new_position
+     WHERE position = old_position AND bulk_id = ANY (ARRAY(
+            SELECT b.bulk_id FROM outbox_bulk b
+             WHERE b.bulk_id <> bulk AND b.state IN ('PREVIEWED', 'RUNNING', 'PAUSED')
+               AND b.done_to < old_position));
+
+    -- A shadow connector, which publishes as a trial, captures only inserts, so it cannot prove a replacement.
+    DELETE FROM outbox_cdc_pending
+     WHERE connector = ANY (ARRAY(SELECT id FROM outbox_cdc_connector))
+       AND position IN (old_position, new_position);
+END $$;
+
 -- Replaces the unsent event at `place`, an item of a running bulk compensation, with its payload under the new version,
 -- or under the same version if the event has expired. Returns the id in `replacement`, or a `refusal` that says why
 -- nothing was changed. The caller has locked the lanes and writes the audit row.
@@ -346,8 +368,8 @@ BEGIN
         RETURN;
     END IF;
 
-    -- The replacement takes over the position, with its place in the queue. It stays vouched only under the same
-    -- version, and its delivery deadline (`since`) restarts.
+    -- The replacement takes over the position, with its place in the queue. It stays prevalidated (`vouched`) only
+    -- under the same version, and its delivery deadline (`since`) restarts.
     envelope := replacement_envelope(failed.envelope_bytes, header, replacement, target.payload_version, index);
     UPDATE outbox_event
        SET event_id = replacement, payload_version = target.payload_version, aggregate_event_index = index,
@@ -380,19 +402,7 @@ BEGIN
         PERFORM fail_expired_successor(failed, place, target);
     END IF;
 
-    -- A legal hold covers both events.
-    INSERT INTO outbox_legal_hold (position, held_at)
-    SELECT failed.position, held_at FROM outbox_legal_hold WHERE position = place;
-
-    -- Another bulk action selected the failed event, and must not act on its replacement.
-    UPDATE outbox_bulk_item SET position = failed.position
-     WHERE position = place AND bulk_id = ANY (ARRAY(
-            SELECT b.bulk_id FROM outbox_bulk b
-             WHERE b.bulk_id <> bulk AND b.state IN ('PREVIEWED', 'RUNNING', 'PAUSED') AND b.done_to < place));
-
-    -- A shadow connector, which publishes as a trial, captures only inserts, so it cannot prove a replacement.
-    DELETE FROM outbox_cdc_pending
-     WHERE connector = ANY (ARRAY(SELECT id FROM outbox_cdc_connector)) AND position IN (place, failed.position);
+    PERFORM follow_moved_event(bulk, old_position => place, new_position => failed.position);
 
     -- Stops a worker from failing the replacement on the basis of an earlier fetch (rule L6).
     UPDATE outbox_lane SET revision = revision + 1 WHERE lane = its_lane;

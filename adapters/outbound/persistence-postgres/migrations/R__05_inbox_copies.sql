@@ -1,4 +1,4 @@
--- Keeps a copy that shows no sign (R__05_inbox_copies_signs.sql) from taking production's records, and detaches copies.
+-- Keeps a copy that shows no sign (R__05_inbox_copies_signs.sql) from taking production's records.
 --
 -- A copy has its original's rows, store id and system identifier, so only the Kafka consumer groups that both use can
 -- show that there are two. A database takes a rank when it first joins a group: the time in microseconds, or its
@@ -17,7 +17,7 @@
 -- - `unchecked_groups`, `check_group` and `own_group`: `serve` and Rust consumers, before they publish or consume.
 -- - `mark_served`: the `serve` of 0.1.9.
 -- - `refusing_group`: the status and reconciliation.
--- - `claim_groups`, `is_in_service` and `detach_outbox`: `countersign outbox claim` and `detach`.
+-- - `claim_groups` and `is_in_service`: `countersign outbox claim` and `detach`.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
@@ -25,15 +25,6 @@
 -- - An instance is one database during one run of its server.
 -- - A rival is a member of a group that belongs to another database with precedence.
 -- - A log is a topic that is kept in PostgreSQL instead of Kafka. Its name is `@` and the destination's (`is_log`).
--- - A lane is the queue of one topic partition. Its revision changes whenever its relay worker must discard the events
---   that it has fetched.
--- - A pending event is queued in `outbox_waiting`, or parked in `outbox_parked`. A parked event that `blocks` keeps the
---   later events of its key waiting.
--- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
---   groups have finished the old ones.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
--- - A rule number, such as L6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns a value that differs between a database and every copy of it: a physical copy has another server start time,
@@ -93,37 +84,16 @@ AS $$
     SELECT unjoined_groups()
 $$;
 
--- Updates this database's state in a group from the group's members, and returns its rank, or null if it has none.
--- - `ranks` and `hosts`: those of the members. `ranks` is null if the caller has not listed them.
--- - `held`: the caller's rank, if it is a member already.
--- - `joining`: the caller wants to join. It gets a new rank if it needs one, unless any group has a rival.
-CREATE OR REPLACE FUNCTION check_group(name text, cluster text, ranks bigint[], hosts text[], held bigint,
-                                       joining boolean)
-    RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+-- Returns a group's row with its refusal brought up to date from the members' `ranks` and `hosts`. A rival refuses this
+-- database. The refusal ends once the last rival no longer has precedence, or has been absent for the takeover delay.
+CREATE OR REPLACE FUNCTION with_refusal(INOUT updated inbox_group, ranks bigint[], hosts text[]) LANGUAGE plpgsql
 AS $$
 DECLARE
-    here    text := database_instance();
-    stored  inbox_group;
-    updated inbox_group;
     rival   record;
     absence interval;
 BEGIN
-    -- Waits for a detach, after which the caller has to ask for its group's name again.
-    LOCK TABLE inbox_group IN ROW EXCLUSIVE MODE;
-    IF name <> own_group(name) THEN
-        RETURN NULL;
-    END IF;
-
-    INSERT INTO inbox_group (group_id, cluster_id, instance) VALUES (name, cluster, '') ON CONFLICT DO NOTHING;
-    SELECT * INTO STRICT stored FROM inbox_group WHERE group_id = name AND cluster_id = cluster FOR NO KEY UPDATE;
-    updated := stored;
-    -- The stored rank counts only if this instance took it.
-    updated.rank := least(CASE WHEN updated.instance = here THEN updated.rank END, held);
-
-    -- A rival refuses this database. The refusal ends once the last rival no longer has precedence, or has been absent
-    -- for the takeover delay.
     SELECT * INTO rival FROM unnest(ranks, hosts) AS member (rank, host) WHERE is_rival(member.rank, updated.rank)
-     ORDER BY 1, 2 LIMIT 1;
+     ORDER BY member.rank, member.host LIMIT 1;
     IF FOUND THEN
         updated.rival_rank := rival.rank;
         updated.rival_host := rival.host;
@@ -140,6 +110,33 @@ BEGIN
             updated.refused_since := NULL;
         END IF;
     END IF;
+END $$;
+
+-- Updates this database's state in a group from the group's members, and returns its rank, or null if it has none.
+-- - `ranks` and `hosts`: those of the members. `ranks` is null if the caller has not listed them.
+-- - `held`: the caller's rank, if it is a member already.
+-- - `joining`: the caller wants to join. It gets a new rank if it needs one, unless any group has a rival.
+CREATE OR REPLACE FUNCTION check_group(name text, cluster text, ranks bigint[], hosts text[], held bigint,
+                                       joining boolean)
+    RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    here    text := database_instance();
+    stored  inbox_group;
+    updated inbox_group;
+BEGIN
+    -- Waits for a detach, after which the caller has to ask for its group's name again.
+    LOCK TABLE inbox_group IN ROW EXCLUSIVE MODE;
+    IF name <> own_group(name) THEN
+        RETURN NULL;
+    END IF;
+
+    INSERT INTO inbox_group (group_id, cluster_id, instance) VALUES (name, cluster, '') ON CONFLICT DO NOTHING;
+    SELECT * INTO STRICT stored FROM inbox_group WHERE group_id = name AND cluster_id = cluster FOR NO KEY UPDATE;
+    updated := stored;
+    -- The stored rank counts only if this instance took it.
+    updated.rank := least(CASE WHEN updated.instance = here THEN updated.rank END, held);
+    updated := with_refusal(updated, ranks, hosts);
 
     -- Give up the rank or take one. A new rank exceeds all earlier ones, whatever the clocks say.
     IF updated.refused_since IS NOT NULL THEN
@@ -213,86 +210,4 @@ BEGIN
            rank = least(-(extract(epoch FROM clock_timestamp()) * 1000000)::bigint, rank - 1, rival_rank - 1),
            rival_rank = NULL, rival_host = NULL, rival_seen_at = NULL, refused_since = NULL;
     RETURN details;
-END $$;
-
--- Makes this database an independent outbox. Its pending events are the original's to send, so they are put on HOLD,
--- where they wait for an operator. No inherited event blocks later events of its aggregate.
---
--- Returns the details for the caller's audit row: both store ids, the numbers of events that it has put on HOLD and of
--- scheduled events that it has suspended, and the ids of the bulk operator actions that it has paused.
-CREATE OR REPLACE FUNCTION detach_outbox() RETURNS json LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$
-DECLARE
-    former uuid;
-    held   bigint;
-    bulks  text[];
-    future bigint;
-BEGIN
-    -- Suspend the scheduled events. This comes first, so that one which is just entering the outbox is pending by the
-    -- time the pending events are held.
-    UPDATE outbox_scheduled SET attempt_at = NULL WHERE attempt_at IS NOT NULL;
-    GET DIAGNOSTICS future = ROW_COUNT;
-
-    -- Take a new store id, and remember the old one.
-    UPDATE outbox_gate g SET store_id = DEFAULT FROM (SELECT store_id FROM outbox_gate FOR UPDATE) AS before
-    RETURNING before.store_id INTO STRICT former;
-    INSERT INTO outbox_former_store (store_id) VALUES (former);
-
-    -- A running republish or requeue would queue more of the original's events.
-    WITH paused AS (UPDATE outbox_bulk SET state = 'PAUSED' WHERE state = 'RUNNING' RETURNING bulk_id)
-    SELECT coalesce(array_agg(bulk_id ORDER BY bulk_id), '{}') INTO bulks FROM paused;
-
-    -- The copy chooses its own Kafka cluster, and the original answers for the events that were missing.
-    DELETE FROM outbox_cluster;
-    DELETE FROM outbox_discrepancy;
-
-    -- These would go on reading the original's topics.
-    UPDATE outbox_verification SET state = 'FAILED', run = NULL, error = 'the outbox was detached'
-     WHERE state IN ('PENDING', 'RUNNING');
-    UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the outbox was detached'
-     WHERE state NOT IN ('DONE', 'CANCELLED');
-
-    -- Stops a worker from sending an event that it has already fetched (rule L6).
-    PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
-    UPDATE outbox_lane SET revision = revision + 1;
-
-    -- Empty the queue into `outbox_parked`, and stop returning parked events to it (`outbox_release`).
-    WITH dequeued AS (DELETE FROM outbox_waiting RETURNING position)
-    INSERT INTO outbox_parked (partition_key_text, position, blocks)
-    SELECT e.partition_key_text, e.position, false FROM dequeued JOIN outbox_event e USING (position);
-    UPDATE outbox_parked SET blocks = false WHERE blocks AND position > 0;
-    DELETE FROM outbox_release;
-
-    -- Put the parked events on HOLD. One that has failed already keeps its state.
-    INSERT INTO outbox_delivery AS d (position, state, reason, contract_id, destination, tenant_scope, aggregate_id)
-    SELECT e.position, 'HOLD', 'inherited from the original database and set aside by `outbox detach`', e.contract_id,
-           header ->> 'logicalDestination', coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}'
-      FROM outbox_parked p
-      JOIN outbox_event e USING (position),
-           LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
-        ON CONFLICT (position) DO UPDATE
-       SET state = excluded.state, reason = excluded.reason, row_version = d.row_version + 1,
-           written_at = excluded.written_at
-     WHERE d.state = 'READY';
-    GET DIAGNOSTICS held = ROW_COUNT;
-
-    -- Rename the groups. The new ones have no commits, so they start at the inherited checkpoints.
-    LOCK TABLE inbox_group IN EXCLUSIVE MODE;
-    DELETE FROM inbox_group;
-    UPDATE outbox_handover
-       SET groups = ARRAY(SELECT CASE WHEN name IN (SELECT group_id FROM inbox_subscription) THEN own_group(name)
-                                      ELSE name END
-                            FROM unnest(groups) AS name);
-    UPDATE inbox_subscription SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
-    UPDATE inbox_partition SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
-
-    -- The logs' unread events are the original's to deliver.
-    PERFORM pause_log_readers('{}', 'the outbox was detached');
-
-    -- A database that was never served shows no sign of being a copy.
-    DELETE FROM outbox_served_instance WHERE instance <> database_instance();
-
-    RETURN json_build_object('formerStoreId', left(former::text, 8),
-                             'storeId', (SELECT left(store_id::text, 8) FROM outbox_gate),
-                             'heldEvents', held, 'suspendedSchedules', future, 'pausedBulkActions', bulks);
 END $$;

@@ -108,7 +108,7 @@ AS $$
     SELECT format('subscription %1$s has unread events in %2$s (%3$s), which it would abandon by moving to %4$s. Let '
                   '`serve` deliver them under the former profile, or stop the subscription and run '
                   '`countersign subscriptions retire %1$s --abandon-unread`', consumer, s.topic, unread, wanted)
-      FROM inbox_subscription s, abandoned_events(consumer, s.topic, NULL) AS unread
+      FROM inbox_subscription s, abandoned_events(consumer, s.topic, successor => NULL) AS unread
      WHERE s.consumer_id = consumer AND s.topic <> wanted AND s.moved_to IS NULL AND unread > 0
        AND NOT EXISTS (TABLE outbox_development)
        AND (is_log(s.topic)
@@ -118,35 +118,13 @@ AS $$
      LIMIT 1
 $$;
 
--- Removes a subscription. With a `successor`, the stored records that the successor has neither applied nor stored are
--- transferred to it, and keep their place in the order of their key. The other stored records are discarded.
---
--- Returns the details for the caller's audit row: the numbers of `transferred` and `discarded` records, the ids of the
--- `cancelledReplays`, and the number of `unread` events that it abandons, if there are any.
-CREATE OR REPLACE FUNCTION retire_subscription(consumer text, successor text) RETURNS json
-    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+-- Deletes the stored records that a successor does not need, and returns their number: those of replays, those of
+-- topics that it does not read (all, if `successor` is null), and those that it has stored or applied.
+CREATE OR REPLACE FUNCTION discard_untransferable_records(consumer text, successor text) RETURNS bigint LANGUAGE plpgsql
 AS $$
 DECLARE
-    source      record;
-    moved       bigint;
-    transferred bigint := 0;
-    discarded   bigint;
-    replays     text[];
-    unread      bigint := (SELECT sum(abandoned_events(consumer, topic, successor)) FROM inbox_subscription
-                            WHERE consumer_id = consumer AND moved_to IS NULL);
+    discarded bigint;
 BEGIN
-    DELETE FROM inbox_request WHERE consumer_id = consumer;
-    DELETE FROM inbox_handler WHERE consumer_id = consumer;
-
-    -- All stored events count as skipped under the old name, so a subscription that reuses it does not apply them.
-    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash,
-                                   skipped)
-    SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash, true FROM inbox_hold
-     WHERE consumer_id = consumer AND event_id IS NOT NULL
-        ON CONFLICT DO NOTHING;
-
-    -- Discard the records of replays, those of topics that the successor does not read (all, if there is none), and
-    -- those that it has stored or applied.
     DELETE FROM inbox_hold h
      WHERE consumer_id = consumer
        AND (effect_generation > 0
@@ -160,8 +138,18 @@ BEGIN
                             = (successor, 0, h.tenant_scope, h.event_id)
                        OFFSET 0));
     GET DIAGNOSTICS discarded = ROW_COUNT;
+    RETURN discarded;
+END $$;
 
-    -- Transfer the rest, topic by topic. Negative offsets cannot collide with the records that the successor reads.
+-- Transfers a subscription's stored records to its successor, topic by topic, and returns their number. Their negative
+-- offsets cannot collide with the records that the successor reads.
+CREATE OR REPLACE FUNCTION transfer_to_successor(consumer text, successor text) RETURNS bigint LANGUAGE plpgsql
+AS $$
+DECLARE
+    source      record;
+    moved       bigint;
+    transferred bigint := 0;
+BEGIN
     FOR source IN SELECT taker.topic, retired.cluster_id, retired.topic_id,
                          (taker.topic_id = retired.topic_id) IS TRUE AS is_same_incarnation
                     FROM inbox_subscription taker
@@ -185,13 +173,13 @@ BEGIN
         GET DIAGNOSTICS moved = ROW_COUNT;
         transferred := transferred + moved;
     END LOOP;
+    RETURN transferred;
+END $$;
 
-    WITH cancelled AS (
-        UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the subscription was retired'
-         WHERE consumer_id = consumer AND state NOT IN ('DONE', 'CANCELLED') RETURNING replay_id
-    )
-    SELECT coalesce(array_agg(replay_id ORDER BY replay_id), '{}') INTO replays FROM cancelled;
-
+-- Deletes a subscription and its state, except for `inbox_consumption`.
+CREATE OR REPLACE FUNCTION delete_subscription(consumer text) RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
     -- A handover would wait for ever for a group that only this subscription uses.
     UPDATE outbox_handover
        SET groups = ARRAY(SELECT name FROM unnest(groups) AS name
@@ -204,6 +192,43 @@ BEGIN
     DELETE FROM inbox_group_prefix WHERE consumer_id = consumer;
     -- This cascades to its partitions and their checkpoints.
     DELETE FROM inbox_subscription WHERE consumer_id = consumer;
+END $$;
+
+-- Removes a subscription. With a `successor`, the stored records that the successor has neither applied nor stored are
+-- transferred to it, and keep their place in the order of their key. The other stored records are discarded.
+--
+-- Returns the details for the caller's audit row: the numbers of `transferred` and `discarded` records, the ids of the
+-- `cancelledReplays`, and the number of `unread` events that it abandons, if there are any.
+CREATE OR REPLACE FUNCTION retire_subscription(consumer text, successor text) RETURNS json
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    transferred bigint;
+    discarded   bigint;
+    replays     text[];
+    unread      bigint := (SELECT sum(abandoned_events(consumer, topic, successor)) FROM inbox_subscription
+                            WHERE consumer_id = consumer AND moved_to IS NULL);
+BEGIN
+    DELETE FROM inbox_request WHERE consumer_id = consumer;
+    DELETE FROM inbox_handler WHERE consumer_id = consumer;
+
+    -- All stored events count as skipped under the old name, so a subscription that reuses it does not apply them.
+    INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash,
+                                   skipped)
+    SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash, true FROM inbox_hold
+     WHERE consumer_id = consumer AND event_id IS NOT NULL
+        ON CONFLICT DO NOTHING;
+
+    discarded := discard_untransferable_records(consumer, successor);
+    transferred := transfer_to_successor(consumer, successor);
+
+    WITH cancelled AS (
+        UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the subscription was retired'
+         WHERE consumer_id = consumer AND state NOT IN ('DONE', 'CANCELLED') RETURNING replay_id
+    )
+    SELECT coalesce(array_agg(replay_id ORDER BY replay_id), '{}') INTO replays FROM cancelled;
+
+    PERFORM delete_subscription(consumer);
     RETURN json_strip_nulls(
         json_build_object('transferred', transferred, 'discarded', discarded, 'cancelledReplays', replays,
                           'unread', nullif(unread, 0)));

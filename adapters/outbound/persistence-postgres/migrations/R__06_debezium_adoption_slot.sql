@@ -91,63 +91,34 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- The next three functions read messages of the `pgoutput` plugin, whose first byte is their kind. The formats are in
--- https://www.postgresql.org/docs/current/protocol-logicalrep-message-formats.html
-
--- Returns the big-endian integer of up to eight bytes that starts at byte `at`, counted from 1.
-CREATE OR REPLACE FUNCTION message_integer(data bytea, at integer, bytes integer) RETURNS bigint
-    LANGUAGE sql IMMUTABLE
-    RETURN ('x' || lpad(encode(substr(data, at, bytes), 'hex'), 16, '0'))::bit(64)::bigint;
-
--- Returns the names in a Relation message. Each ends with a zero byte.
-CREATE OR REPLACE FUNCTION read_relation_message(data bytea, OUT schema text, OUT name text, OUT columns text[])
-    LANGUAGE plpgsql STABLE
+-- Raises CS001 unless the trigger has seen every insert since the barrier, and the connector's offset is before it.
+CREATE OR REPLACE FUNCTION require_valid_handover(adopted text, barrier pg_lsn, connector_offset pg_lsn) RETURNS void
+    LANGUAGE plpgsql
 AS $$
-DECLARE
-    -- After the kind and the relation's id.
-    at     integer := 6;
-    length integer;
 BEGIN
-    length := position(E'\\000'::bytea IN substr(data, at)) - 1;
-    schema := convert_from(substr(data, at, length), 'UTF8');
-    at := at + length + 1;
-
-    length := position(E'\\000'::bytea IN substr(data, at)) - 1;
-    name := convert_from(substr(data, at, length), 'UTF8');
-    at := at + length + 1;
-
-    -- Skip the replica identity and the number of columns. Each column has a byte of flags, its name, and eight bytes
-    -- for its type.
-    at := at + 3;
-    columns := '{}';
-    WHILE at < octet_length(data) LOOP
-        length := position(E'\\000'::bytea IN substr(data, at + 1)) - 1;
-        columns := columns || convert_from(substr(data, at + 1, length), 'UTF8');
-        at := at + 1 + length + 1 + 8;
-    END LOOP;
+    IF barrier IS NULL OR (SELECT bool_and(enabled) FROM adoption_triggers(adopted)) IS NOT TRUE THEN
+        RAISE EXCEPTION 'the trigger on % was removed or disabled during the handover', adopted USING ERRCODE = 'CS001';
+    ELSIF connector_offset > barrier THEN
+        RAISE EXCEPTION 'the connector''s offset % is beyond the end of the WAL, %', connector_offset, barrier
+            USING ERRCODE = 'CS001',
+                  DETAIL = 'it belongs to another server or predates a restore. '
+                           'Delete the connector''s offsets and apply again';
+    END IF;
 END $$;
 
--- Returns the values in an Insert message, as text. Each is 'n' for null, or 't' followed by a length and the text.
-CREATE OR REPLACE FUNCTION read_insert_message(data bytea) RETURNS text[]
-    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+-- Returns the slot to read in place of the connector's slot `original`, or raises CS001 if there is none.
+CREATE OR REPLACE FUNCTION handover_slot(original text, OUT slot_name name, OUT catalog_xmin xid) LANGUAGE plpgsql
 AS $$
-DECLARE
-    -- After the kind, the relation's id, the marker of a new row and the number of columns.
-    at     integer := 9;
-    length integer;
-    texts  text[] := '{}';
 BEGIN
-    WHILE at <= octet_length(data) LOOP
-        IF get_byte(data, at - 1) = ascii('t') THEN
-            length := message_integer(data, at + 1, 4);
-            texts := texts || convert_from(substr(data, at + 5, length), 'UTF8');
-            at := at + 5 + length;
-        ELSE
-            texts := texts || NULL::text;
-            at := at + 1;
-        END IF;
-    END LOOP;
-    RETURN texts;
+    -- Prefer our copy (false sorts first). A handover that an earlier release began has no copy.
+    SELECT s.slot_name, s.catalog_xmin INTO slot_name, catalog_xmin FROM pg_replication_slots s
+     WHERE s.slot_name IN (original, slot_copy_name(original))
+       AND s.database = current_database() AND s.wal_status <> 'lost'
+     ORDER BY s.slot_name = original;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'replication slot % was dropped or has lost its WAL, so the unpublished rows are unknown',
+            original USING ERRCODE = 'CS001';
+    END IF;
 END $$;
 
 -- Queues the inserts that precede the barrier and that the connector has not published, in commit order and ahead of
@@ -172,6 +143,7 @@ DECLARE
     begin_message    CONSTANT text := 'B';
     relation_message CONSTANT text := 'R';
     insert_message   CONSTANT text := 'I';
+    no_limit         CONSTANT integer := NULL;
     -- The slot's transaction ids have only 32 bits.
     partly_published CONSTANT bigint := published_xid % (1::bigint << 32);
     -- Numbers from here on put the rows ahead of those that the trigger has queued, which are positive.
@@ -191,26 +163,8 @@ DECLARE
     relation         oid;
     columns          jsonb;
 BEGIN
-    IF held.barrier IS NULL OR (SELECT bool_and(enabled) FROM adoption_triggers(adopted)) IS NOT TRUE THEN
-        RAISE EXCEPTION 'the trigger on % was removed or disabled during the handover', adopted USING ERRCODE = 'CS001';
-    ELSIF greatest(published_commit, published_lsn) > held.barrier THEN
-        RAISE EXCEPTION 'the connector''s offset % is beyond the end of the WAL, %',
-            greatest(published_commit, published_lsn), held.barrier
-            USING ERRCODE = 'CS001',
-                  DETAIL = 'it belongs to another server or predates a restore. '
-                           'Delete the connector''s offsets and apply again';
-    END IF;
-
-    -- Prefer our copy of the slot (false sorts first). A handover that an earlier release began has no copy.
-    SELECT slot_name, catalog_xmin INTO slot FROM pg_replication_slots
-     WHERE slot_name IN (held.source ->> 'slot', slot_copy_name(held.source ->> 'slot'))
-       AND database = current_database() AND wal_status <> 'lost'
-     ORDER BY slot_name = held.source ->> 'slot';
-    IF NOT FOUND THEN
-        RAISE EXCEPTION 'replication slot % was dropped or has lost its WAL, so the unpublished rows are unknown',
-            held.source ->> 'slot'
-            USING ERRCODE = 'CS001';
-    END IF;
+    PERFORM require_valid_handover(adopted, held.barrier, greatest(published_commit, published_lsn));
+    slot := handover_slot(held.source ->> 'slot');
 
     -- Without an offset, the connector's original slot shows what it has confirmed since our copy was made. If that
     -- slot is gone, `published_commit` stays null and no transaction counts as wholly published.
@@ -220,7 +174,7 @@ BEGIN
     END IF;
 
     FOR change IN SELECT lsn, xid, data, chr(get_byte(data, 0)) AS kind
-                    FROM pg_logical_slot_peek_binary_changes(slot.slot_name, held.barrier, NULL,
+                    FROM pg_logical_slot_peek_binary_changes(slot.slot_name, held.barrier, no_limit,
                              'proto_version', '1', 'publication_names', quote_ident(held.source ->> 'publication')) LOOP
         IF change.kind = begin_message THEN
             commit_lsn := '0/0'::pg_lsn + message_integer(change.data, at => 2, bytes => 8);

@@ -43,6 +43,18 @@ AS $$
       FROM jsonb_each(more)
 $$;
 
+-- Returns the scheduled events that an erasure covers.
+-- The first branch finds one aggregate by its index. The second reads every row for a whole tenant, because there is no
+-- index by tenant. It tests `aggregate_sha256`, because `aggregate_id` is also null once an aggregate's erasure has
+-- ended. A null type or tenant in the erasure matches any, hence IS NOT FALSE.
+CREATE OR REPLACE FUNCTION erasure_schedules(job outbox_erasure) RETURNS SETOF outbox_scheduled LANGUAGE sql STABLE
+AS $$
+    SELECT * FROM (SELECT * FROM countersign.outbox_scheduled WHERE aggregate_id = job.aggregate_id
+                    UNION ALL
+                   SELECT * FROM countersign.outbox_scheduled WHERE job.aggregate_sha256 IS NULL) AS s
+     WHERE (aggregate_type = job.aggregate_type) IS NOT FALSE AND (tenant_scope = job.tenant_scope) IS NOT FALSE
+$$;
+
 -- Finds those of the `candidates` whose erasure takes them from a subscription that has not finished them. It
 -- adds their numbers to `awaited`, by subscription, and returns their `positions`.
 CREATE OR REPLACE FUNCTION count_awaited(INOUT awaited jsonb, candidates bigint[], OUT positions bigint[])

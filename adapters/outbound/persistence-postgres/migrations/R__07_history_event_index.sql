@@ -86,9 +86,40 @@ AS $$
         OR NOT EXISTS (SELECT FROM unnest(open_writers()) AS open WHERE open = ANY (writers) OR open LIKE '-1/%')
 $$;
 
+-- Writes the index row of the range of positions that begins at `start`.
+CREATE OR REPLACE FUNCTION index_range(start bigint) RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
+    -- Places count from 1, so that no entry equals a hash, which `entries_with` relies on. `earliest` includes the
+    -- real times of compensated events; see `matching_events`.
+    INSERT INTO outbox_history_index
+    SELECT start, bit_or(contract_bit(contract_id)),
+           least(min(created_at), (SELECT min(appended_at) FROM outbox_delivery
+                                    WHERE position BETWEEN start AND range_end(start))),
+           max(created_at), array_agg(entry ORDER BY entry)
+      FROM (SELECT contract_id, created_at,
+                   term_hash(envelope_term(envelope_bytes)) + (position - start + 1)::integer AS entry
+              FROM outbox_event WHERE position >= start AND position < start + range_size()) AS events
+    HAVING count(*) > 0
+        ON CONFLICT (first_position) DO UPDATE
+       SET contracts = excluded.contracts, earliest = excluded.earliest, latest = excluded.latest,
+           entries = excluded.entries;
+END $$;
+
+-- Deletes the index rows and the dead-letter notes whose events are gone.
+CREATE OR REPLACE FUNCTION sweep_history_index() RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
+    -- A range is empty if the next event lies after it, or if there is none.
+    DELETE FROM outbox_history_index
+     WHERE coalesce((SELECT min(position) FROM outbox_event WHERE position >= first_position)
+                    > range_end(first_position), true);
+    DELETE FROM inbox_dead_letter d WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = d.position);
+END $$;
+
 -- Indexes up to `most` ranges of positions that no writer can add to any more, and returns whether another call is due.
--- Every ten minutes it deletes the index rows and dead-letter notes whose events are gone. It needs READ COMMITTED, so
--- that it sees the events of the writers that it has found to have ended.
+-- Every ten minutes it also sweeps the index. It needs READ COMMITTED, so that it sees the events of the writers that
+-- it has found to have ended.
 CREATE OR REPLACE FUNCTION index_history(most integer) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER
     SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
@@ -137,29 +168,12 @@ BEGIN
             EXIT;
         END IF;
 
-        -- Places count from 1, so that no entry equals a hash, which `entries_with` relies on. `earliest` includes the
-        -- real times of compensated events; see `matching_events`.
-        INSERT INTO outbox_history_index
-        SELECT start, bit_or(contract_bit(contract_id)),
-               least(min(created_at), (SELECT min(appended_at) FROM outbox_delivery
-                                        WHERE position BETWEEN start AND range_end(start))),
-               max(created_at), array_agg(entry ORDER BY entry)
-          FROM (SELECT contract_id, created_at,
-                       term_hash(envelope_term(envelope_bytes)) + (position - start + 1)::integer AS entry
-                  FROM outbox_event WHERE position >= start AND position < start + range_size()) AS events
-        HAVING count(*) > 0
-            ON CONFLICT (first_position) DO UPDATE
-           SET contracts = excluded.contracts, earliest = excluded.earliest, latest = excluded.latest,
-               entries = excluded.entries;
+        PERFORM index_range(start);
         progress.indexed_below := start + range_size();
     END LOOP;
 
     IF progress.swept_at <= clock_timestamp() - interval '10 minutes' THEN
-        -- A range is empty if the next event lies after it, or if there is none.
-        DELETE FROM outbox_history_index
-         WHERE coalesce((SELECT min(position) FROM outbox_event WHERE position >= first_position)
-                        > range_end(first_position), true);
-        DELETE FROM inbox_dead_letter d WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = d.position);
+        PERFORM sweep_history_index();
         progress.swept_at := clock_timestamp();
     END IF;
 

@@ -139,7 +139,7 @@ GRANT EXECUTE ON FUNCTION require_sequence, set_aggregate_lock, require_validati
 GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, partition_of_event, murmur2 TO countersign_operator;
 GRANT SELECT ON outbox_header_set, outbox_schema_pin TO countersign_relay, countersign_reader, countersign_operator;
 GRANT INSERT ON outbox_header_set, outbox_schema_pin TO countersign_operator;
-GRANT EXECUTE ON FUNCTION wanted_binding, binding_obstacle TO countersign_operator;
+GRANT EXECUTE ON FUNCTION wanted_binding, audit_binding_change, binding_obstacle TO countersign_operator;
 GRANT EXECUTE ON FUNCTION has_batches TO countersign_relay, countersign_operator;
 GRANT EXECUTE ON FUNCTION json_sha256, schema_identity TO countersign_operator;
 
@@ -174,6 +174,7 @@ GRANT EXECUTE ON FUNCTION capture_insert, install_capture, remove_capture, queue
     define_queue_function, set_capture_mode, acknowledge_missed_rows, lower_queue_floor, audit_adoption
    TO countersign_operator;
 GRANT EXECUTE ON FUNCTION message_integer, read_relation_message, read_insert_message TO countersign_operator;
+GRANT EXECUTE ON FUNCTION require_valid_handover, handover_slot TO countersign_operator;
 GRANT SELECT, INSERT, UPDATE ON outbox_adoption_source TO countersign_operator;
 GRANT SELECT, INSERT, DELETE ON outbox_former_partition TO countersign_operator;
 
@@ -186,7 +187,9 @@ GRANT SELECT, INSERT, DELETE ON inbox_awaited_topic TO countersign_consumer;
 GRANT UPDATE (cluster_id, topic_id) ON inbox_replay TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION audit_offset_change, start_subscription TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION inbox_epoch, inbox_lost_progress, require_inbox_epoch, track_skipped_range, resume_partition,
-                          resume_replay_partition, save_checkpoints, previous_topics, complete_topic_move
+                          group_checkpoint, offset_without_commit, offset_with_commit, resume_replay_partition,
+                          save_checkpoints, save_subscription_checkpoints, save_replay_checkpoints, previous_topics,
+                          complete_topic_move
    TO countersign_consumer;
 GRANT UPDATE (checkpoints) ON inbox_replay TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_skipped_range TO countersign_consumer;
@@ -361,7 +364,7 @@ GRANT EXECUTE ON FUNCTION log_batch, log_end, read_log, log_offset_at, log_reten
     log_position, pause_copied_subscriptions, record_lost_events
    TO countersign_relay;
 GRANT EXECUTE ON FUNCTION is_log TO countersign_relay, countersign_consumer, countersign_operator;
-GRANT EXECUTE ON FUNCTION take_over_subscription, leave_topic TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION take_over_subscription, leave_topic, transfer_stored_records TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION leave_log TO countersign_operator;
 
 -- The size of the tables.

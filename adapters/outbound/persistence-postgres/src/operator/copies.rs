@@ -1,6 +1,6 @@
 //! Resolves a database that may be a copy, such as a restored backup. `claim` declares it the
 //! production one, and `detach` makes it independent of its original. The SQL is in
-//! `R__05_inbox_copies_signs.sql` and `R__05_inbox_copies.sql`.
+//! `R__05_inbox_copies*.sql`.
 
 use crate::errors::Result;
 use crate::store::Tx;

@@ -1,5 +1,5 @@
 //! Lists, cancels and releases scheduled events, which enter the outbox when they are due.
-//! See `R__01_append_scheduling.sql`.
+//! See `R__01_append_scheduling*.sql`.
 
 use super::audit;
 use crate::PostgresStore;

@@ -1,0 +1,126 @@
+-- Detaches a copy of a database from its original, so that it publishes and consumes as an outbox of its own and
+-- repeats none of the original's work.
+--
+-- Entry point: `detach_outbox`, which `countersign outbox detach` calls.
+--
+-- Terms:
+-- - The store id identifies an outbox. A detach makes a copy independent, by giving it a new store id and new groups.
+-- - A log is a topic that is kept in PostgreSQL instead of Kafka. Its name is `@` and the destination's (`is_log`).
+-- - A lane is the queue of one topic partition. Its revision changes whenever its relay worker must discard the events
+--   that it has fetched.
+-- - A pending event is queued in `outbox_waiting`, or parked in `outbox_parked`. A parked event that `blocks` keeps the
+--   later events of its key waiting.
+-- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
+--   groups have finished the old ones.
+-- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
+--   for each outer row.
+-- - A rule number, such as L6, refers to docs/internals/protocol.md.
+SET LOCAL search_path = countersign, pg_temp;
+
+-- Stops the jobs that were running in the original, and returns the ids of the bulk actions that it has paused.
+CREATE OR REPLACE FUNCTION stop_inherited_jobs() RETURNS text[] LANGUAGE plpgsql
+AS $$
+DECLARE
+    bulks text[];
+BEGIN
+    -- A running republish or requeue would queue more of the original's events.
+    WITH paused AS (UPDATE outbox_bulk SET state = 'PAUSED' WHERE state = 'RUNNING' RETURNING bulk_id)
+    SELECT coalesce(array_agg(bulk_id ORDER BY bulk_id), '{}') INTO bulks FROM paused;
+
+    -- The copy chooses its own Kafka cluster, and the original answers for the events that were missing.
+    DELETE FROM outbox_cluster;
+    DELETE FROM outbox_discrepancy;
+
+    -- These would go on reading the original's topics.
+    UPDATE outbox_verification SET state = 'FAILED', run = NULL, error = 'the outbox was detached'
+     WHERE state IN ('PENDING', 'RUNNING');
+    UPDATE inbox_replay SET state = 'CANCELLED', trouble = 'the outbox was detached'
+     WHERE state NOT IN ('DONE', 'CANCELLED');
+    RETURN bulks;
+END $$;
+
+-- Puts the pending events on HOLD without blocking their keys, and returns the number whose state has changed.
+CREATE OR REPLACE FUNCTION hold_inherited_events() RETURNS bigint LANGUAGE plpgsql
+AS $$
+DECLARE
+    held bigint;
+BEGIN
+    -- Stops a worker from sending an event that it has already fetched (rule L6).
+    PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
+    UPDATE outbox_lane SET revision = revision + 1;
+
+    -- Empty the queue into `outbox_parked`, and stop returning parked events to it (`outbox_release`).
+    WITH dequeued AS (DELETE FROM outbox_waiting RETURNING position)
+    INSERT INTO outbox_parked (partition_key_text, position, blocks)
+    SELECT e.partition_key_text, e.position, false FROM dequeued JOIN outbox_event e USING (position);
+    -- Position 0 marks an operator's pause of a key, which stays.
+    UPDATE outbox_parked SET blocks = false WHERE blocks AND position > 0;
+    DELETE FROM outbox_release;
+
+    -- Put the parked events on HOLD. One that has failed already keeps its state.
+    INSERT INTO outbox_delivery AS d (position, state, reason, contract_id, destination, tenant_scope, aggregate_id)
+    SELECT e.position, 'HOLD', 'inherited from the original database and set aside by `outbox detach`', e.contract_id,
+           header ->> 'logicalDestination', coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}'
+      FROM outbox_parked p
+      JOIN outbox_event e USING (position),
+           LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
+        ON CONFLICT (position) DO UPDATE
+       SET state = excluded.state, reason = excluded.reason, row_version = d.row_version + 1,
+           written_at = excluded.written_at
+     WHERE d.state = 'READY';
+    GET DIAGNOSTICS held = ROW_COUNT;
+    RETURN held;
+END $$;
+
+-- Gives the subscriptions the consumer groups of the new store id (`own_group`). Those have no commits in Kafka, so
+-- they start at the offsets that this database has inherited.
+CREATE OR REPLACE FUNCTION rename_inherited_groups() RETURNS void LANGUAGE plpgsql
+AS $$
+BEGIN
+    LOCK TABLE inbox_group IN EXCLUSIVE MODE;
+    DELETE FROM inbox_group;
+    UPDATE outbox_handover
+       SET groups = ARRAY(SELECT CASE WHEN name IN (SELECT group_id FROM inbox_subscription) THEN own_group(name)
+                                      ELSE name END
+                            FROM unnest(groups) AS name);
+    UPDATE inbox_subscription SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
+    UPDATE inbox_partition SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
+END $$;
+
+-- Makes this database an independent outbox. Its pending events are the original's to send, so they are put on HOLD,
+-- where they wait for an operator. No inherited event blocks later events of its aggregate.
+--
+-- Returns the details for the caller's audit row: both store ids, the numbers of events that it has put on HOLD and of
+-- scheduled events that it has suspended, and the ids of the bulk operator actions that it has paused.
+CREATE OR REPLACE FUNCTION detach_outbox() RETURNS json LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    former    uuid;
+    held      bigint;
+    bulks     text[];
+    suspended bigint;
+BEGIN
+    -- Suspend the scheduled events. This comes first, so that one which is just entering the outbox is pending by the
+    -- time the pending events are held.
+    UPDATE outbox_scheduled SET attempt_at = NULL WHERE attempt_at IS NOT NULL;
+    GET DIAGNOSTICS suspended = ROW_COUNT;
+
+    -- Take a new store id, and remember the old one.
+    UPDATE outbox_gate g SET store_id = DEFAULT FROM (SELECT store_id FROM outbox_gate FOR UPDATE) AS before
+    RETURNING before.store_id INTO STRICT former;
+    INSERT INTO outbox_former_store (store_id) VALUES (former);
+
+    bulks := stop_inherited_jobs();
+    held := hold_inherited_events();
+    PERFORM rename_inherited_groups();
+
+    -- The logs' unread events are the original's to deliver.
+    PERFORM pause_log_readers('{}', 'the outbox was detached');
+
+    -- Forget that the original was served, which would mark this database as a copy (R__05_inbox_copies_signs.sql).
+    DELETE FROM outbox_served_instance WHERE instance <> database_instance();
+
+    RETURN json_build_object('formerStoreId', left(former::text, 8),
+                             'storeId', (SELECT left(store_id::text, 8) FROM outbox_gate),
+                             'heldEvents', held, 'suspendedSchedules', suspended, 'pausedBulkActions', bulks);
+END $$;

@@ -4,7 +4,10 @@
 //! that was started is finished even if the republish is paused or cancelled, so an old event is
 //! never a key's last record.
 
-use crate::operator::ports::{ActionContext, ActionOutcome, Filter, Refusal};
+use crate::operator::ports::rows::{self, Decoded, Row};
+use crate::operator::ports::{
+    ActionContext, ActionOutcome, BulkStatus, Filter, InvalidData, Refusal,
+};
 use crate::store::StoreError;
 use domain_core::command::Command;
 use domain_core::identity::{CommandId, CommandName};
@@ -36,9 +39,12 @@ pub struct RepublishSelection {
     pub rate: u32,
 }
 
-/// The fields that a republish adds to its [`BulkStatus`](crate::operator::ports::BulkStatus).
+/// The progress of a republish. All fields are from one snapshot, so the totals are final once it
+/// has stopped and has no open keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepublishStatus {
+    /// Its state and totals as a bulk action, without `refusals`.
+    pub bulk: BulkStatus,
     /// The filter.
     pub filter: RepublishFilter,
     /// Events that matched the filter, without the later events of their keys.
@@ -152,19 +158,17 @@ impl RepublishSelection {
 }
 
 impl RepublishStatus {
-    /// Decodes the columns `filter`, `selected`, `past_horizon`, `needs_approval`, `open_keys`,
-    /// `out_of_order` and `blocked`.
+    /// Decodes the columns of a bulk action, and `selected`, `past_horizon`, `needs_approval`,
+    /// `open_keys`, `out_of_order` and `blocked`.
     ///
     /// # Errors
     /// A column is missing or invalid.
-    pub fn from_row<'r>(
-        row: impl crate::operator::ports::rows::Row<'r>,
-    ) -> crate::operator::ports::rows::Decoded<Self> {
-        let invalid =
-            || crate::operator::ports::InvalidData("a republish has an invalid filter".to_owned());
+    pub fn from_row<'r>(row: impl Row<'r>) -> Decoded<Self> {
+        let invalid = || InvalidData("a republish has an invalid filter".to_owned());
         let blocked: bool = row.get("blocked")?;
 
         Ok(Self {
+            bulk: rows::bulk_status(row, [])?,
             filter: RepublishFilter::from_facts(row.text("filter")?).ok_or_else(invalid)?,
             selected: row.count("selected")?,
             past_horizon: row.count("past_horizon")?,

@@ -237,6 +237,14 @@ fn is_finishing(bulk: &BulkProgress) -> bool {
     republish.is_some_and(|republish| republish.open_aggregates > 0)
 }
 
+/// Whether the bulk action makes no more progress without an operator.
+fn has_stopped(bulk: &BulkProgress) -> bool {
+    let is_blocked =
+        bulk.republish.as_ref().is_some_and(|republish| republish.blocked_by.is_some());
+    let is_active = bulk.state == BulkState::Running.as_str() || is_finishing(bulk);
+    is_blocked || !is_active
+}
+
 async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
     let bulk = wait(session, id).await?;
     session.print(&bulk, render::bulk)?;
@@ -257,12 +265,8 @@ async fn wait(session: &Session, id: &str) -> anyhow::Result<BulkProgress> {
             let _ = write!(io::stderr(), "\rprocessed {processed} of {}", bulk.matched);
         }
 
-        let republish = bulk.republish.as_ref();
-        if republish.is_some_and(|republish| republish.blocked_by.is_some())
-            || bulk.state != BulkState::Running.as_str() && !is_finishing(&bulk)
-        {
-            // A republish's totals are read before its open aggregates, so they may lack a batch.
-            break if republish.is_some() { session.get(&path(id)).await? } else { bulk };
+        if has_stopped(&bulk) {
+            break bulk;
         }
 
         let advanced = match &session.store {

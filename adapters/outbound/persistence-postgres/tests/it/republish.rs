@@ -147,7 +147,9 @@ impl Outbox {
         let bulk = self.operator.bulk(&id()).await.expect("a database response");
         let statuses = self.operator.statuses(&["republish"]).await;
         let republish = statuses.expect("a database response").remove("republish");
-        bulk.zip(republish).expect("a republish")
+        let (bulk, republish) = bulk.zip(republish).expect("a republish");
+        assert_eq!(republish.bulk, bulk, "the status has the totals of its own snapshot");
+        (bulk, republish)
     }
 
     async fn appended_at(&mut self, position: i64) -> Option<DatabaseInstant> {

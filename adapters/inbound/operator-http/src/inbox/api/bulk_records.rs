@@ -23,10 +23,20 @@ use serde_json::Value;
 pub(crate) async fn details(
     api: &Api,
     who: &Principal,
-    bulks: Vec<BulkStatus>,
+    mut bulks: Vec<BulkStatus>,
 ) -> Result<Vec<BulkProgress>, ApiError> {
     let filters = api.hold_filters(who, &bulks).await?;
+
+    // A batch may have committed since `bulks` was read. A republish's own totals include it, and
+    // so agree with its open aggregates.
     let mut republishes = api.history.republish_statuses(who, &bulks).await?;
+    for bulk in &mut bulks {
+        if let Some(republish) = republishes.get(bulk.id.as_str()) {
+            let refusals = std::mem::take(&mut bulk.refusals);
+            *bulk = BulkStatus { refusals, ..republish.bulk.clone() };
+        }
+    }
+
     let requests = api.bulk_requests(who, &bulks).await?;
     let approved = bulks.iter().filter(|bulk| bulk.approver.is_some());
     let approvals = api.approvals_of(who, approved.map(|bulk| bulk.id.as_str()).collect()).await?;

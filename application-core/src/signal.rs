@@ -5,18 +5,25 @@ use std::task::{Poll, Waker};
 
 /// A counter that futures can wait on. Read it, check the condition, then wait for a change.
 #[derive(Debug, Default)]
-pub struct Signal(Mutex<(u64, Vec<Waker>)>);
+pub struct Signal(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// How often the signal was raised.
+    count: u64,
+    waiting: Vec<Waker>,
+}
 
 impl Signal {
     pub(crate) fn count(&self) -> u64 {
-        lock(&self.0).0
+        lock(&self.0).count
     }
 
     /// Wakes every future that waits for a change.
     pub fn raise(&self) {
         let mut state = lock(&self.0);
-        state.0 += 1;
-        let wakers = std::mem::take(&mut state.1);
+        state.count += 1;
+        let wakers = std::mem::take(&mut state.waiting);
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -24,11 +31,11 @@ impl Signal {
     pub(crate) fn changed(&self, seen: u64) -> impl Future<Output = ()> + Unpin {
         std::future::poll_fn(move |context| {
             let mut state = lock(&self.0);
-            if state.0 != seen {
+            if state.count != seen {
                 return Poll::Ready(());
             }
-            if !state.1.iter().any(|waker| waker.will_wake(context.waker())) {
-                state.1.push(context.waker().clone());
+            if !state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
+                state.waiting.push(context.waker().clone());
             }
             Poll::Pending
         })

@@ -175,15 +175,21 @@ mod tests {
 
     #[test]
     fn ignores_commits_of_other_incarnations_and_from_before_a_reset() {
-        for (metadata, reset_revision, valid) in [
-            ("", 0, true),
-            ("another client", 0, true),
-            ("", 1, false),
-            ("countersign:0:t:c", 0, true),
-            ("countersign:0:old:c", 0, false),
-            ("countersign:0:t:old", 0, false),
-            ("countersign:1:t:c", 2, false),
-            ("countersign:3:t:c", 2, true),
+        struct Case {
+            metadata: &'static str,
+            reset_revision: i64,
+            valid: bool,
+        }
+
+        for Case { metadata, reset_revision, valid } in [
+            Case { metadata: "", reset_revision: 0, valid: true },
+            Case { metadata: "another client", reset_revision: 0, valid: true },
+            Case { metadata: "", reset_revision: 1, valid: false },
+            Case { metadata: "countersign:0:t:c", reset_revision: 0, valid: true },
+            Case { metadata: "countersign:0:old:c", reset_revision: 0, valid: false },
+            Case { metadata: "countersign:0:t:old", reset_revision: 0, valid: false },
+            Case { metadata: "countersign:1:t:c", reset_revision: 2, valid: false },
+            Case { metadata: "countersign:3:t:c", reset_revision: 2, valid: true },
         ] {
             let commit = Commit { offset: 7, stamp: OffsetStamp::parse(metadata) };
             assert_eq!(

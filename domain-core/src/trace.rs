@@ -1,10 +1,18 @@
 //! The W3C Trace Context headers that an event may carry.
 //! The SQL function `append` applies the same rules.
 
+/// The digits of the version, the trace id, the parent id and the flags in a `traceparent`.
+const FIELD_LENGTHS: [usize; 4] = [2, 32, 16, 2];
+/// Those fields with the hyphens between them.
+const TRACEPARENT_LENGTH: usize = 55;
+const MAX_TRACESTATE_MEMBERS: usize = 32;
+/// A `tracestate` that is too long first loses the members that are longer than this.
+const LONG_MEMBER_LENGTH: usize = 128;
+
 /// Whether the text has the shape of a `traceparent` header.
 pub fn is_traceparent(text: &str) -> bool {
     let hexadecimal = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-');
-    text.split('-').map(str::len).eq([2, 32, 16, 2]) && text.bytes().all(hexadecimal)
+    text.split('-').map(str::len).eq(FIELD_LENGTHS) && text.bytes().all(hexadecimal)
 }
 
 /// Whether the text is at most 512 printable ASCII characters.
@@ -36,19 +44,24 @@ fn normalize_traceparent(header: &str) -> Option<String> {
         return None;
     }
 
-    let (known, rest) = header.trim_ascii().split_at_checked(55)?;
+    // A later version may add fields after the known ones.
+    let (known, rest) = header.trim_ascii().split_at_checked(TRACEPARENT_LENGTH)?;
+    if !is_traceparent(known) {
+        return None;
+    }
+    let [version, trace_id, parent_id, flags] = Vec::from_iter(known.split('-')).try_into().ok()?;
     let is_zero = |id: &str| id.bytes().all(|byte| byte == b'0');
-    if !is_traceparent(known) || is_zero(&known[3..35]) || is_zero(&known[36..52]) {
+    if is_zero(trace_id) || is_zero(parent_id) {
         return None;
     }
 
-    match &known[..2] {
+    match version {
         "ff" => None,
         "00" => rest.is_empty().then(|| known.to_owned()),
         _ => {
-            let sampled = u8::from_str_radix(&known[53..], 16).ok()? & 1;
+            let sampled = u8::from_str_radix(flags, 16).ok()? & 1;
             (rest.is_empty() || rest.starts_with('-'))
-                .then(|| format!("00{}0{sampled}", &known[2..53]))
+                .then(|| format!("00-{trace_id}-{parent_id}-0{sampled}"))
         }
     }
 }
@@ -67,10 +80,10 @@ fn normalize_tracestate(header: &str) -> Option<String> {
         .split(',')
         .map(str::trim_ascii)
         .filter(|member| !member.is_empty() && !member.contains('\t'))
-        .take(32)
+        .take(MAX_TRACESTATE_MEMBERS)
         .collect();
     while !is_tracestate(&members.join(",")) {
-        let long = members.iter().rposition(|member| member.len() > 128);
+        let long = members.iter().rposition(|member| member.len() > LONG_MEMBER_LENGTH);
         members.remove(long.unwrap_or(members.len() - 1));
     }
     (!members.is_empty()).then(|| members.join(","))

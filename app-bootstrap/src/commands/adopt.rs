@@ -20,7 +20,7 @@ use inbound_cli::{
     print_stderr,
 };
 use outbound_kafka_connect::ConnectClient;
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 use secrecy::ExposeSecret as _;
 use serde_json::{Map, Value, json};
 use std::path::Path;
@@ -173,7 +173,10 @@ async fn plan(
         let url = url
             .read()
             .context("there is no profile yet, so pass --database or set DATABASE_URL")?;
-        (PostgresStore::at(url.expose_secret(), false, 1)?, AdoptFiles::without_profile(profile))
+        (
+            PostgresStore::at(url.expose_secret(), TlsPolicy::Optional, 1)?,
+            AdoptFiles::without_profile(profile),
+        )
     };
 
     let store = store.with_privilege_advice(

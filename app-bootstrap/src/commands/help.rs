@@ -41,29 +41,53 @@ countersign events requeue --all --failure RECORD_TOO_LARGE --canary 10 \
 /// A command with this many options of its own lists them under [`HEADINGS`].
 const MANY_OPTIONS: usize = 7;
 
-/// The start of a command's name, a heading and its options. The first match wins. Going by name
-/// also covers the commands that are built from descriptors.
-const HEADINGS: [(&str, &str, &str); 11] = [
-    (
-        "bundle provision",
-        "Connection",
-        "server credentials nkey user password-file tls-ca tls-cert tls-key tls-first domain",
-    ),
-    ("replay count", "Pacing", "rate"),
-    ("contracts add", "Schema", "sample schema no-schema open"),
-    ("contracts add", "Contract", "name version to aggregate"),
-    ("adopt plan", "Connector", "connector set ignore rename-column"),
-    ("adopt plan", "Polled table", "view id-column quiet-seconds"),
-    ("adopt plan", "Kafka", "brokers topic without-topic partitioner"),
-    ("audit list", "Filters", "subject operator action reference"),
-    ("", "Audit", "reference reason reason-code approval key"),
-    ("", "Bulk action", "all canary rate no-input"),
-    (
-        "",
-        "Filters",
-        "state failure contract payload-version destination subscription topic partition tenant aggregate \
+/// A heading among a command's options.
+struct Heading {
+    /// The start of the commands' names, or empty for all commands.
+    command: &'static str,
+    title: &'static str,
+    /// Their long names, separated by spaces.
+    options: &'static str,
+}
+
+/// The first match wins. Going by name also covers the commands that are built from descriptors.
+const HEADINGS: [Heading; 11] = [
+    Heading {
+        command: "bundle provision",
+        title: "Connection",
+        options: "server credentials nkey user password-file tls-ca tls-cert tls-key tls-first domain",
+    },
+    Heading { command: "replay count", title: "Pacing", options: "rate" },
+    Heading { command: "contracts add", title: "Schema", options: "sample schema no-schema open" },
+    Heading { command: "contracts add", title: "Contract", options: "name version to aggregate" },
+    Heading {
+        command: "adopt plan",
+        title: "Connector",
+        options: "connector set ignore rename-column",
+    },
+    Heading {
+        command: "adopt plan",
+        title: "Polled table",
+        options: "view id-column quiet-seconds",
+    },
+    Heading {
+        command: "adopt plan",
+        title: "Kafka",
+        options: "brokers topic without-topic partitioner",
+    },
+    Heading {
+        command: "audit list",
+        title: "Filters",
+        options: "subject operator action reference",
+    },
+    Heading { command: "", title: "Audit", options: "reference reason reason-code approval key" },
+    Heading { command: "", title: "Bulk action", options: "all canary rate no-input" },
+    Heading {
+        command: "",
+        title: "Filters",
+        options: "state failure contract payload-version destination subscription topic partition tenant aggregate \
          event report before since until from to",
-    ),
+    },
 ];
 
 /// A command that is missing here is listed under the last heading.
@@ -104,14 +128,21 @@ fn annotate(mut command: Command, parents: &str) -> Command {
 
     if command.get_arguments().filter_map(Arg::get_long).count() >= MANY_OPTIONS {
         command = command.mut_args(|option| {
-            let found = HEADINGS.iter().find(|(start, _, names)| {
-                path.starts_with(start)
-                    && names.split(' ').any(|name| option.get_long() == Some(name))
+            let found = HEADINGS.iter().find(|heading| {
+                path.starts_with(heading.command)
+                    && heading.options.split(' ').any(|name| option.get_long() == Some(name))
             });
-            option.help_heading(found.map(|(_, heading, _)| *heading))
+            option.help_heading(found.map(|heading| heading.title))
         });
     }
     command.mut_subcommands(|child| annotate(child, &format!("{path} ")))
+}
+
+/// A command's position in [`GROUPS`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    group: usize,
+    index: usize,
 }
 
 /// Lays out every help page, and groups the commands of `root` by task. clap has no headings for
@@ -121,9 +152,9 @@ pub(super) fn grouped(root: Command) -> Command {
         let mut groups = GROUPS.iter().enumerate();
         let listed = groups.find_map(|(group, (_, names))| {
             let mut names = names.split(' ');
-            Some((group, names.position(|name| name == command.get_name())?))
+            Some(Place { group, index: names.position(|name| name == command.get_name())? })
         });
-        listed.unwrap_or((GROUPS.len() - 1, usize::MAX))
+        listed.unwrap_or(Place { group: GROUPS.len() - 1, index: usize::MAX })
     };
 
     let mut commands: Vec<_> = root.get_subcommands().collect();
@@ -140,9 +171,9 @@ pub(super) fn grouped(root: Command) -> Command {
         .max_term_width(WIDTH)
         .help_template("{subcommands}");
     let mut text = format!("\n{}", list.render_help());
-    for group in commands.chunk_by(|command, next| place(command).0 == place(next).0) {
+    for group in commands.chunk_by(|command, next| place(command).group == place(next).group) {
         let first = format!("\n  {}", group[0].get_name());
-        let heading = GROUPS[place(group[0]).0].0;
+        let (heading, _) = GROUPS[place(group[0]).group];
         text = text.replacen(&first, &format!("\n\n{heading}:{first}"), 1);
     }
 

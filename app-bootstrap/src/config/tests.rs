@@ -22,9 +22,8 @@ fn read(text: &str) -> Result<Profile, Vec<Problem>> {
     parse(text, Path::new("/etc/orders/countersign.toml"))
 }
 
-fn rejections(text: &str) -> Vec<(Option<usize>, String, String)> {
-    let problems = read(text).expect_err(text).into_iter();
-    problems.map(|problem| (problem.line, problem.key, problem.what)).collect()
+fn rejections(text: &str) -> Vec<Problem> {
+    read(text).expect_err(text)
 }
 
 #[test]
@@ -98,7 +97,7 @@ period = 30
     ] {
         let found = rejections
             .iter()
-            .any(|found| found.0 == line && found.1 == key && found.2.contains(what));
+            .any(|found| found.line == line && found.key == key && found.what.contains(what));
         assert!(found, "{line:?} {key} {what}\n{rejections:#?}");
     }
 
@@ -139,7 +138,7 @@ fn reads_and_shows_the_relay_and_retention_keys() {
 fn points_out_a_non_breaking_space() {
     let rejections = rejections(&PRODUCTION_PROFILE.replace("topic =", "topic\u{a0}="));
     assert!(
-        rejections.iter().any(|(_, _, what)| what.contains("non-breaking space")),
+        rejections.iter().any(|found| found.what.contains("non-breaking space")),
         "{rejections:#?}"
     );
 }
@@ -160,14 +159,23 @@ fn accepts_a_byte_order_mark_and_crlf() {
 
 #[test]
 fn a_blank_file_a_broken_one_and_a_shared_topic_are_refused() {
-    let keys = |text: &str| rejections(text).into_iter().map(|(_, key, _)| key).collect::<Vec<_>>();
+    let keys = |text: &str| rejections(text).into_iter().map(|found| found.key).collect::<Vec<_>>();
     assert_eq!(keys(""), ["environment", "database", "kafka.brokers", "destinations"]);
     let broken = rejections(
         "environment = production\nkafka = 3\n[destinations.a]\ntopic = \"a\"\ntopic = \"b\"",
     );
-    assert!(broken.iter().any(|(line, key, _)| *line == Some(1) && key.is_empty()), "{broken:#?}");
-    assert!(broken.iter().any(|(line, key, _)| *line == Some(5) && key.is_empty()), "{broken:#?}");
-    assert!(broken.iter().any(|(line, key, _)| *line == Some(2) && key == "kafka"), "{broken:#?}");
+    assert!(
+        broken.iter().any(|found| found.line == Some(1) && found.key.is_empty()),
+        "{broken:#?}"
+    );
+    assert!(
+        broken.iter().any(|found| found.line == Some(5) && found.key.is_empty()),
+        "{broken:#?}"
+    );
+    assert!(
+        broken.iter().any(|found| found.line == Some(2) && found.key == "kafka"),
+        "{broken:#?}"
+    );
     let shared = format!("{PRODUCTION_PROFILE}[destinations.other]\ntopic = \"shop.events\"");
     assert_eq!(keys(&shared), ["destinations.shop-events.topic"]);
 }
@@ -208,7 +216,7 @@ permissions = ["outbox:audit"]
         ("operators.roles.b.permissions", "missing"),
         ("operators.roles.b.tenants", "list of names"),
     ] {
-        let found = rejections.iter().any(|found| found.1 == key && found.2.contains(what));
+        let found = rejections.iter().any(|found| found.key == key && found.what.contains(what));
         assert!(found, "{key} {what}\n{rejections:#?}");
     }
     assert_eq!(rejections.len(), 7, "{rejections:#?}");
@@ -233,7 +241,7 @@ fn single_sign_on_needs_an_issuer_a_client_and_an_https_callback() {
     ] {
         let found = rejections(&profile.replace(from, to));
         assert_eq!(found.len(), 1, "{found:?}");
-        assert_eq!(found[0].1, format!("operators.{key}"));
+        assert_eq!(found[0].key, format!("operators.{key}"));
     }
 }
 
@@ -257,7 +265,7 @@ fn evidence_needs_trusted_keys() {
     let named = PRODUCTION_PROFILE.replace("[kafka]", "[kafka]\nevidence = \"kafka.json\"");
     let alone = rejections(&named);
     assert_eq!(alone.len(), 1, "{alone:?}");
-    assert_eq!(alone[0].1, "kafka.evidence-keys");
+    assert_eq!(alone[0].key, "kafka.evidence-keys");
     let whole = named.replace("[kafka]", "[kafka]\nevidence-keys = [\"MCowBQYDK2VwAyEA\"]");
     let evidence = read(&whole).unwrap().kafka.evidence.unwrap();
     assert_eq!(evidence.file, Path::new("/etc/orders/kafka.json"));
@@ -283,7 +291,7 @@ secret = "secret://env/BILLING"
         .replace("https:", "http:");
     let keys: Vec<_> = rejections(&format!("{PRODUCTION_PROFILE}{bad}"))
         .into_iter()
-        .map(|rejection| rejection.1)
+        .map(|rejection| rejection.key)
         .collect();
 
     for key in ["destination", "contracts", "url"] {
@@ -310,7 +318,7 @@ fn plain_http_in_production_is_allowed_for_one_url_only() {
         ("group-prefix = 'team/a'", "subscriptions.billing.group-prefix"),
     ] {
         let problems = rejections(&format!("{meshed}{more}"));
-        assert_eq!(Vec::from_iter(problems.iter().map(|one| &one.1)), [key]);
+        assert_eq!(Vec::from_iter(problems.iter().map(|one| &one.key)), [key]);
     }
 }
 

@@ -26,8 +26,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// The first and the longest delay before the relay retries a failed batch.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The first delay before the relay retries a failed batch.
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The tasks of one process, and the state that they share. Dropping it aborts the tasks.
 pub(crate) struct Runtime {
@@ -60,8 +61,8 @@ impl RelayOptions {
             settings: Settings {
                 limits: Limits {
                     records: profile.relay.batch_size,
-                    first_wait: BACKOFF.0,
-                    longest_wait: BACKOFF.1,
+                    first_wait: FIRST_BACKOFF,
+                    longest_wait: LONGEST_BACKOFF,
                 },
                 poll_interval: profile.relay.poll_interval,
                 lease: profile.relay.lease,

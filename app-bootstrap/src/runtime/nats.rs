@@ -48,7 +48,8 @@ pub(crate) async fn command(
         );
     };
 
-    let (operations, policy) = open(&nats, command.starts(), &NatsMetrics::default()).await?;
+    let connecting = if command.starts() { Connecting::Required } else { Connecting::InBackground };
+    let (operations, policy) = open(&nats, connecting, &NatsMetrics::default()).await?;
     if !command.starts() {
         return command.run(&operations, json).await;
     }
@@ -116,7 +117,7 @@ pub(crate) async fn serve(
     let mut supervisor = host.supervisor();
     let metrics = NatsMetrics::default();
     let changes = Changes::new(digest(nats));
-    let executor = open(nats, false, &metrics).await?;
+    let executor = open(nats, Connecting::InBackground, &metrics).await?;
     tracing::info!("NATS executor started");
     let latest = nats.clone();
     let probed = metrics.clone();
@@ -264,7 +265,7 @@ pub(crate) async fn open_and_test(
         login.map_err(anyhow::Error::from_boxed).context(key)?;
     }
 
-    let (operations, policy) = open(nats, true, metrics).await?;
+    let (operations, policy) = open(nats, Connecting::Required, metrics).await?;
     operations.check_readiness().await?;
     Ok((operations, policy))
 }
@@ -351,9 +352,16 @@ async fn follow(
     }
 }
 
+/// Whether an executor opens without a connection to NATS.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Connecting {
+    Required,
+    InBackground,
+}
+
 async fn open(
     nats: &Nats,
-    require_connection: bool,
+    connecting: Connecting,
     metrics: &NatsMetrics,
 ) -> anyhow::Result<(Operations, Policy)> {
     let store = match nats.database.as_ref() {
@@ -363,7 +371,7 @@ async fn open(
     let mut config = Config::new(nats.bundle.clone().context("nats.bundle is missing")?, store);
     config.application = nats.application.clone();
 
-    config.require_connection = require_connection;
+    config.require_connection = connecting == Connecting::Required;
     config.nats = nats.connection.read()?;
     config.principal = nats.principal.clone().unwrap_or(config.principal);
     config.peer = nats.peer.clone().unwrap_or(config.peer);

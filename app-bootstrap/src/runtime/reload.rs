@@ -8,7 +8,7 @@ use super::audit;
 use super::broker::ManagedBroker;
 use super::certificates::Certificates;
 use super::changes::{self, Change, Changes, POLL_INTERVAL};
-use super::database::{self, DATABASE, OPERATOR_DATABASE, Stores};
+use super::database::{self, Stores};
 use super::descriptor::Descriptor;
 use super::intervals::capped;
 use super::lifecycle::Runtime;
@@ -246,8 +246,8 @@ async fn reload(
     broker: &dyn ManagedBroker,
 ) -> anyhow::Result<()> {
     match part {
-        Part::Database => stores.reload(profile, DATABASE).await,
-        Part::OperatorDatabase => stores.reload(profile, OPERATOR_DATABASE).await,
+        Part::Database => stores.reload_relay_url(profile).await,
+        Part::OperatorDatabase => stores.reload_operator_url(profile).await,
         Part::Destinations => {
             database::check_topics(profile, &stores.relay.destinations().await?)?;
             broker.reload(profile).await

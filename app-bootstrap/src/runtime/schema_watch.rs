@@ -39,8 +39,8 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
 
     loop {
         let presence = async {
-            let (presence, citus) = store.inspect_schema().await?;
-            health.set_findings("citus", Vec::from_iter(citus));
+            let schema = store.inspect_schema().await?;
+            health.set_findings("citus", Vec::from_iter(schema.citus_finding));
 
             if rounds_left == 0 {
                 let changed = job.call(store.tables_finding()).await?;
@@ -48,7 +48,7 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
                 health.set_findings("tables", Vec::from_iter(changed));
             }
             rounds_left -= 1;
-            Ok(presence)
+            Ok(schema.presence)
         };
 
         let problem = match job.check(presence.await) {

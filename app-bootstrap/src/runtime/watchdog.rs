@@ -53,6 +53,7 @@ fn limit(stores: &Stores, deadline: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use outbound_persistence_postgres::TlsPolicy;
     use std::sync::Arc;
 
     #[test]
@@ -60,7 +61,8 @@ mod tests {
         for (url, minutes) in
             [("postgres://a/shop", [9, 29]), ("postgres://a,b,c/shop?connect_timeout=60", [73, 94])]
         {
-            let stores = Stores::shared(&Arc::new(PostgresStore::at(url, false, 1).unwrap()));
+            let stores =
+                Stores::shared(&Arc::new(PostgresStore::at(url, TlsPolicy::Optional, 1).unwrap()));
             let limits =
                 [PostgresStore::DEADLINE, LONG_DEADLINE].map(|deadline| limit(&stores, deadline));
             assert_eq!(limits.map(|limit| limit.as_secs() / 60), minutes, "{url}");

@@ -7,6 +7,15 @@ use crate::server::{Nats, versions};
 use outbound_contract_asyncapi::Options;
 use serde_json::{Value, json};
 
+use Verdict::{Accepted, Rejected};
+
+/// What the checker should say about a configuration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Accepted,
+    Rejected,
+}
+
 /// The streams and consumers of one contract, and whether the checker should accept them.
 struct Case {
     name: &'static str,
@@ -37,23 +46,23 @@ fn consumer(changes: Value) -> Value {
     with(config, &changes)
 }
 
-fn streams(name: &'static str, accepted: bool, changes: impl IntoIterator<Item = Value>) -> Case {
+fn streams(name: &'static str, verdict: Verdict, changes: impl IntoIterator<Item = Value>) -> Case {
     Case {
         name,
         streams: changes.into_iter().map(stream).collect(),
         consumers: Vec::new(),
-        accepted,
+        accepted: verdict == Accepted,
     }
 }
 
 fn consumers(
     name: &'static str,
-    accepted: bool,
+    verdict: Verdict,
     on: Value,
     changes: impl IntoIterator<Item = Value>,
 ) -> Case {
     let consumers = changes.into_iter().map(|changes| ("A", consumer(changes))).collect();
-    Case { name, streams: vec![stream(on)], consumers, accepted }
+    Case { name, streams: vec![stream(on)], consumers, accepted: verdict == Accepted }
 }
 
 fn cases() -> Vec<Case> {
@@ -61,111 +70,121 @@ fn cases() -> Vec<Case> {
     let long = |length| "n".repeat(length);
 
     vec![
-        streams("as it is", true, [json!({})]),
-        streams("in memory, evicting", true, [json!({"storage": "memory", "discard": "old"})]),
-        streams("interest", true, [json!({"retention": "interest"})]),
-        streams("largest numbers", true, [json!({"max_msgs": i64::MAX, "max_age": i64::MAX})]),
-        streams("smallest numbers", true, [json!({"max_msgs": 1, "max_bytes": 1})]),
-        streams("no messages", false, [json!({"max_msgs": 0})]),
-        streams("unlimited messages", false, [json!({"max_msgs": -1})]),
-        streams("no age", false, [json!({"max_age": 0})]),
+        streams("as it is", Accepted, [json!({})]),
+        streams("in memory, evicting", Accepted, [json!({"storage": "memory", "discard": "old"})]),
+        streams("interest", Accepted, [json!({"retention": "interest"})]),
+        streams("largest numbers", Accepted, [json!({"max_msgs": i64::MAX, "max_age": i64::MAX})]),
+        streams("smallest numbers", Accepted, [json!({"max_msgs": 1, "max_bytes": 1})]),
+        streams("no messages", Rejected, [json!({"max_msgs": 0})]),
+        streams("unlimited messages", Rejected, [json!({"max_msgs": -1})]),
+        streams("no age", Rejected, [json!({"max_age": 0})]),
         streams(
             "shortest window",
-            true,
+            Accepted,
             [json!({"duplicate_window": 100_000_000, "max_age": 100_000_000})],
         ),
-        streams("shorter window", false, [json!({"duplicate_window": 99_999_999})]),
-        streams("no window", false, [json!({"duplicate_window": 0})]),
+        streams("shorter window", Rejected, [json!({"duplicate_window": 99_999_999})]),
+        streams("no window", Rejected, [json!({"duplicate_window": 0})]),
         streams(
             "shorter age",
-            false,
+            Rejected,
             [json!({"duplicate_window": 99_999_999, "max_age": 99_999_999})],
         ),
-        streams("window above age", false, [json!({"duplicate_window": 3_600_000_000_001_u64})]),
-        streams("two replicas", false, [json!({"num_replicas": 2})]),
-        streams("a float", false, [json!({"max_bytes": 1e9})]),
-        streams("a replica as float", false, [json!({"num_replicas": 1.0})]),
-        streams("a name with a dot", false, [json!({"name": "A.B"})]),
-        streams("a name with a space", false, [json!({"name": "A B"})]),
-        streams("a name with a slash", false, [json!({"name": "A/B"})]),
-        streams("a long name", true, [json!({"name": long(128)})]),
-        streams("a name too long", false, [json!({"name": long(256)})]),
-        streams("everything", false, [json!({"subjects": [">"]})]),
-        streams("a first wildcard", false, [json!({"subjects": ["*.b"]})]),
-        streams("the server's subjects", false, [json!({"subjects": ["$JS.API.>"]})]),
-        streams("an inbox", true, [json!({"subjects": ["_INBOX.a.>"]})]),
-        streams("an empty token", false, [json!({"subjects": ["a..b"]})]),
-        streams("an inner >", false, [json!({"subjects": ["a.>.b"]})]),
-        streams("a subject twice", false, [json!({"subjects": ["a.b", "a.b"]})]),
-        streams("subjects that overlap", false, [json!({"subjects": ["a.*", "a.b"]})]),
-        streams("subjects that do not", true, [json!({"subjects": ["a.*", "a.b.>"]})]),
+        streams("window above age", Rejected, [json!({"duplicate_window": 3_600_000_000_001_u64})]),
+        streams("two replicas", Rejected, [json!({"num_replicas": 2})]),
+        streams("a float", Rejected, [json!({"max_bytes": 1e9})]),
+        streams("a replica as float", Rejected, [json!({"num_replicas": 1.0})]),
+        streams("a name with a dot", Rejected, [json!({"name": "A.B"})]),
+        streams("a name with a space", Rejected, [json!({"name": "A B"})]),
+        streams("a name with a slash", Rejected, [json!({"name": "A/B"})]),
+        streams("a long name", Accepted, [json!({"name": long(128)})]),
+        streams("a name too long", Rejected, [json!({"name": long(256)})]),
+        streams("everything", Rejected, [json!({"subjects": [">"]})]),
+        streams("a first wildcard", Rejected, [json!({"subjects": ["*.b"]})]),
+        streams("the server's subjects", Rejected, [json!({"subjects": ["$JS.API.>"]})]),
+        streams("an inbox", Accepted, [json!({"subjects": ["_INBOX.a.>"]})]),
+        streams("an empty token", Rejected, [json!({"subjects": ["a..b"]})]),
+        streams("an inner >", Rejected, [json!({"subjects": ["a.>.b"]})]),
+        streams("a subject twice", Rejected, [json!({"subjects": ["a.b", "a.b"]})]),
+        streams("subjects that overlap", Rejected, [json!({"subjects": ["a.*", "a.b"]})]),
+        streams("subjects that do not", Accepted, [json!({"subjects": ["a.*", "a.b.>"]})]),
         streams(
             "streams that overlap",
-            false,
+            Rejected,
             [json!({}), json!({"name": "B", "subjects": ["*.b", "a.>"]})],
         ),
         streams(
             "streams that do not",
-            true,
+            Accepted,
             [json!({}), json!({"name": "B", "subjects": ["b.*"]})],
         ),
-        streams("a native field more", false, [json!({"max_msgs_per_subject": 1})]),
-        streams("unknown retention", false, [json!({"retention": "forever"})]),
-        consumers("as it is", true, json!({}), [json!({})]),
+        streams("a native field more", Rejected, [json!({"max_msgs_per_subject": 1})]),
+        streams("unknown retention", Rejected, [json!({"retention": "forever"})]),
+        consumers("as it is", Accepted, json!({}), [json!({})]),
         consumers(
             "largest numbers",
-            true,
+            Accepted,
             json!({}),
             [json!({"ack_wait": i64::MAX, "max_deliver": i64::MAX, "max_ack_pending": i64::MAX})],
         ),
         consumers(
             "smallest numbers",
-            true,
+            Accepted,
             json!({}),
             [json!({"ack_wait": 1, "max_deliver": 1, "max_ack_pending": 1})],
         ),
-        consumers("default by zero", false, json!({}), [json!({"ack_wait": 0})]),
-        consumers("unlimited by zero", false, json!({}), [json!({"max_deliver": 0})]),
-        consumers("pending by zero", false, json!({}), [json!({"max_ack_pending": 0})]),
-        consumers("a float", false, json!({}), [json!({"max_deliver": 5.0})]),
-        consumers("no acknowledgement", false, json!({}), [json!({"ack_policy": "none"})]),
-        consumers("a name with a dot", false, json!({}), [json!({"durable_name": "c.d"})]),
-        consumers("a name with a wildcard", false, json!({}), [json!({"durable_name": "c*"})]),
-        consumers("a name too long", false, json!({}), [json!({"durable_name": long(256)})]),
-        consumers("the whole stream", true, json!({}), [json!({"filter_subject": "a.*"})]),
-        consumers("the stream's one subject", true, json!({"subjects": ["a.b"]}), [json!({})]),
-        consumers("outside the stream", false, json!({}), [json!({"filter_subject": "b.b"})]),
-        consumers("more than the stream", false, json!({}), [json!({"filter_subject": "a.>"})]),
-        consumers("two of the same", true, json!({}), [json!({}), json!({"durable_name": "d"})]),
-        consumers("new messages", true, json!({}), [json!({"deliver_policy": "new"})]),
+        consumers("default by zero", Rejected, json!({}), [json!({"ack_wait": 0})]),
+        consumers("unlimited by zero", Rejected, json!({}), [json!({"max_deliver": 0})]),
+        consumers("pending by zero", Rejected, json!({}), [json!({"max_ack_pending": 0})]),
+        consumers("a float", Rejected, json!({}), [json!({"max_deliver": 5.0})]),
+        consumers("no acknowledgement", Rejected, json!({}), [json!({"ack_policy": "none"})]),
+        consumers("a name with a dot", Rejected, json!({}), [json!({"durable_name": "c.d"})]),
+        consumers("a name with a wildcard", Rejected, json!({}), [json!({"durable_name": "c*"})]),
+        consumers("a name too long", Rejected, json!({}), [json!({"durable_name": long(256)})]),
+        consumers("the whole stream", Accepted, json!({}), [json!({"filter_subject": "a.*"})]),
+        consumers("the stream's one subject", Accepted, json!({"subjects": ["a.b"]}), [json!({})]),
+        consumers("outside the stream", Rejected, json!({}), [json!({"filter_subject": "b.b"})]),
+        consumers("more than the stream", Rejected, json!({}), [json!({"filter_subject": "a.>"})]),
+        consumers(
+            "two of the same",
+            Accepted,
+            json!({}),
+            [json!({}), json!({"durable_name": "d"})],
+        ),
+        consumers("new messages", Accepted, json!({}), [json!({"deliver_policy": "new"})]),
         consumers(
             "new messages by interest",
-            true,
+            Accepted,
             json!({"retention": "interest"}),
             [json!({"deliver_policy": "new"})],
         ),
         consumers(
             "work queue",
-            true,
+            Accepted,
             queue(),
             [json!({}), json!({"durable_name": "d", "filter_subject": "a.c"})],
         ),
-        consumers("work queue, new messages", false, queue(), [json!({"deliver_policy": "new"})]),
+        consumers(
+            "work queue, new messages",
+            Rejected,
+            queue(),
+            [json!({"deliver_policy": "new"})],
+        ),
         consumers(
             "work queue, overlapping",
-            false,
+            Rejected,
             queue(),
             [json!({}), json!({"durable_name": "d", "filter_subject": "a.*"})],
         ),
         consumers(
             "work queue, the same",
-            false,
+            Rejected,
             queue(),
             [json!({}), json!({"durable_name": "d"})],
         ),
         consumers(
             "one name, two filters",
-            false,
+            Rejected,
             json!({}),
             [json!({}), json!({"filter_subject": "a.c"})],
         ),

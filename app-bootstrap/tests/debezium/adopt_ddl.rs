@@ -9,7 +9,7 @@ use crate::adopt_fixture::{
 };
 use crate::app::eventually;
 use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 use testkit::service::billing::query_column;
 
 const RUNBOOK: &str = include_str!("../../../runbooks/adoption.md");
@@ -223,7 +223,7 @@ async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
     let table = Adopted::new(OUTBOX).await;
-    let store = PostgresStore::at(&table.app.url, false, 1).unwrap();
+    let store = PostgresStore::at(&table.app.url, TlsPolicy::Optional, 1).unwrap();
     assert!(!store.has_drifted().await.unwrap());
 
     // An unchanged `xmin` shows that `migrate` did not reinstall anything.

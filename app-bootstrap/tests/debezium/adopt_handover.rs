@@ -23,6 +23,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Publisher {
+    Debezium,
+    Relay,
+}
+
 const GUIDE: &str = include_str!("../../../docs/guides/migrating-from-debezium.md");
 const WRITERS: usize = 4;
 /// Few accounts, so that the writers contend for them.
@@ -147,7 +153,8 @@ impl Load {
     }
 
     /// Waits until the consumer has got 200 more records from this publisher.
-    async fn wait_for_records(&self, from_debezium: bool) {
+    async fn wait_for_records(&self, publisher: Publisher) {
+        let from_debezium = publisher == Publisher::Debezium;
         let count = || {
             self.consumed
                 .lock()
@@ -242,7 +249,7 @@ fn guide_commands(heading: &str) -> Vec<&'static str> {
 async fn the_guide_migrates_a_running_service_and_back() {
     let deployment = DebeziumDeployment::new().await;
     let load = Load::start(&deployment).await;
-    load.wait_for_records(true).await;
+    load.wait_for_records(Publisher::Debezium).await;
 
     let migration = guide_commands("Migrate");
     assert!(migration.len() <= 5, "{migration:?}");
@@ -255,7 +262,7 @@ async fn the_guide_migrates_a_running_service_and_back() {
         }
     }
 
-    load.wait_for_records(false).await;
+    load.wait_for_records(Publisher::Relay).await;
     let status = deployment.connect.client.status(&deployment.app.topic).await.unwrap().unwrap();
     assert!(status.is_stopped());
 
@@ -266,7 +273,7 @@ async fn the_guide_migrates_a_running_service_and_back() {
         println!("$ {line}\n{}", run_expecting_exit(0, &mut deployment.shell(line)));
     }
 
-    load.wait_for_records(true).await;
+    load.wait_for_records(Publisher::Debezium).await;
     load.verify().await;
     assert!(deployment.app.run(&["adopt", "status"]).contains("no table is adopted"));
 }
@@ -275,7 +282,7 @@ async fn the_guide_migrates_a_running_service_and_back() {
 async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     let deployment = DebeziumDeployment::new().await;
     let (app, load) = (&deployment.app, Load::start(&deployment).await);
-    load.wait_for_records(true).await;
+    load.wait_for_records(Publisher::Debezium).await;
     deployment.plan(&connector_url(&deployment.connect, &app.topic));
 
     let relay = create_user(app, "relay", "GRANT countersign_relay TO {user}").await;
@@ -303,7 +310,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     crash("apply", "install-trigger");
     let abort = ["cutover", "abort", "--reference", "CHG-1", "--reason", "test"];
     run_expecting_exit(0, app.command(&abort).env("DATABASE_URL", &owner));
-    load.wait_for_records(true).await;
+    load.wait_for_records(Publisher::Debezium).await;
 
     for step in [
         "await-relay",
@@ -317,7 +324,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     }
 
     run_expecting_exit(0, &mut adopt("apply"));
-    load.wait_for_records(false).await;
+    load.wait_for_records(Publisher::Relay).await;
     // A failed event would keep the connector from starting after the point of no return.
     let failed = "INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id)
                   SELECT -1, 'HOLD', contract_id, destination, 'system', 'a' FROM countersign.outbox_contract LIMIT 1";
@@ -342,7 +349,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     }
 
     run_expecting_exit(0, &mut adopt("revert"));
-    load.wait_for_records(true).await;
+    load.wait_for_records(Publisher::Debezium).await;
     load.verify().await;
 }
 

@@ -75,7 +75,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let relay = outbox.serve();
     let partition = records(app, topic, 1).await[0].partition;
     outbox.await_caught_up().await;
-    outbox.health(true, None).await;
+    outbox.wait_until_ready().await;
     relay.stop().await;
 
     // Only an idempotent producer has an id, which is at byte 43 of a record batch.

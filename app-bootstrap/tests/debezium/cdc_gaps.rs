@@ -63,7 +63,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     })
     .await;
 
-    outbox.health(true, None).await;
+    outbox.wait_until_ready().await;
     metric("countersign_cdc_streaming{role=\"production\"} 1").await;
     assert!(!monitored_metrics().is_empty());
 
@@ -76,12 +76,12 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     outbox.await_caught_up().await;
     outbox.stop().await;
     outbox.append(&["lost-1", "lost-2"]).await;
-    outbox.health(false, Some("CDC_CONNECTOR_DOWN")).await;
+    outbox.wait_until_unready("CDC_CONNECTOR_DOWN").await;
     metric("countersign_reason_seconds{code=\"CDC_CONNECTOR_DOWN\"}").await;
 
     metric("countersign_cdc_unconfirmed_events{role=\"production\"} 2").await;
     outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
-    outbox.health(false, Some("DATA_GAP_SUSPECTED")).await;
+    outbox.wait_until_unready("DATA_GAP_SUSPECTED").await;
     metric("countersign_reason_seconds{code=\"DATA_GAP_SUSPECTED\"}").await;
     let status = outbox.app.output(&["outbox", "status"]).stdout;
     assert!(String::from_utf8(status).unwrap().contains("DATA_GAP_SUSPECTED"));
@@ -101,7 +101,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     assert_eq!(outbox.json(0, BACKFILL)["resent"], 0);
     assert_eq!(outbox.published(4).await, ["lost-1", "lost-2", "proved", "sent"]);
 
-    outbox.health(true, None).await;
+    outbox.wait_until_ready().await;
     let audit = "SELECT string_agg(concat_ws(' ', act, reference), ', ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'cdc%'";
     assert_eq!(
         outbox.value(audit).await,
@@ -222,7 +222,7 @@ async fn a_failover_is_a_gap_even_if_the_slot_survives() {
     assert_eq!(outbox.value("SELECT slot_name FROM pg_replication_slots").await, name);
 
     let _relay = outbox.serve();
-    outbox.health(false, Some("DATA_GAP_SUSPECTED")).await;
+    outbox.wait_until_unready("DATA_GAP_SUSPECTED").await;
     assert_eq!(outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"], "FAILOVER");
 }
 
@@ -234,5 +234,5 @@ async fn a_relay_without_cdc_settings_is_not_ready_under_cdc() {
     let table = &profile[profile.find("[cdc]").unwrap()..profile.find("[kafka]").unwrap()];
     outbox.app.edit(table, "");
     let _relay = outbox.serve();
-    outbox.health(false, Some("without a [cdc] section")).await;
+    outbox.wait_until_unready("without a [cdc] section").await;
 }

@@ -7,7 +7,7 @@ use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use application_core::debezium::cutover::publisher::SwitchStore as _;
 use domain_core::cdc::ConnectorRole::Production;
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 
 const RETIRE: &str = "contracts retire shop.old.v1 --force --reference CHG-1 --reason unused";
 const APPEND: &str = "SELECT countersign.append('shop.old', 'a', '{}')";
@@ -30,7 +30,7 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
     outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     outbox.run_expecting_exit(0, RETIRE);
     outbox.run_expecting_exit(0, "cdc verify");
-    let store = PostgresStore::at(&outbox.app.url, false, 1).unwrap();
+    let store = PostgresStore::at(&outbox.app.url, TlsPolicy::Optional, 1).unwrap();
     assert_eq!(store.outbox_facts().await.unwrap().topics, [outbox.app.topic.as_str()]);
 
     outbox.switch_to_cdc().await;

@@ -51,7 +51,7 @@ async fn needs_an_approval_and_audits_every_transition() {
     );
     admin.execute(sqlx::AssertSqlSafe(create)).await.unwrap();
 
-    let url = format!("postgres://{user}:secret@{}", outbox.app.url.rsplit_once('@').unwrap().1);
+    let url = testkit::postgres::with_login(&outbox.app.url, &user, "secret");
     let as_operator = |line| {
         let output =
             block_in_place(|| outbox.command(line).env("DATABASE_URL", &url).output().unwrap());

@@ -10,14 +10,22 @@ use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
 const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
-/// The table, converter, `schemas.enable` and `table.expand.json.payload` of each connector. All
-/// write to one topic, so every event arrives once per connector of its table.
-const CONNECTORS: [(&str, &str, &str, &str); 5] = [
-    ("text", STRING, "false", "false"),
-    ("text", JSON, "false", "false"),
-    ("text", JSON, "true", "false"),
-    ("expanded", JSON, "false", "true"),
-    ("expanded", JSON, "true", "true"),
+struct Router {
+    table: &'static str,
+    converter: &'static str,
+    /// Its `schemas.enable`.
+    schemas: &'static str,
+    /// Its `table.expand.json.payload`.
+    expand: &'static str,
+}
+
+/// All write to one topic, so every event arrives once per connector of its table.
+const CONNECTORS: [Router; 5] = [
+    Router { table: "text", converter: STRING, schemas: "false", expand: "false" },
+    Router { table: "text", converter: JSON, schemas: "false", expand: "false" },
+    Router { table: "text", converter: JSON, schemas: "true", expand: "false" },
+    Router { table: "expanded", converter: JSON, schemas: "false", expand: "true" },
+    Router { table: "expanded", converter: JSON, schemas: "true", expand: "true" },
 ];
 
 #[derive(Serialize, Deserialize)]
@@ -64,7 +72,8 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
     pool.execute(tables).await.unwrap();
 
     let connect = Connect::new(&app).await;
-    for (number, (table, converter, schemas, expand)) in CONNECTORS.into_iter().enumerate() {
+    for (number, Router { table, converter, schemas, expand }) in CONNECTORS.into_iter().enumerate()
+    {
         let name = format!("{}_{number}", app.topic);
         let mut config = source_config(&app, &name);
         let table = format!("public.outbox_{table}");

@@ -160,9 +160,9 @@ impl Run {
                 self.database.start_again().await;
             }
             Fault::StallReceiver => {
-                self.billing.stall(true);
+                self.billing.withhold_responses();
                 self.random.pause(1_000, 5_000).await;
-                self.billing.stall(false);
+                self.billing.release_responses();
             }
             Fault::Pause => {
                 run_audited(&self.app, &format!("subscriptions pause {}", self.name));

@@ -189,14 +189,14 @@ impl SubscriptionFaultRun {
             fault_run.serving.as_ref().unwrap().log().matches("rewinding").count()
         };
         let before = rewinds(self);
-        self.billing.stall(true);
+        self.billing.withhold_responses();
         self.write(10, Some(0)).await;
 
         // The first partition fills its buffer meanwhile.
         crate::pass(std::time::Duration::from_secs(3)).await;
         self.write(10, Some(1)).await;
         eventually("a partition is rewound", async || (rewinds(self) > before).then_some(())).await;
-        self.billing.stall(false);
+        self.billing.release_responses();
     }
 
     /// Writes records of random shapes, to one partition or to any. A key belongs to one partition.

@@ -34,7 +34,7 @@ const READING: [&str; 19] = [
 async fn user(app: &TestApp, role: &str) -> String {
     let name = format!("{}_{role}", app.topic);
     sql(app, &format!("CREATE ROLE {name} LOGIN PASSWORD 'test' IN ROLE countersign_{role}")).await;
-    format!("postgres://{name}:test@{}", app.url.split_once('@').unwrap().1)
+    testkit::postgres::with_login(&app.url, &name, "test")
 }
 
 /// Returns a command's exit code and everything that it printed.
@@ -104,10 +104,18 @@ async fn a_relay_audits_its_settings_and_reloads_and_nothing_else() {
     app.edit("secret://env/DATABASE_URL", &url);
     app.run(&["preflight"]);
 
+    struct Start {
+        reloads: usize,
+        settings: &'static str,
+        rows: usize,
+    }
+
     // The second start has the same settings, and the third has others.
-    for (reloads, settings, rows) in
-        [(1, "", 1), (2, "", 1), (3, "[retention]\nperiod = '9d'\n", 2)]
-    {
+    for Start { reloads, settings, rows } in [
+        Start { reloads: 1, settings: "", rows: 1 },
+        Start { reloads: 2, settings: "", rows: 1 },
+        Start { reloads: 3, settings: "[retention]\nperiod = '9d'\n", rows: 2 },
+    ] {
         app.edit("[kafka]", &format!("{settings}[kafka]"));
         let serving = app.serve();
         serving.logged("relay started").await;

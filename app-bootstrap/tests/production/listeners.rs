@@ -18,23 +18,66 @@ const TLS: &str = "the TLS handshake with Kafka failed";
 fn preflight_tells_each_mismatch_with_a_listener_apart() {
     let deployment = &Deployment::new("listeners");
     let plaintext = BROKER.admin.port();
+    struct Case<'a> {
+        port: u16,
+        client: Client,
+        /// The step of the connection that fails.
+        step: &'a str,
+        hint: &'a str,
+    }
+
     let cases = [
-        (plaintext, Client::TlsAndCertificate, TLS, "TLS"),
-        (plaintext, Client::TlsAndPassword, TLS, "TLS"),
-        (BROKER.sasl_plaintext_port, Client::Plaintext, LOGIN, "may require a login"),
-        (BROKER.sasl_plaintext_port, Client::TlsAndPassword, TLS, "TLS"),
-        (BROKER.tls_port, Client::Plaintext, PROTOCOL, "turns TLS on"),
-        (BROKER.tls_port, Client::TlsAndPassword, LOGIN, "login"),
-        (BROKER.sasl_port, Client::Plaintext, PROTOCOL, "turns TLS on"),
-        (BROKER.sasl_port, Client::TlsAndCertificate, LOGIN, "may require a login"),
-        (BROKER.mutual_tls_port, Client::Plaintext, PROTOCOL, "turns TLS on"),
-        (BROKER.mutual_tls_port, Client::TlsAndPassword, TLS, "certificate"),
+        Case { port: plaintext, client: Client::TlsAndCertificate, step: TLS, hint: "TLS" },
+        Case { port: plaintext, client: Client::TlsAndPassword, step: TLS, hint: "TLS" },
+        Case {
+            port: BROKER.sasl_plaintext_port,
+            client: Client::Plaintext,
+            step: LOGIN,
+            hint: "may require a login",
+        },
+        Case {
+            port: BROKER.sasl_plaintext_port,
+            client: Client::TlsAndPassword,
+            step: TLS,
+            hint: "TLS",
+        },
+        Case {
+            port: BROKER.tls_port,
+            client: Client::Plaintext,
+            step: PROTOCOL,
+            hint: "turns TLS on",
+        },
+        Case { port: BROKER.tls_port, client: Client::TlsAndPassword, step: LOGIN, hint: "login" },
+        Case {
+            port: BROKER.sasl_port,
+            client: Client::Plaintext,
+            step: PROTOCOL,
+            hint: "turns TLS on",
+        },
+        Case {
+            port: BROKER.sasl_port,
+            client: Client::TlsAndCertificate,
+            step: LOGIN,
+            hint: "may require a login",
+        },
+        Case {
+            port: BROKER.mutual_tls_port,
+            client: Client::Plaintext,
+            step: PROTOCOL,
+            hint: "turns TLS on",
+        },
+        Case {
+            port: BROKER.mutual_tls_port,
+            client: Client::TlsAndPassword,
+            step: TLS,
+            hint: "certificate",
+        },
     ];
 
     let with_certificate = deployment.mutual_tls(&BROKER.ca);
 
     // Production would reject the profiles without TLS or a login before it connects.
-    for (number, (port, client, ..)) in cases.iter().enumerate() {
+    for (number, Case { port, client, .. }) in cases.iter().enumerate() {
         let kafka = match client {
             Client::Plaintext => format!("brokers = ['localhost:{port}']\n"),
             Client::TlsAndCertificate => with_certificate
@@ -51,7 +94,7 @@ fn preflight_tells_each_mismatch_with_a_listener_apart() {
     }
 
     std::thread::scope(|scope| {
-        for (number, (port, client, step, hint)) in cases.iter().enumerate() {
+        for (number, Case { port, client, step, hint }) in cases.iter().enumerate() {
             scope.spawn(move || {
                 let (_, text) = deployment.output(&format!("--profile {number}.toml preflight"));
                 let text = Vec::from_iter(text.split_whitespace()).join(" ");

@@ -7,30 +7,53 @@ use crate::wire::{DestinationFormat, RegistrySchema};
 use domain_core::identity::TenantMode;
 use std::collections::BTreeMap;
 
-/// One way in which the published catalog differs from the desired one. The first field names the
-/// destination or the contract version. A desired value comes before a published one.
+/// One way in which the published catalog differs from the desired one. A variant's first
+/// field names the destination or the contract version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Difference {
     /// A destination has another topic.
     #[error(
-        "destinations.{0}.{key} is {1}, but the database binds this destination to {2}; \
+        "destinations.{name}.{key} is {desired}, but the database binds this destination to {published}; \
          correct the profile, or run `countersign contracts publish` to switch topics",
-        key = topic_key(.1)
+        key = topic_key(.desired)
     )]
-    Topic(String, String, String),
+    Topic {
+        /// The destination.
+        name: String,
+        /// The value in the profile.
+        desired: String,
+        /// The value in the database.
+        published: String,
+    },
     /// A destination has another tenant mode.
-    #[error("{1} in the profile, published as {2} for {0}; run `countersign contracts publish`")]
-    Tenants(String, TenantMode, TenantMode),
+    #[error(
+        "{desired} in the profile, published as {published} for {name}; run `countersign contracts publish`"
+    )]
+    Tenants {
+        /// The destination.
+        name: String,
+        /// The value in the profile.
+        desired: TenantMode,
+        /// The value in the database.
+        published: TenantMode,
+    },
     /// A destination has another wire format or record key.
     #[error(
-        "{0} has format {format} and key {key} in the profile, \
+        "{name} has format {format} and key {key} in the profile, \
          but is published with {old_format} and {old_key}; run `countersign contracts publish`",
-        format = .1.format.as_str(),
-        key = .1.key.as_str(),
-        old_format = .2.format.as_str(),
-        old_key = .2.key.as_str()
+        format = .desired.format.as_str(),
+        key = .desired.key.as_str(),
+        old_format = .published.format.as_str(),
+        old_key = .published.key.as_str()
     )]
-    Format(String, DestinationFormat, DestinationFormat),
+    Format {
+        /// The destination.
+        name: String,
+        /// The value in the profile.
+        desired: DestinationFormat,
+        /// The value in the database.
+        published: DestinationFormat,
+    },
     /// A destination has another value for this profile key.
     #[error("{0} is published with another value of `{1}`; run `countersign contracts publish`")]
     Option(String, &'static str),
@@ -97,7 +120,11 @@ pub fn compare(desired: &Desired, published: &Catalog) -> Vec<Difference> {
 pub fn compare_topics(desired: &[Destination], published: &[Destination]) -> Vec<Difference> {
     let difference = |new: &Destination| {
         let old = published.iter().find(|old| old.name == new.name && old.topic != new.topic)?;
-        Some(Difference::Topic(new.name.clone(), new.topic.clone(), old.topic.clone()))
+        Some(Difference::Topic {
+            name: new.name.clone(),
+            desired: new.topic.clone(),
+            published: old.topic.clone(),
+        })
     };
     desired.iter().filter_map(difference).collect()
 }
@@ -107,14 +134,18 @@ fn compare_binding(new: &Binding, old: &Binding) -> Vec<Difference> {
     let mut differences = Vec::new();
 
     if new.destination.tenants != old.destination.tenants {
-        differences.push(Difference::Tenants(
-            name(),
-            new.destination.tenants,
-            old.destination.tenants,
-        ));
+        differences.push(Difference::Tenants {
+            name: name(),
+            desired: new.destination.tenants,
+            published: old.destination.tenants,
+        });
     }
     if new.format != old.format {
-        differences.push(Difference::Format(name(), new.format, old.format));
+        differences.push(Difference::Format {
+            name: name(),
+            desired: new.format,
+            published: old.format,
+        });
     }
     if new.requires_validation != old.requires_validation {
         differences.push(Difference::ValidationRule(name()));

@@ -76,7 +76,11 @@ fn names_each_difference() {
         ),
         (
             |new| new.bindings[0].destination.topic = "u".into(),
-            Some(Difference::Topic("shop".into(), "u".into(), "t".into())),
+            Some(Difference::Topic {
+                name: "shop".into(),
+                desired: "u".into(),
+                published: "t".into(),
+            }),
         ),
         (
             |new| new.bindings[0].options.normalizes_request_ids = true,

@@ -76,14 +76,27 @@ impl<'a> FailureReporter<'a> {
 pub struct Depth {
     /// Pending events by destination.
     pub destinations: Vec<Waiting>,
-    /// Failed events: destination, state, failure class and count.
-    pub failures: Vec<(String, String, String, u64)>,
+    /// Failed events.
+    pub failures: Vec<FailedCount>,
     /// Events parked behind a failed event.
     pub parked: u64,
     /// Requeued events that retention has not removed yet.
     pub requeued: u64,
     /// All appends, including rolled-back ones; `None` while the outbox is empty.
     pub appends: Option<u64>,
+}
+
+/// The failed events of one destination that have the same state and failure class.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FailedCount {
+    /// The destination.
+    pub destination: String,
+    /// The delivery state, such as `EXHAUSTED`.
+    pub state: String,
+    /// The failure class, or empty if there is none.
+    pub class: String,
+    /// The count.
+    pub events: u64,
 }
 
 /// The pending events of one destination.

@@ -12,35 +12,38 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
         format!("`countersign outbox accept-cluster {destination} --cluster-id={cluster}`")
     };
 
-    let (code, stops, text): (_, &[Role], _) = match &problem.kind {
-        RouteProblemKind::ClusterRefused { active, own } => (
-            code::CLUSTER_CHANGED,
-            &[Role::Relay],
-            format!(
+    let about = About::Destination(destination.clone());
+    match &problem.kind {
+        RouteProblemKind::ClusterRefused { active, own } => Finding {
+            code: code::CLUSTER_CHANGED,
+            about,
+            stops: &[Role::Relay],
+            text: format!(
                 "this destination is served on Kafka cluster {active}, so this process, which is connected to cluster \
                  {own}, sends none of its events. Correct kafka.brokers, or move the destination with {}",
                 accept(own)
             ),
-        ),
-        RouteProblemKind::ClusterChanged { active, previous } => (
-            code::CLUSTER_CHANGED,
-            &[],
-            format!(
+        },
+        RouteProblemKind::ClusterChanged { active, previous } => Finding {
+            code: code::CLUSTER_CHANGED,
+            about,
+            stops: &[],
+            text: format!(
                 "events now go to Kafka cluster {active}, and earlier ones went to cluster {previous}. If that is \
                  intended, confirm it with {}; otherwise correct kafka.brokers",
                 accept(active)
             ),
-        ),
+        },
         // Readiness is unaffected, because the destination may belong to another service.
-        RouteProblemKind::Unserved => (
-            FailureClass::DestinationMissing.as_str(),
-            &[],
-            format!(
+        RouteProblemKind::Unserved => Finding {
+            code: FailureClass::DestinationMissing.as_str(),
+            about,
+            stops: &[],
+            text: format!(
                 "events are pending, and no running relay serves this destination. Start the relay of its service, or \
                  add [destinations.{destination}] to this profile. If a relay has it already, upgrade that relay: its \
                  release cannot send this destination's records"
             ),
-        ),
-    };
-    Finding { code, about: About::Destination(destination.clone()), stops, text }
+        },
+    }
 }

@@ -138,7 +138,7 @@ impl Action for ErasureStepCommand {
             ErasureStep::Apply => erasure.approved_by,
             ErasureStep::Cancel => None,
         };
-        Ok(Requirements::new(NEEDED, true)
+        Ok(Requirements::of_permissions(NEEDED)
             .with_approval(ApprovalClass::SecondOperator { other_than }))
     }
 

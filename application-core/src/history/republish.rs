@@ -56,7 +56,7 @@ impl Action for RepublishSelection {
     }
 
     async fn requirements(&self, _: &History, _: &Principal) -> Result<Requirements, Denial> {
-        Ok(Requirements::new(&[Permission::Read, Permission::Dispose], true))
+        Ok(Requirements::of_permissions(&[Permission::Read, Permission::Dispose]))
     }
 
     async fn call(

@@ -12,8 +12,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The log message for an event that is added.
 pub const HOLDING: &str = "holding an event; check its effects, and then retry or skip it";
 
-/// A record's partition, offset and content.
-type Key = (i32, i64, [u8; 32]);
+/// Identifies a record and its content.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    partition: i32,
+    offset: i64,
+    sha256: [u8; 32],
+}
 
 /// The events that one inbox has yet to hold, with their causes.
 #[derive(Default)]
@@ -62,5 +67,5 @@ impl PendingHolds {
 
 fn key(event: &Received) -> Key {
     let record = &event.record;
-    (record.partition, record.offset, event.envelope_sha256)
+    Key { partition: record.partition, offset: record.offset, sha256: event.envelope_sha256 }
 }

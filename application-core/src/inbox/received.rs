@@ -114,14 +114,17 @@ impl Received {
 }
 
 /// `YYYY-MM-DDThh:mm:ss.sssZ`.
-/// The date is computed in years that start in March, so that a leap day comes last.
+/// The date comes from Howard Hinnant's algorithm `civil_from_days`. Its years start in March, so
+/// that a leap day comes last, and five of their months always have 153 days.
 fn timestamp(epoch_millis: i64) -> String {
     const DAY: i64 = 86_400_000;
     const DAYS_IN_400_YEARS: i64 = 146_097;
-    let days = epoch_millis.div_euclid(DAY) + 719_468;
+    const DAYS_FROM_MARCH_OF_YEAR_0_TO_1970: i64 = 719_468;
+    let days = epoch_millis.div_euclid(DAY) + DAYS_FROM_MARCH_OF_YEAR_0_TO_1970;
     let millis = epoch_millis.rem_euclid(DAY);
     let era = days.div_euclid(DAYS_IN_400_YEARS);
     let day = days.rem_euclid(DAYS_IN_400_YEARS);
+    // Without the leap days of every 4, 100 and 400 years, each year has 365 days.
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;

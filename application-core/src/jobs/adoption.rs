@@ -126,17 +126,24 @@ fn missed_rows(tables: &[String]) -> Option<Finding> {
     })
 }
 
+/// One kind of problem of an adopted table.
+struct Check {
+    code: &'static str,
+    /// The roles for which it makes the process unready.
+    stops: &'static [Role],
+    /// Describes a table's problem, if it has this kind.
+    problem: fn(&Status) -> Option<String>,
+}
+
 /// The adopted tables' problems, with at most one finding for each code.
 pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
-    type Check = fn(&Status) -> Option<String>;
-    let checks: [(_, &[Role], Check); 3] = [
-        (code::ADOPTION_TRIGGER, &[Role::Append], trigger),
-        (code::ADOPTION_QUARANTINE, &[], quarantine),
-        (code::ADOPTION_STALLED, &[], stalled),
+    let checks = [
+        Check { code: code::ADOPTION_TRIGGER, stops: &[Role::Append], problem: trigger },
+        Check { code: code::ADOPTION_QUARANTINE, stops: &[], problem: quarantine },
+        Check { code: code::ADOPTION_STALLED, stops: &[], problem: stalled },
     ];
-
-    let findings = checks.into_iter().filter_map(|(code, stops, check)| {
-        let text = |status: &Status| Some(format!("{}: {}", status.table, check(status)?));
+    let findings = checks.into_iter().filter_map(|Check { code, stops, problem }| {
+        let text = |status: &Status| Some(format!("{}: {}", status.table, problem(status)?));
         let texts: Vec<_> = statuses.iter().filter_map(text).collect();
         (!texts.is_empty()).then(|| Finding {
             code,

@@ -110,8 +110,8 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
 
 pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
     let state = State::LegacyRecordedUnverified.as_str();
-    let groups = depth.failures.iter().filter(|(_, other, ..)| other == state);
-    let events: u64 = groups.map(|(.., events)| events).sum();
+    let groups = depth.failures.iter().filter(|count| count.state == state);
+    let events: u64 = groups.map(|count| count.events).sum();
 
     (events > 0).then(|| Finding {
         code: code::UNVERIFIED_EVENTS,

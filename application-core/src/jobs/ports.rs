@@ -2,7 +2,7 @@
 //! partitions. An incarnation is one topic id in one cluster, so a recreated topic is a new
 //! incarnation.
 
-pub use crate::health::jobs::{Depth, Waiting};
+pub use crate::health::jobs::{Depth, FailedCount, Waiting};
 
 use crate::BrokerError;
 use crate::health::{AppendObstacle, LaneHead};

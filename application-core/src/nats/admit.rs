@@ -169,7 +169,7 @@ impl Executor {
         } else {
             wire_id.to_owned()
         };
-        (interaction.home(), id)
+        Key { home: interaction.home(), id }
     }
 
     /// Validates the arguments, completes the draft from them, and returns the record's key.
@@ -289,7 +289,7 @@ impl Executor {
         loop {
             let mut transaction = self.begin(&key).await?;
             if self.is_repeated(&transaction, &draft)? {
-                return Ok(key.1);
+                return Ok(key.id);
             }
             if conflict.replace(transaction.record.revision) == Some(transaction.record.revision) {
                 // The record did not change, so the conflict was with another record's key.
@@ -307,7 +307,7 @@ impl Executor {
             }
             if self.finish(&run, &mut transaction).await? == Committed::Saved {
                 self.publish(&run, transaction, batch).await;
-                return Ok(key.1);
+                return Ok(key.id);
             }
         }
     }
@@ -318,7 +318,7 @@ impl Executor {
         key: &Key,
         draft: &Admission,
     ) -> Result<(), Error> {
-        let other = self.store(Home::of(key.0 == Home::Memory));
+        let other = self.store(Home::of(key.home == Home::Memory));
         match other.load(&draft.invocation, u64::from(u32::MAX)).await {
             Ok(loaded) if loaded.revision > 0 => Err(key_reused()),
             // An in-memory interaction does not depend on the database.
@@ -337,7 +337,7 @@ impl Executor {
             Some(stored) if stored.invocation != draft.invocation => {
                 Err(Error::KeyReused(format!(
                     "this operationId already belongs to operation {}, which has another key",
-                    transaction.key.1
+                    transaction.key.id
                 )))
             }
             Some(stored) if stored.fingerprint != draft.fingerprint => Err(key_reused()),

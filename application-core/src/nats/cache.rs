@@ -26,7 +26,12 @@ pub(super) enum Home {
     Durable,
 }
 
-pub(super) type Key = (Home, String);
+/// Identifies an operation.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub(super) home: Home,
+    pub(super) id: String,
+}
 
 #[derive(Default)]
 pub(super) struct Cache(Mutex<BTreeMap<Key, Arc<Slot>>>);
@@ -115,8 +120,8 @@ impl Executor {
     }
 
     pub(super) async fn begin(&self, key: &Key) -> Result<Transaction, Error> {
-        let store = self.store(key.0);
-        let id = &key.1;
+        let store = self.store(key.home);
+        let id = &key.id;
         let slot = self.cache.slot(key);
         let mut record = slot.record.clone().lock_owned().await;
         record.roll_back();
@@ -145,7 +150,7 @@ impl Executor {
             return Ok(None);
         }
         for home in [Home::Memory, Home::Durable] {
-            let transaction = self.begin(&(home, id.to_owned())).await?;
+            let transaction = self.begin(&Key { home, id: id.to_owned() }).await?;
             if transaction.record.admission.is_some() {
                 return Ok(Some(transaction));
             }
@@ -161,7 +166,7 @@ impl Executor {
     ) -> Result<Option<Arc<Admission>>, Error> {
         match &transaction.record.admission {
             Some(admission) if admission.closure_digest != self.setup.contract.closure_digest => {
-                Err(Error::ContractChanged(transaction.key.1.clone()))
+                Err(Error::ContractChanged(transaction.key.id.clone()))
             }
             admission => Ok(admission.clone()),
         }
@@ -173,7 +178,7 @@ impl Executor {
         transaction: &mut Transaction,
         due_ms: Option<u64>,
     ) -> Result<Committed, Error> {
-        let Transaction { key: (home, id), now_ms, record, slot, confirmed } = transaction;
+        let Transaction { key: Key { home, id }, now_ms, record, slot, confirmed } = transaction;
         if record.is_changed() {
             let (entry, snapshot) = record.entry();
             let admission = record.admission.clone();
@@ -218,7 +223,7 @@ impl Executor {
             if record.is_complete() {
                 slot.completed.raise();
                 if let Some(parent) = admission.and_then(|admission| admission.parent.clone()) {
-                    self.wake((Home::Durable, parent));
+                    self.wake(Key { home: Home::Durable, id: parent });
                 }
             }
         }

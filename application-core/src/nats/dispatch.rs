@@ -26,7 +26,17 @@ pub(super) struct Batch {
     /// recorded.
     number: u64,
     messages: Vec<Outgoing>,
-    origins: Vec<(usize, u32, bool)>,
+    /// One for each message.
+    origins: Vec<Origin>,
+}
+
+/// The attempt that a message belongs to.
+struct Origin {
+    /// The branch's index.
+    branch: usize,
+    attempt: u32,
+    /// Whether the message cancels the attempt, instead of requesting it.
+    cancel: bool,
 }
 
 impl Executor {
@@ -51,10 +61,15 @@ impl Executor {
             ))));
         }
 
-        let confirmations =
-            batch.origins.into_iter().zip(outcomes).map(|((branch, attempt, cancel), outcome)| {
-                Confirmation { batch: batch.number, branch, attempt, cancel, outcome }
-            });
+        let confirmations = batch.origins.into_iter().zip(outcomes).map(
+            |(Origin { branch, attempt, cancel }, outcome)| Confirmation {
+                batch: batch.number,
+                branch,
+                attempt,
+                cancel,
+                outcome,
+            },
+        );
         lock(&slot.confirmations).extend(confirmations);
         drop(publishing);
 
@@ -96,7 +111,11 @@ impl Executor {
 
             let branch = &record.branches()[index];
             if branch.at.state == BranchState::Claimed {
-                batch.origins.push((index, branch.at.attempt, false));
+                batch.origins.push(Origin {
+                    branch: index,
+                    attempt: branch.at.attempt,
+                    cancel: false,
+                });
                 let subject = branch.subject.clone();
                 let payload = branch.payload.clone();
                 let message = outgoing(run, request, branch, subject, payload);
@@ -234,7 +253,7 @@ impl Executor {
                 "fence": at.fence,
             });
 
-            batch.origins.push((index, at.attempt, true));
+            batch.origins.push(Origin { branch: index, attempt: at.attempt, cancel: true });
             let name = format!("{id}.{}.cancel", at.attempt);
             let message = (run.admission).outgoing(request, name, subject, payload.to_string());
             batch.messages.push(message);

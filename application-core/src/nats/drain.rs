@@ -67,7 +67,7 @@ impl Executor {
         supported
             && transform.is_none_or(|adapter| find(transforms, adapter).is_ok())
             && (repeatable
-                || (self.lifecycle.outlives(&key.1) && self.setup.transport.is_available()))
+                || (self.lifecycle.outlives(&key.id) && self.setup.transport.is_available()))
     }
 
     /// Waits until no step is running here, and every in-memory interaction is complete.
@@ -82,7 +82,7 @@ impl Executor {
     async fn has_in_memory_work(&self) -> bool {
         let filter = ListFilter { unsettled: true, limit: u32::MAX, ..ListFilter::default() };
         for row in self.setup.memory.list(&filter).await.unwrap_or_default() {
-            let transaction = self.begin(&(Home::Memory, row.id)).await;
+            let transaction = self.begin(&Key { home: Home::Memory, id: row.id }).await;
             if transaction.is_ok_and(|loaded| !loaded.record.is_complete()) {
                 return true;
             }

@@ -1,11 +1,14 @@
 //! Finds the integers that a JSON value cannot hold exactly.
 
+/// Every integer of this many digits fits in 64 bits.
+const SAFE_DIGITS: usize = 18;
+
 /// Whether a valid JSON text has an integer that does not fit in 64 bits. Parsing would round it to
 /// a floating-point number.
 pub fn has_oversized_integer(json: &str) -> bool {
     let is_oversized = |token: &str| {
         let digits = token.strip_prefix('-').unwrap_or(token);
-        digits.len() > 18
+        digits.len() > SAFE_DIGITS
             && digits.bytes().all(|byte| byte.is_ascii_digit())
             && token.parse::<i64>().is_err()
             && token.parse::<u64>().is_err()

@@ -48,11 +48,11 @@ impl Executor {
         admitted: impl FnOnce(&str),
     ) -> Result<String, Error> {
         draft.pipeline = true;
-        let key = (Home::Durable, draft.invocation.clone());
+        let key = Key { home: Home::Durable, id: draft.invocation.clone() };
         self.check_key_elsewhere(&key, &draft).await?;
         let steps = self.steps(&draft).into_owned();
         if waits {
-            self.lifecycle.add_own(&key.1);
+            self.lifecycle.add_own(&key.id);
         }
 
         let defers = self.awaits_response(&steps[0]) && (!waits || self.lifecycle.is_draining());
@@ -64,8 +64,8 @@ impl Executor {
         loop {
             let mut transaction = self.begin(&key).await?;
             if self.is_repeated(&transaction, &draft)? {
-                admitted(&key.1);
-                return Ok(key.1);
+                admitted(&key.id);
+                return Ok(key.id);
             }
 
             // The commit conflicted, yet this is no repeat, so another operation has the key.
@@ -93,11 +93,11 @@ impl Executor {
             conflicts += 1;
         }
 
-        admitted(&key.1);
+        admitted(&key.id);
         if !defers && let Err(error) = self.run_steps(&key, Some(0)).await {
             self.observe(Event::Failed(&error));
         }
-        Ok(key.1)
+        Ok(key.id)
     }
 
     pub(super) async fn advance_pipeline(&self, key: &Key) -> Result<(), Error> {
@@ -283,7 +283,7 @@ impl Executor {
                 let interaction = self.interaction(name)?;
                 let mut child = self.child(admission, index, name, &input);
                 progress.steps[index].operation =
-                    Some(self.check_arguments(interaction, &mut child)?.1);
+                    Some(self.check_arguments(interaction, &mut child)?.id);
                 StepAttempt { until_ms, input, message: None }
             }
             Action::Send(name, bindings) => {

@@ -17,6 +17,9 @@ use std::sync::Arc;
 /// The maximum nesting of an application value. The JSON parser stops at 128 levels, and an entry
 /// that it cannot read would block its operation for ever.
 pub(super) const MAX_DEPTH: usize = 64;
+/// A snapshot is due when the log exceeds this multiple of the operation's size, plus the slack.
+const LOG_GROWTH: usize = 4;
+const LOG_SLACK: usize = 64;
 
 /// The immutable part of an operation, which is set when it starts (is admitted).
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -392,7 +395,8 @@ impl Record {
     /// proportional to the operation, however often leases are renewed.
     pub(super) fn entry(&self) -> (String, bool) {
         let admitting = self.admission.is_some() && !self.saved.admitted;
-        let snapshot = admitting || self.logged > 4 * (self.branches.len() + self.early.len()) + 64;
+        let size = self.branches.len() + self.early.len();
+        let snapshot = admitting || self.logged > LOG_GROWTH * size + LOG_SLACK;
         let branches: Vec<_> = if snapshot {
             (0..self.branches.len()).collect()
         } else {

@@ -31,10 +31,10 @@ impl Executor {
             if progress.done.gap(span).is_none() {
                 return Reread::Done;
             }
-            if progress.failed.remove(&key.1) {
+            if progress.failed.remove(&key.id) {
                 return Reread::Failed;
             }
-            let wanted = progress.wanted.entry(key.1.clone()).or_insert(span);
+            let wanted = progress.wanted.entry(key.id.clone()).or_insert(span);
             *wanted = (wanted.0.min(span.0), wanted.1.max(span.1));
             self.rereads.requested.raise();
             Reread::Pending
@@ -81,7 +81,7 @@ impl Executor {
                         self.pause(BACKOFF, &mut stop).await?;
                     }
                 }
-                self.wake((Home::Durable, id));
+                self.wake(Key { home: Home::Durable, id });
             }
         }
     }

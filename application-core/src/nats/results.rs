@@ -217,7 +217,7 @@ impl Executor {
 
                 judgements[position] = Err(IgnoreReason::UnknownOperation);
                 let key = self.key_of(route.name, route.interaction, id);
-                if domain_core::subject::is_token(&key.1) {
+                if domain_core::subject::is_token(&key.id) {
                     let (positions, candidates) = groups.entry((number, key)).or_default();
                     positions.push(position);
                     candidates.push(Candidate {

@@ -35,11 +35,14 @@ const PAGE: u32 = 500;
 const MEMORY_RETENTION: Duration = Duration::from_secs(3600);
 
 /// While it exists, an operation that waits for a reply does not count towards `CONCURRENCY`.
-pub(super) struct ReleasedSlot<'a>(&'a Executor, &'a Key);
+pub(super) struct ReleasedSlot<'a> {
+    executor: &'a Executor,
+    key: &'a Key,
+}
 
 impl Drop for ReleasedSlot<'_> {
     fn drop(&mut self) {
-        lock(&self.0.awaiting_reply).remove(self.1);
+        lock(&self.executor.awaiting_reply).remove(self.key);
     }
 }
 
@@ -96,7 +99,7 @@ impl Executor {
     pub(super) fn release_slot<'a>(&'a self, key: &'a Key) -> ReleasedSlot<'a> {
         lock(&self.awaiting_reply).insert(key.clone());
         self.wakeup.raise();
-        ReleasedSlot(self, key)
+        ReleasedSlot { executor: self, key }
     }
 
     /// Advances woken operations, until the receivers and pollers in `producers` have ended and no
@@ -285,9 +288,9 @@ impl Executor {
             .store(home)
             .take_due(digest, u32::try_from(room).unwrap_or(0), postpone_ms)
             .await?;
-        due.into_iter().for_each(|id| self.wake((home, id)));
+        due.into_iter().for_each(|id| self.wake(Key { home, id }));
 
-        let unrecorded = self.cache.sweep().into_iter().filter(|key| key.0 == home);
+        let unrecorded = self.cache.sweep().into_iter().filter(|key| key.home == home);
         unrecorded.for_each(|key| self.wake(key));
         Ok(())
     }
@@ -309,7 +312,7 @@ impl Executor {
                 let ours = row.closure_digest == self.setup.contract.closure_digest;
                 let overdue = row.due_ms.is_some_and(|due| due + ORPHANED_MS < now_ms);
                 if ours && wake {
-                    self.wake((home, row.id));
+                    self.wake(Key { home, id: row.id });
                 } else if !ours && overdue && !std::mem::replace(&mut reported, true) {
                     self.observe(Event::Failed(&Error::ContractChanged(row.id)));
                 }

@@ -146,13 +146,13 @@ impl Transaction {
         });
 
         Some(Operation {
-            id: self.key.1.clone(),
+            id: self.key.id.clone(),
             name: admission.name.clone(),
             outcome: decision.map(|decision| decision.outcome),
             reason: decision.and_then(|decision| decision.reason.clone()),
             output: decision.and_then(|decision| decision.output.clone()),
             settled: record.is_settled(),
-            durable: self.key.0 == Home::Durable,
+            durable: self.key.home == Home::Durable,
             principal: admission.principal.clone(),
             parent: admission.parent.clone(),
             created_ms: admission.created_ms,

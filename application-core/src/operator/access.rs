@@ -53,14 +53,20 @@ pub(crate) fn authorize(
     in_reach: bool,
     needed: &[Permission],
 ) -> Result<(), Denial> {
+    require(principal, needed)?;
+    in_reach.then_some(()).ok_or(Denial::Beyond)
+}
+
+/// Checks the permissions alone, whatever the principal's destinations and tenants.
+pub(super) fn require(principal: &Principal, needed: &[Permission]) -> Result<(), Denial> {
     match needed.iter().find(|permission| !principal.may(**permission)) {
         Some(missing) => Err(Denial::Missing(*missing)),
-        None => in_reach.then_some(()).ok_or(Denial::Beyond),
+        None => Ok(()),
     }
 }
 
 pub(crate) fn may_read(principal: &Principal) -> Result<(), Denial> {
-    authorize(principal, true, &[Permission::Read])
+    require(principal, &[Permission::Read])
 }
 
 /// Requires the read permission for every destination and tenant.

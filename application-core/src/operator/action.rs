@@ -58,6 +58,12 @@ pub(crate) struct Requirements {
 }
 
 impl Requirements {
+    /// For an action that needs no approval, and whose destinations and tenants are checked
+    /// elsewhere or do not matter.
+    pub(crate) fn of_permissions(permissions: &'static [Permission]) -> Self {
+        Self { permissions, in_reach: true, approval: ApprovalClass::NotNeeded }
+    }
+
     /// For an action that needs no approval.
     pub(crate) fn new(permissions: &'static [Permission], in_reach: bool) -> Self {
         Self { permissions, in_reach, approval: ApprovalClass::NotNeeded }

@@ -1,11 +1,12 @@
-//! Audit search, and how each audited action was approved.
+//! Searches the audit log, and finds the rows in which an operator requested or approved a job: a
+//! bulk action, a replay or an erasure.
 //!
-//! Invariant: a second operator is named as approver only if the audit log has that operator's own
-//! approval. The `approval` column cannot tell: it holds either an approver's name or whatever the
-//! acting operator typed.
+//! Invariant: only a principal (an authenticated operator) who may read gets a row. The callers
+//! pass jobs that the same principal has read, so a principal limited to some tenants learns of no
+//! others.
 
 use super::access::{authorize, may_read};
-use super::approval::is_second_operator;
+use super::audited_approval::{self, Approval};
 use super::{Denial, Operators, Principal};
 use crate::inbox::ports::ReplayStatus;
 use crate::operator::ports::AuditCriteria;
@@ -16,29 +17,17 @@ use domain_core::identity::CommandId;
 use domain_core::permission::Permission;
 use std::collections::BTreeSet;
 
-/// The actions by which an operator approves the bulk action, replay or erasure that is their
-/// subject.
-const APPROVING: &[&str] = &["approve_bulk", "approve_replay", "approve_erasure"];
+/// The audit names of the actions that approve a job. The row's subject is the job's id.
+const APPROVE_ACTIONS: &[&str] = &["approve_bulk", "approve_replay", "approve_erasure"];
 
-/// The actions that create the bulk action that is their subject.
-const SELECTING: &[&str] = &[
+/// The audit names of the actions that create a bulk action. The row's subject is its id.
+const CREATE_BULK_ACTIONS: &[&str] = &[
     "select_bulk",
     "select_compensation",
     "select_held_records",
     "select_listed",
     "select_republish",
 ];
-
-/// How an audited action was approved. At least one of the two kinds is present.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Approval {
-    /// The number of the action's audit row.
-    pub number: i64,
-    /// The second operator, who approved in a request of their own.
-    pub approved_by: Option<String>,
-    /// The text that the acting operator typed.
-    pub unverified_reference: Option<String>,
-}
 
 impl Operators {
     /// Searches the audit log.
@@ -51,23 +40,26 @@ impl Operators {
         criteria: &AuditCriteria,
         page: PageRequest,
     ) -> Result<Vec<AuditRow>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Audit])?;
+        let covers_everything = !who.is_limited();
+        authorize(who, covers_everything, &[Permission::Audit])?;
         Ok(self.view.search_audit(criteria, page).await?)
     }
 
-    /// The approvals of audit rows that the principal has read.
+    /// How the actions of these audit rows were approved. A row without an approval is left out.
     pub async fn approvals(
         &self,
         who: &Principal,
         rows: &[AuditRow],
     ) -> Result<Vec<Approval>, Denial> {
+        // The rows come from the audit log or from an event's history, so either permission will
+        // do.
         if !who.may(Permission::Audit) {
             may_read(who)?;
         }
-        let subjects: BTreeSet<_> = rows.iter().filter_map(approved_subject).collect();
-        let given = self.rows_about(subjects, APPROVING).await?;
-        let approvals = rows.iter().filter_map(|row| approval(row, &given));
-        Ok(approvals.collect())
+
+        let jobs = rows.iter().filter_map(audited_approval::job_of).collect();
+        let approving_rows = self.rows_about(jobs, APPROVE_ACTIONS).await?;
+        Ok(rows.iter().filter_map(|row| Approval::of(row, &approving_rows)).collect())
     }
 
     /// The audit rows that requested bulk actions which the principal has read, so that a second
@@ -79,10 +71,11 @@ impl Operators {
     ) -> Result<Vec<AuditRow>, Denial> {
         may_read(who)?;
         let ids = bulks.iter().map(|bulk| bulk.id.as_str());
-        self.rows_about(ids.collect(), SELECTING).await
+        self.rows_about(ids.collect(), CREATE_BULK_ACTIONS).await
     }
 
-    /// Like [`Self::bulk_requests`], for replays. A row's `command` is its replay's id.
+    /// The audit rows that requested replays of the same consumers as these. A row's subject is the
+    /// consumer, and its `command` is its replay's id.
     pub async fn replay_requests(
         &self,
         who: &Principal,
@@ -93,7 +86,7 @@ impl Operators {
         self.rows_about(consumers.collect(), &["replay"]).await
     }
 
-    /// Like [`Self::bulk_requests`], for an erasure.
+    /// The audit row that requested an erasure.
     pub async fn erasure_request(
         &self,
         who: &Principal,
@@ -111,10 +104,10 @@ impl Operators {
         ids: BTreeSet<&str>,
     ) -> Result<Vec<AuditRow>, Denial> {
         may_read(who)?;
-        self.rows_about(ids, APPROVING).await
+        self.rows_about(ids, APPROVE_ACTIONS).await
     }
 
-    /// Newest first.
+    /// All rows of one of the `actions` on one of the `subjects`, newest first.
     async fn rows_about(
         &self,
         subjects: BTreeSet<&str>,
@@ -131,38 +124,4 @@ impl Operators {
         let all = PageRequest { cursor: None, newest_first: true, limit: u32::MAX };
         Ok(self.view.search_audit(&criteria, all).await?)
     }
-}
-
-/// The id of the bulk action or replay that a row may be carrying out.
-fn approved_subject(row: &AuditRow) -> Option<&str> {
-    let entry = &row.entry;
-    if entry.act.starts_with("apply_") {
-        return Some(&entry.subject);
-    }
-    // A bulk item's row has the bulk action's id in `command`.
-    // Exclude payload reads, which alone can reuse an id.
-    let is_read = entry.permission.as_deref() == Some(Permission::Payload.as_str());
-    let command = entry.command.as_deref();
-    command.filter(|_| entry.approval.is_some() && !is_read)
-}
-
-/// `given` holds the approving rows, newest first.
-fn approval(row: &AuditRow, given: &[AuditRow]) -> Option<Approval> {
-    let entry = &row.entry;
-    let subject = approved_subject(row);
-    let approver = given
-        .iter()
-        .find(|approval| {
-            approval.number < row.number && Some(approval.entry.subject.as_str()) == subject
-        })
-        .map(|approval| &approval.entry.operator);
-    let approved_by =
-        approver.filter(|name| is_second_operator(&entry.operator, Some(name.as_str())));
-
-    let typed = entry.approval.as_ref().filter(|text| Some(*text) != approver);
-    (approved_by.is_some() || typed.is_some()).then(|| Approval {
-        number: row.number,
-        approved_by: approved_by.cloned(),
-        unverified_reference: typed.cloned(),
-    })
 }

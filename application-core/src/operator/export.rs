@@ -2,7 +2,7 @@
 //!
 //! Invariant: each event is audited in the transaction that reads it.
 
-use super::access::authorize;
+use super::access::require;
 use super::ports::export::ExportPage;
 use super::{Denial, Justification, Operators, Principal};
 use domain_core::identity::CommandId;
@@ -25,7 +25,7 @@ impl Operators {
         why: Justification,
     ) -> Result<ExportPage, Denial> {
         let visible = self.bulk(who, bulk).await;
-        let authorized = visible.and_then(|_| authorize(who, true, &[Permission::Payload]));
+        let authorized = visible.and_then(|_| require(who, &[Permission::Payload]));
         self.audit_denial(who, ACTION, bulk.as_str(), authorized).await?;
         let context = why.of(who, Some(Permission::Payload));
         let mut entry = context.entry(ACTION, "", &json!({ "bulkId": bulk.as_str() }));

@@ -12,6 +12,7 @@ pub(crate) mod action;
 pub mod actions;
 pub(crate) mod approval;
 mod audit;
+mod audited_approval;
 mod available;
 pub mod execute;
 mod export;
@@ -31,7 +32,7 @@ mod subscriptions;
 
 pub use access::Denial;
 pub use action::Justification;
-pub use audit::Approval;
+pub use audited_approval::Approval;
 pub use available::{AvailableActions, RequeueObstacle};
 pub use limited::mixes_destinations;
 pub use outbox::ActionRequest;

@@ -113,12 +113,12 @@ impl Action for OperatorAction {
             }
             Self::LegalHold { event_id, .. } => {
                 operators.seen(who, event_id).await?;
-                Requirements::new(&[Permission::Control], true)
+                Requirements::of_permissions(&[Permission::Control])
             }
             Self::Pause { .. }
             | Self::Rebind { .. }
             | Self::Admission { .. }
-            | Self::Epoch { .. } => Requirements::new(&[Permission::Control], true),
+            | Self::Epoch { .. } => Requirements::of_permissions(&[Permission::Control]),
         })
     }
 
@@ -139,7 +139,7 @@ impl Action for OperatorAction {
 /// The permissions to retry something or, if `destructive`, to discard or reprocess it.
 fn to_dispose(destructive: bool) -> Requirements {
     let disposition = if destructive { Disposition::Skip } else { Disposition::Requeue };
-    Requirements::new(Permission::of(disposition), true)
+    Requirements::of_permissions(Permission::of(disposition))
 }
 
 /// Whether the principal's destinations and tenants cover everything that the action affects.

@@ -4,7 +4,7 @@
 
 use super::access::may_read_all;
 use super::ports::Hold;
-use super::ports::records::{RecordPage, RecordSearch, VersionedRetry};
+use super::ports::records::{RecordCursor, RecordPage, RecordSearch, VersionedRetry};
 use super::{Denial, Operators, Principal};
 
 impl Operators {
@@ -43,7 +43,6 @@ impl Operators {
 }
 
 /// Filters in memory, where no record has a known contract.
-/// `describe` returns the id, the cause and whether it is released.
 fn page_of(all: Vec<Hold>, search: &RecordSearch) -> RecordPage<Hold> {
     let mut page = RecordPage::default();
     for hold in all {
@@ -64,8 +63,8 @@ fn page_of(all: Vec<Hold>, search: &RecordSearch) -> RecordPage<Hold> {
         *page.counts.subscriptions.entry(name).or_default() += 1;
         *page.counts.failures.entry(failure).or_default() += 1;
         if page.records.len() == search.limit as usize {
-            page.next.get_or_insert((0, index));
-        } else if index >= search.after.1 {
+            page.next.get_or_insert(RecordCursor { since: 0, serial: index });
+        } else if index >= search.after.serial {
             page.records.push(hold);
         }
     }

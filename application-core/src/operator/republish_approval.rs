@@ -50,16 +50,89 @@ mod tests {
         let ada = OperatorId::parse("ada").unwrap();
         let denied = || Err(Refusal::NoApproval);
 
-        for (past_horizon, state, started_by, approver, step, expected) in [
-            (false, Previewed, None, None, Apply, Ok(Running)),
-            (true, Previewed, None, None, Apply, denied()),
-            (true, Previewed, None, Some("Ada"), Apply, denied()),
-            (true, Previewed, None, Some("bob"), Apply, Ok(Running)),
-            (true, Paused, Some("bob"), None, Resume, denied()),
-            (true, Paused, Some("bob"), Some("bob"), Resume, denied()),
-            (true, Paused, Some("bob"), None, Approve, Ok(Paused)),
-            (true, Paused, Some("bob"), Some("ada"), Resume, Ok(Running)),
-            (true, Paused, Some("bob"), None, Cancel, Ok(Cancelled)),
+        struct Case {
+            past_horizon: bool,
+            state: BulkState,
+            started_by: Option<&'static str>,
+            approver: Option<&'static str>,
+            /// The step that Ada takes.
+            step: BulkStep,
+            expected: Result<BulkState, Refusal>,
+        }
+
+        for Case { past_horizon, state, started_by, approver, step, expected } in [
+            Case {
+                past_horizon: false,
+                state: Previewed,
+                started_by: None,
+                approver: None,
+                step: Apply,
+                expected: Ok(Running),
+            },
+            Case {
+                past_horizon: true,
+                state: Previewed,
+                started_by: None,
+                approver: None,
+                step: Apply,
+                expected: denied(),
+            },
+            Case {
+                past_horizon: true,
+                state: Previewed,
+                started_by: None,
+                approver: Some("Ada"),
+                step: Apply,
+                expected: denied(),
+            },
+            Case {
+                past_horizon: true,
+                state: Previewed,
+                started_by: None,
+                approver: Some("bob"),
+                step: Apply,
+                expected: Ok(Running),
+            },
+            Case {
+                past_horizon: true,
+                state: Paused,
+                started_by: Some("bob"),
+                approver: None,
+                step: Resume,
+                expected: denied(),
+            },
+            Case {
+                past_horizon: true,
+                state: Paused,
+                started_by: Some("bob"),
+                approver: Some("bob"),
+                step: Resume,
+                expected: denied(),
+            },
+            Case {
+                past_horizon: true,
+                state: Paused,
+                started_by: Some("bob"),
+                approver: None,
+                step: Approve,
+                expected: Ok(Paused),
+            },
+            Case {
+                past_horizon: true,
+                state: Paused,
+                started_by: Some("bob"),
+                approver: Some("ada"),
+                step: Resume,
+                expected: Ok(Running),
+            },
+            Case {
+                past_horizon: true,
+                state: Paused,
+                started_by: Some("bob"),
+                approver: None,
+                step: Cancel,
+                expected: Ok(Cancelled),
+            },
         ] {
             let approval =
                 RepublishApproval { past_horizon, started_by: started_by.map(str::to_owned) };

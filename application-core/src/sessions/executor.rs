@@ -101,7 +101,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
         let execution = Arc::new(Execution::new(claim));
         let mut decision = first(
             self.decide(claim, handler, &execution),
-            self.keep_lease(claim, handler.external, &execution),
+            self.keep_lease(claim, Effects::of(handler.external), &execution),
         )
         .await;
         if !self.wait_for_calls(claim, &execution).await {
@@ -128,7 +128,8 @@ impl<Tx: Send + 'static> Executor<Tx> {
 
             let (kind, data, executed) = match decision {
                 Decision::Complete(tx, output) => {
-                    let completed = self.complete(claim, handler.external, tx, output, &execution);
+                    let completed =
+                        self.complete(claim, Effects::of(handler.external), tx, output, &execution);
                     match completed.await {
                         Ok(executed) => return Ok(executed),
                         Err(instead) => decision = instead,
@@ -142,7 +143,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 }
                 Decision::Settle(kind, data) => (kind, data, Executed::Settled),
                 Decision::Abandon(kind, code, message) => {
-                    let error = payload::error(code, &message, false);
+                    let error = payload::permanent_error(code, &message);
                     (kind, error, Executed::Abandoned(kind, message))
                 }
             };
@@ -160,7 +161,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
     /// runs it meanwhile.
     pub async fn abandon(&self, claim: &ClaimedCommand) -> Result<Executed, StoreError> {
         let kind = UpdateKind::Uncertain;
-        let settlement = only_outcome(kind, &payload::error("uncertain", STILL_RUNNING, false));
+        let settlement = only_outcome(kind, &payload::permanent_error("uncertain", STILL_RUNNING));
         Ok(match self.queue.settle(None, claim, &settlement).await? {
             CommandSettled::Saved => Executed::Abandoned(kind, STILL_RUNNING.to_owned()),
             _ => Executed::Superseded,
@@ -172,7 +173,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
     async fn wait_for_calls(&self, claim: &ClaimedCommand, execution: &Execution) -> bool {
         let renew = async {
             loop {
-                self.keep_lease(claim, true, execution).await;
+                self.keep_lease(claim, Effects::External, execution).await;
             }
         };
         let limit = async { first(self.timer.sleep(STOP_TIMEOUT), renew).await };
@@ -197,9 +198,9 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 Ok(Evidence::Unknown) => return uncertain(),
                 // The hook had no effect, which says nothing about the earlier attempt.
                 Err(HandlerError::Later(reason)) => {
-                    return after_error(HandlerError::Transient(reason), true);
+                    return after_error(HandlerError::Transient(reason), Effects::External);
                 }
-                Err(error) => return after_error(error, true),
+                Err(error) => return after_error(error, Effects::External),
             }
         }
 
@@ -219,7 +220,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
             Ok(Evidence::Unknown) => return uncertain(),
             Err(error) => error,
         };
-        after_error(error, handler.external)
+        after_error(error, Effects::of(handler.external))
     }
 
     async fn call(
@@ -251,7 +252,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
     async fn keep_lease(
         &self,
         claim: &ClaimedCommand,
-        external: bool,
+        effects: Effects,
         execution: &Execution,
     ) -> Decision<Tx> {
         loop {
@@ -267,11 +268,11 @@ impl<Tx: Send + 'static> Executor<Tx> {
 
             match first(renewal, expiry).await {
                 CommandLease::Held => {}
-                CommandLease::CancelRequested if external => execution.cancel(),
+                CommandLease::CancelRequested if effects == Effects::External => execution.cancel(),
                 CommandLease::CancelRequested => return cancelled(),
                 CommandLease::Lost => {
                     let reason = "the handler was stopped because its lease could not be renewed";
-                    return after_error(HandlerError::Unexpected(reason.to_owned()), external);
+                    return after_error(HandlerError::Unexpected(reason.to_owned()), effects);
                 }
             }
         }
@@ -281,13 +282,13 @@ impl<Tx: Send + 'static> Executor<Tx> {
     async fn complete(
         &self,
         claim: &ClaimedCommand,
-        external: bool,
+        effects: Effects,
         tx: Tx,
         output: Value,
         execution: &Execution,
     ) -> Result<Executed, Decision<Tx>> {
         let output = payload::encode(&output).map_err(|rule| {
-            after_error(HandlerError::InvalidOutput(format!("output: {rule}")), external)
+            after_error(HandlerError::InvalidOutput(format!("output: {rule}")), effects)
         })?;
         let mut changes = execution.take_changes();
         changes.updates.push(outcome(UpdateKind::Completed, output));
@@ -295,7 +296,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
         let settlement = CommandSettlement {
             updates: changes.updates,
             state: changes.state,
-            cancellable: !external,
+            cancellable: effects == Effects::Transactional,
         };
 
         match self.queue.settle(Some(tx), claim, &settlement).await {
@@ -303,16 +304,16 @@ impl<Tx: Send + 'static> Executor<Tx> {
             Ok(CommandSettled::Lost) => Ok(Executed::Superseded),
             Ok(CommandSettled::CancelRequested) => Err(cancelled()),
             Ok(CommandSettled::Full) => Err(rolled_back(
-                external,
+                effects,
                 "limit_exceeded",
                 "the session has no room for the command's updates; use another session",
             )),
             Err(StoreError::Unavailable(cause)) if cause.is::<SerializationFailure>() => {
-                Err(after_error(HandlerError::Transient(cause.to_string()), external))
+                Err(after_error(HandlerError::Transient(cause.to_string()), effects))
             }
             // If the commit did succeed, the command has left the queue and the retry changes
             // nothing.
-            Err(error) => Err(after_error(HandlerError::Unexpected(describe(&error)), external)),
+            Err(error) => Err(after_error(HandlerError::Unexpected(describe(&error)), effects)),
         }
     }
 
@@ -331,25 +332,38 @@ impl<Tx: Send + 'static> Executor<Tx> {
     }
 }
 
-fn after_error<Tx>(error: HandlerError, external: bool) -> Decision<Tx> {
-    let (reason, failed, in_doubt) = match error {
+/// Whether a rollback undoes all that a handler has done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effects {
+    Transactional,
+    External,
+}
+
+impl Effects {
+    fn of(is_external: bool) -> Self {
+        if is_external { Self::External } else { Self::Transactional }
+    }
+}
+
+fn after_error<Tx>(error: HandlerError, effects: Effects) -> Decision<Tx> {
+    let in_doubt = effects == Effects::External;
+    match error {
         HandlerError::Failed { code, message } => {
-            return Decision::Settle(UpdateKind::Failed, payload::error(&code, &message, false));
+            Decision::Settle(UpdateKind::Failed, payload::permanent_error(&code, &message))
         }
-        HandlerError::Cancelled => return cancelled(),
+        HandlerError::Cancelled => cancelled(),
         HandlerError::InvalidOutput(rule) => {
-            return rolled_back(external, "invalid_output", &format!("invalid {rule}"));
+            rolled_back(effects, "invalid_output", &format!("invalid {rule}"))
         }
-        HandlerError::Later(reason) => (reason, false, false),
-        HandlerError::Transient(reason) => (reason, false, external),
-        HandlerError::Unexpected(reason) => (reason, true, external),
-    };
-    Decision::Retry { reason, failed, in_doubt }
+        HandlerError::Later(reason) => Decision::Retry { reason, failed: false, in_doubt: false },
+        HandlerError::Transient(reason) => Decision::Retry { reason, failed: false, in_doubt },
+        HandlerError::Unexpected(reason) => Decision::Retry { reason, failed: true, in_doubt },
+    }
 }
 
 /// The outcome of a command whose result cannot be saved.
-fn rolled_back<Tx>(external: bool, code: &'static str, reason: &str) -> Decision<Tx> {
-    let (kind, effect) = if external {
+fn rolled_back<Tx>(effects: Effects, code: &'static str, reason: &str) -> Decision<Tx> {
+    let (kind, effect) = if effects == Effects::External {
         (UpdateKind::Uncertain, "its external effect may remain")
     } else {
         (UpdateKind::Failed, "it had no effect")

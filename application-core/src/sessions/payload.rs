@@ -74,6 +74,14 @@ pub fn readable_error(saved: &str) -> Value {
     )
 }
 
+const MAX_CODE_BYTES: usize = 128;
+
+/// An [`error`] that a retry would repeat.
+pub(super) fn permanent_error(code: &str, message: &str) -> Value {
+    let retryable = false;
+    error(code, message, retryable)
+}
+
 /// A DASP error object. The code is normalized to `[a-z][a-z0-9_.-]{0,127}`, and an oversized
 /// message is truncated.
 pub fn error(code: &str, message: &str, retryable: bool) -> Value {
@@ -84,7 +92,7 @@ pub fn error(code: &str, message: &str, retryable: bool) -> Value {
         name.insert_str(0, "error_");
     }
 
-    name.truncate(128);
+    name.truncate(MAX_CODE_BYTES);
     let mut message = message.to_owned();
     if json!(message).to_string().len() > MAX_BYTES {
         message.truncate(message.floor_char_boundary(TRUNCATED_MESSAGE_BYTES));
@@ -230,9 +238,9 @@ mod tests {
 
     #[test]
     fn normalizes_errors() {
-        assert_eq!(error("PAPER JAM", "", false)["code"], "paper_jam");
-        assert_eq!(error("404", "", false)["code"], "error_404");
-        let long = error("a", &"\u{1}ä".repeat(70_000), false);
+        assert_eq!(permanent_error("PAPER JAM", "")["code"], "paper_jam");
+        assert_eq!(permanent_error("404", "")["code"], "error_404");
+        let long = permanent_error("a", &"\u{1}ä".repeat(70_000));
         assert!(long.to_string().len() < MAX_BYTES);
         let expected = json!({ "code": "error", "message": "{}", "retryable": false });
         assert_eq!(readable_error("{}"), expected);

@@ -42,7 +42,7 @@ impl Outcome {
     }
 
     fn report(self) -> Report {
-        let error = |code, message: &str| payload::error(code, message, false).to_string();
+        let error = |code, message: &str| payload::permanent_error(code, message).to_string();
         let (kind, data) = match self {
             Self::Completed(output) => match portable(&output) {
                 Ok(output) => (UpdateKind::Completed, output),

@@ -38,7 +38,58 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
     let is_nats = broker == BrokerKind::JetStream;
     let topic = if is_nats { "stream" } else { "topic" };
 
-    let fixed = match finding.code.as_str() {
+    if let Some(summary) = fixed_summary(finding, broker) {
+        return format!("{summary}.");
+    }
+
+    match finding.code.as_str() {
+        code::DESTINATION_MISSING if is_unserved(finding, snapshot) => {
+            format!("No relay serves {subject}.")
+        }
+        code::DESTINATION_MISSING => format!("The {topic} of {subject} does not exist."),
+        code::DESTINATION_CHANGED => format!("The {topic} of {subject} has changed."),
+        code::TOPIC_NOT_DURABLE => format!("The {topic} of {subject} can lose records."),
+        code::UNAUTHORIZED if is_nats => format!("NATS denies access to {subject}."),
+        code::UNAUTHORIZED => format!("Kafka denies access to {subject}."),
+        code::CLUSTER_CHANGED => format!("The Kafka cluster of {subject} has changed."),
+        code::HANDOVER_WAITS => format!("The new partitions of {subject} wait for consumers."),
+        code::CONTRACT_FAILING => format!("Many recent events of {subject} have failed."),
+        code::FENCED | code::SUBSCRIPTION_PAUSED => format!("Delivery is paused for {subject}."),
+        code::EVENTS_MISSING => format!("Events are missing from {subject}."),
+        code::UNEXPLAINED_RECORDS if broker == BrokerKind::PostgreSql => {
+            format!("The database has lost delivered events of {subject}.")
+        }
+        code::UNEXPLAINED_RECORDS => {
+            format!("The {topic} of {subject} has records without an event.")
+        }
+        code::VERIFICATION_PENDING => format!("The {topic} of {subject} is not verified yet."),
+        code::RECONCILIATION_STALLED => format!("New events of {subject} are not reconciled."),
+        code::JOB_STALLED => format!("A background job is stalled: {}.", finding.about),
+        code::CONSUMER_WAITS | code::DELIVERY_STALLED => {
+            format!("Delivery to {subject} is stalled.")
+        }
+        code::OPEN_TRANSACTION => format!("An open Kafka transaction blocks {subject}."),
+        code::SUBSCRIPTION_FAILING => format!("Many deliveries to {subject} are failing."),
+        code::DELIVERY_RETRIED => format!("Some deliveries to {subject} keep failing."),
+        code::CONSUMER_LAG => format!("Delivery to {subject} is far behind."),
+        code::WORKER_MISSING => format!("A worker is missing for {subject}."),
+        code::SLOW_KEY => format!("A slow key delays the other keys of {subject}."),
+        code::NOTHING_MATCHED => format!("No record has matched the contracts of {subject}."),
+        code::DEAD_LETTER => format!("Records of {subject} were dead-lettered."),
+        code::INBOX_KEEPS_ALL => format!("The inbox of {subject} is not cleaned up."),
+        code::PAUSE_NEARS_RETENTION => format!("Kafka may delete unread records of {subject}."),
+        code::RECORDS_HELD => format!("Held records of {subject} need an operator."),
+        code::SUBSCRIPTION_UNSERVED => format!("No process serves {subject}."),
+        code::LOG_TRUNCATED => format!("Kafka deleted records before {subject} read them."),
+        code::TOPIC_RECREATED => format!("The {topic} of {subject} was recreated."),
+        _ => format!("There is a problem with {subject}."),
+    }
+}
+
+/// The summary of a finding whose sentence names no destination or subscription.
+fn fixed_summary(finding: &ReportedFinding, broker: BrokerKind) -> Option<&'static str> {
+    let is_nats = broker == BrokerKind::JetStream;
+    Some(match finding.code.as_str() {
         _ if finding.is_about(&About::CONSUMER_GROUPS) => "A relay is waiting to start",
         _ if finding.is_about(&About::SCHEDULED_EVENTS) => "Scheduled events are overdue",
         code::DOWN => "No relay is running",
@@ -82,52 +133,8 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         code::CUTOVER_STALLED => "A cutover has stopped halfway",
         code::DATA_GAP_SUSPECTED => "The CDC connector may have missed events",
         code if code.starts_with("CDC_") => "A CDC connector needs attention",
-        _ => "",
-    };
-
-    match finding.code.as_str() {
-        _ if !fixed.is_empty() => format!("{fixed}."),
-        code::DESTINATION_MISSING if is_unserved(finding, snapshot) => {
-            format!("No relay serves {subject}.")
-        }
-        code::DESTINATION_MISSING => format!("The {topic} of {subject} does not exist."),
-        code::DESTINATION_CHANGED => format!("The {topic} of {subject} has changed."),
-        code::TOPIC_NOT_DURABLE => format!("The {topic} of {subject} can lose records."),
-        code::UNAUTHORIZED if is_nats => format!("NATS denies access to {subject}."),
-        code::UNAUTHORIZED => format!("Kafka denies access to {subject}."),
-        code::CLUSTER_CHANGED => format!("The Kafka cluster of {subject} has changed."),
-        code::HANDOVER_WAITS => format!("The new partitions of {subject} wait for consumers."),
-        code::CONTRACT_FAILING => format!("Many recent events of {subject} have failed."),
-        code::FENCED | code::SUBSCRIPTION_PAUSED => format!("Delivery is paused for {subject}."),
-        code::EVENTS_MISSING => format!("Events are missing from {subject}."),
-        code::UNEXPLAINED_RECORDS if broker == BrokerKind::PostgreSql => {
-            format!("The database has lost delivered events of {subject}.")
-        }
-        code::UNEXPLAINED_RECORDS => {
-            format!("The {topic} of {subject} has records without an event.")
-        }
-        code::VERIFICATION_PENDING => format!("The {topic} of {subject} is not verified yet."),
-        code::RECONCILIATION_STALLED => format!("New events of {subject} are not reconciled."),
-        code::JOB_STALLED => format!("A background job is stalled: {}.", finding.about),
-        code::CONSUMER_WAITS | code::DELIVERY_STALLED => {
-            format!("Delivery to {subject} is stalled.")
-        }
-        code::OPEN_TRANSACTION => format!("An open Kafka transaction blocks {subject}."),
-        code::SUBSCRIPTION_FAILING => format!("Many deliveries to {subject} are failing."),
-        code::DELIVERY_RETRIED => format!("Some deliveries to {subject} keep failing."),
-        code::CONSUMER_LAG => format!("Delivery to {subject} is far behind."),
-        code::WORKER_MISSING => format!("A worker is missing for {subject}."),
-        code::SLOW_KEY => format!("A slow key delays the other keys of {subject}."),
-        code::NOTHING_MATCHED => format!("No record has matched the contracts of {subject}."),
-        code::DEAD_LETTER => format!("Records of {subject} were dead-lettered."),
-        code::INBOX_KEEPS_ALL => format!("The inbox of {subject} is not cleaned up."),
-        code::PAUSE_NEARS_RETENTION => format!("Kafka may delete unread records of {subject}."),
-        code::RECORDS_HELD => format!("Held records of {subject} need an operator."),
-        code::SUBSCRIPTION_UNSERVED => format!("No process serves {subject}."),
-        code::LOG_TRUNCATED => format!("Kafka deleted records before {subject} read them."),
-        code::TOPIC_RECREATED => format!("The {topic} of {subject} was recreated."),
-        _ => format!("There is a problem with {subject}."),
-    }
+        _ => return None,
+    })
 }
 
 pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step> {

@@ -20,6 +20,7 @@ pub use reader::StatusReader;
 pub use report::report_findings;
 pub use snapshot::Snapshot;
 
+use crate::health::jobs::FailedCount;
 use crate::operator::access::{covers_destination, may_read};
 use crate::operator::ports::{EventSummary, PauseTarget};
 use crate::operator::{Denial, Principal};
@@ -100,7 +101,7 @@ impl Status {
 }
 
 /// Counts events by destination, state and failure class.
-fn group_failures(events: &[EventSummary]) -> Vec<(String, String, String, u64)> {
+fn group_failures(events: &[EventSummary]) -> Vec<FailedCount> {
     let mut groups = BTreeMap::new();
     for event in events {
         let class = event.failure.as_ref().map_or("", |failure| failure.class.as_str());
@@ -108,8 +109,11 @@ fn group_failures(events: &[EventSummary]) -> Vec<(String, String, String, u64)>
         *groups.entry(key).or_default() += 1;
     }
 
-    let group = |((destination, state, class), events): ((&str, &str, &str), u64)| {
-        (destination.to_owned(), state.to_owned(), class.to_owned(), events)
-    };
-    groups.into_iter().map(group).collect()
+    let counts = groups.into_iter().map(|((destination, state, class), events)| FailedCount {
+        destination: destination.to_owned(),
+        state: state.to_owned(),
+        class: class.to_owned(),
+        events,
+    });
+    counts.collect()
 }

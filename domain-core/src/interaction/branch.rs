@@ -186,22 +186,24 @@ mod tests {
 
     #[test]
     fn follows_the_state_table() {
-        let result = |attempt, fence, successful| Event::Result { attempt, fence, successful };
-        let published = |attempt, awaits_result| Event::Published { attempt, awaits_result };
+        let success = |attempt, fence| Event::Result { attempt, fence, successful: true };
+        let failure = |attempt, fence| Event::Result { attempt, fence, successful: false };
+        let request_sent = |attempt| Event::Published { attempt, awaits_result: true };
+        let notice_sent = |attempt| Event::Published { attempt, awaits_result: false };
         let stopped = |attempt, fence| Event::Stopped { attempt, fence };
         let (stale, no) = (Err(Ignored::Stale), Err(Ignored::Inapplicable));
 
         // The next state from WAITING, CLAIMED and DISPATCHED, at attempt 2 and fence 2.
         let table = [
             (Event::Claim, [Ok(Claimed), no, no]),
-            (published(2, true), [no, Ok(Dispatched), no]),
-            (published(2, false), [no, Ok(Succeeded), no]),
-            (published(1, true), [no, stale, no]),
-            (result(2, 2, true), [stale, Ok(Succeeded), Ok(Succeeded)]),
-            (result(2, 2, false), [stale, Ok(Unsuccessful), Ok(Unsuccessful)]),
-            (result(1, 2, true), [stale; 3]),
-            (result(2, 1, true), [stale; 3]),
-            (result(3, 3, true), [stale; 3]),
+            (request_sent(2), [no, Ok(Dispatched), no]),
+            (notice_sent(2), [no, Ok(Succeeded), no]),
+            (request_sent(1), [no, stale, no]),
+            (success(2, 2), [stale, Ok(Succeeded), Ok(Succeeded)]),
+            (failure(2, 2), [stale, Ok(Unsuccessful), Ok(Unsuccessful)]),
+            (success(1, 2), [stale; 3]),
+            (success(2, 1), [stale; 3]),
+            (success(3, 3), [stale; 3]),
             (Event::Retry { max_attempts: 3 }, [no, Ok(Waiting), Ok(Waiting)]),
             (Event::Retry { max_attempts: 2 }, [no, Ok(Exhausted), Ok(Exhausted)]),
             (Event::Deadline, [Ok(Exhausted), no, no]),

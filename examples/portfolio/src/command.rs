@@ -34,6 +34,13 @@ pub(crate) enum Action {
     Publish(PosterPublished),
 }
 
+/// Whether a line must have a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Required,
+    Optional,
+}
+
 impl Command {
     /// Reads one line.
     ///
@@ -47,21 +54,21 @@ impl Command {
         };
 
         let mut errors = Vec::new();
-        let mut text = |name: &str, required: bool| match members.remove(name) {
+        let mut text = |name: &str, presence: Presence| match members.remove(name) {
             Some(Value::String(text)) => Some(text),
-            None if !required => None,
+            None if presence == Presence::Optional => None,
             _ => {
                 errors.push(format!("/{name}: must be a string"));
                 None
             }
         };
-        let kind = text("kind", true);
+        let kind = text("kind", Presence::Required);
 
-        let occurred_at = text("occurredAt", true);
-        let correlation_id = text("correlationId", true);
-        let causation_id = text("causationId", false);
-        let event_id = text("eventId", false);
-        let traceparent = text("traceparent", false);
+        let occurred_at = text("occurredAt", Presence::Required);
+        let correlation_id = text("correlationId", Presence::Required);
+        let causation_id = text("causationId", Presence::Optional);
+        let event_id = text("eventId", Presence::Optional);
+        let traceparent = text("traceparent", Presence::Optional);
 
         let occurred_at = occurred_at.and_then(|at| {
             let parsed = OffsetDateTime::parse(&at, &Rfc3339);

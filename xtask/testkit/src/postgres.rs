@@ -12,6 +12,12 @@ pub fn server() -> String {
     crate::environment("COUNTERSIGN_TEST_POSTGRES_URL")
 }
 
+/// `url` with another user and password.
+pub fn with_login(url: &str, user: &str, password: &str) -> String {
+    let (_login, server) = url.split_once('@').expect("a URL with a login");
+    format!("postgres://{user}:{password}@{server}")
+}
+
 /// The URL of another database on the same server.
 pub fn url(server: &str, database: &str) -> String {
     let (address, rest) = server.rsplit_once('/').unwrap();

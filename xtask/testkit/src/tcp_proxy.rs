@@ -60,9 +60,13 @@ impl TcpProxy {
         self.shared.accepted.load(Ordering::Relaxed)
     }
 
-    /// Starts or ends an [`Outage::Silent`].
-    pub fn silence(&self, silent: bool) {
-        self.shared.set_outage(silent.then_some(Outage::Silent));
+    /// Starts an [`Outage::Silent`].
+    pub fn start_silence(&self) {
+        self.shared.set_outage(Some(Outage::Silent));
+    }
+
+    pub fn end_silence(&self) {
+        self.shared.set_outage(None);
     }
 
     /// Starts an outage with the first message for which `trigger` is true.

@@ -22,6 +22,7 @@ mod moves;
 mod ownership;
 mod poll_loop;
 mod prefetch;
+mod previous_topic;
 mod replay;
 mod source;
 mod start_offsets;

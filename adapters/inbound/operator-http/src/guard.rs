@@ -5,7 +5,7 @@
 
 use crate::api::{ApiError, Code};
 use crate::ended_sessions::EndedSessions;
-use crate::identity::{Authenticator, Reason, Rejection, RejectionLog, VerifiedToken};
+use crate::identity::{Authenticator, Reason, Rejection, RejectionLog, Roles, VerifiedToken};
 use crate::sessions::{MESSAGE_BYTES, SESSIONS};
 use application_core::operator::Principal;
 use axum::body::{Body, Bytes, to_bytes};
@@ -37,7 +37,7 @@ pub(crate) struct Guard {
     pub(crate) ended: Option<EndedSessions>,
     /// Whether a token must grant a permission.
     /// Otherwise a principal without roles could fill the audit log with denials.
-    needs_role: bool,
+    roles: Roles,
     requests_per_second: u32,
     pub(crate) rejections: RejectionLog,
     /// Each principal's remaining requests, and when they were counted.
@@ -85,13 +85,13 @@ impl Guard {
     pub(crate) fn new(
         authenticator: Authenticator,
         ended: Option<EndedSessions>,
-        needs_role: bool,
+        roles: Roles,
         requests_per_second: u32,
     ) -> Arc<Self> {
         Arc::new(Self {
             authenticator,
             ended,
-            needs_role,
+            roles,
             requests_per_second,
             rejections: RejectionLog::default(),
             spent: Mutex::default(),
@@ -100,17 +100,13 @@ impl Guard {
 
     /// Authenticates a token, and logs why it is rejected.
     pub(crate) async fn recognize(&self, token: &str) -> Result<Principal, Reason> {
-        let verified = self.verify(token, self.needs_role).await;
+        let verified = self.verify(token, self.roles).await;
         verified.map_err(|rejection| self.rejections.record(&rejection))
     }
 
     /// The principal of a valid token with which nobody has signed out.
-    pub(crate) async fn verify(
-        &self,
-        token: &str,
-        needs_role: bool,
-    ) -> Result<Principal, Rejection> {
-        let who = self.authenticator.verify(token, needs_role).await?;
+    pub(crate) async fn verify(&self, token: &str, roles: Roles) -> Result<Principal, Rejection> {
+        let who = self.authenticator.verify(token, roles).await?;
         match &self.ended {
             Some(ended) if ended.contains(&self.authenticator.session(token)).await => {
                 Err(Reason::SignedOut.because("its operator has signed out of the console"))
@@ -169,7 +165,7 @@ impl Guard {
         };
         let body = read_body(body, max_bytes).await?;
         head.extensions.insert(who);
-        head.extensions.insert(VerifiedToken(self.clone(), token));
+        head.extensions.insert(VerifiedToken { guard: self.clone(), token });
 
         let request = Request::from_parts(head, Body::from(body));
         let answer = timeout(ANSWER_TIME, next.run(request)).await;

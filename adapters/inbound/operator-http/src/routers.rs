@@ -5,7 +5,7 @@ use crate::api::router;
 use crate::console;
 use crate::ended_sessions::EndedSessions;
 use crate::guard::{Guard, admit, assign_request_id};
-use crate::identity::Authenticator;
+use crate::identity::{Authenticator, Roles};
 use crate::limits::{REQUESTS_PER_SECOND, SessionLimits};
 use crate::operator::api::findings::Findings;
 use application_core::operator::Principal;
@@ -25,7 +25,7 @@ pub fn surface(
     findings: Findings,
 ) -> Router {
     let ended = EndedSessions::new(Arc::clone(&api.store));
-    let guard = Guard::new(authenticator, Some(ended), true, REQUESTS_PER_SECOND);
+    let guard = Guard::new(authenticator, Some(ended), Roles::Required, REQUESTS_PER_SECOND);
     let view = Arc::clone(&api.view);
     let api = router(api).layer(Extension(findings));
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
@@ -35,7 +35,7 @@ pub fn surface(
 
 /// A service's own sessions, open to any valid token.
 pub fn sessions(host: Host, authenticator: Authenticator, limits: SessionLimits) -> Router {
-    let guard = Guard::new(authenticator, None, false, limits.requests_per_second);
+    let guard = Guard::new(authenticator, None, Roles::Optional, limits.requests_per_second);
     behind(guard, crate::sessions::sessions(host, limits))
 }
 

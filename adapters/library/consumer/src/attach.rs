@@ -75,7 +75,7 @@ async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicSt
     permanent::start_if_new(member, source, &observed, partitions).await?;
     match store.attach(topic, &member.group, &observed, partitions).await? {
         AttachOutcome::Ready(state) => {
-            permanent::pin_id_rule(member, false).await?;
+            permanent::pin_id_rule(member, permanent::IdRuleUse::NotYet).await?;
             permanent::pin_union_format(member).await?;
             filter::record(member, store, source, &state).await?;
             permanent::save_initial_ends(member, store, source, partitions).await?;

@@ -85,13 +85,21 @@ pub(crate) async fn record_missing_topic(
     Ok(())
 }
 
+/// Whether an id rule has given a record its id.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IdRuleUse {
+    NotYet,
+    /// The rule becomes permanent.
+    Used,
+}
+
 /// Refuses an id rule under which applied records would get new ids.
-/// A rule that `is_used` becomes permanent.
-pub(crate) async fn pin_id_rule(member: &Member, is_used: bool) -> Result<(), StoreError> {
+pub(crate) async fn pin_id_rule(member: &Member, usage: IdRuleUse) -> Result<(), StoreError> {
     let Some(rule) = member.subscription.id_rule() else {
         return Ok(());
     };
 
+    let is_used = usage == IdRuleUse::Used;
     match member.stores.checkpoints.pin_id_rule(&member.topic, &rule, is_used).await? {
         Some(stored) if stored.strip_suffix(IGNORES_ID_HEADER) == Some(&rule) => {
             Err(refused(ID_HEADER_CHANGED.to_owned()))

@@ -106,9 +106,11 @@ async fn verify(member: &Member, source: &dyn TopicSource, session: &Session) {
 
         let consult_store = async {
             if session.is_id_rule_unsaved() {
-                permanent::pin_id_rule(member, true).await.map_err(|error| {
-                    format!("consumption is stalled until `id` is saved: {}", chain(&error))
-                })?;
+                permanent::pin_id_rule(member, permanent::IdRuleUse::Used).await.map_err(
+                    |error| {
+                        format!("consumption is stalled until `id` is saved: {}", chain(&error))
+                    },
+                )?;
                 session.id_rule_saved();
             }
 

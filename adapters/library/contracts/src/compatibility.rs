@@ -23,6 +23,7 @@ const TYPES: [&str; 6] = ["array", "boolean", "null", "number", "object", "strin
 
 /// The limit on comparisons for one pair of schemas. Unions multiply them.
 const MAX_STEPS: usize = 100_000;
+const MAX_NESTED_COMPARISONS: usize = 64;
 
 /// Which of two versions must accept the other's payloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,7 +97,7 @@ impl Comparison<'_> {
             return Vec::new();
         } else if *new == false {
             return problem(self.wording.field);
-        } else if self.steps > MAX_STEPS || self.assumed.len() > 64 {
+        } else if self.steps > MAX_STEPS || self.assumed.len() > MAX_NESTED_COMPARISONS {
             return problem("is too complex to compare");
         }
 

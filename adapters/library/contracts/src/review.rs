@@ -111,7 +111,9 @@ pub(crate) fn nearest_keyword(name: &str) -> Option<&'static str> {
     if matches!(name, "id" | "example" | "$schema") {
         return None;
     }
-    let (name, edits) = (name.to_lowercase(), if name.len() > 5 { 2 } else { 1 });
+    // With two edits, a short name would resemble too many keywords.
+    let edits = if name.len() > 5 { 2 } else { 1 };
+    let name = name.to_lowercase();
     let similar = keywords().filter(|word| word.len().abs_diff(name.len()) <= edits);
     let distances = similar.map(|word| (strsim::osa_distance(&name, &word.to_lowercase()), word));
     distances.min().filter(|(distance, _)| *distance <= edits).map(|(_, word)| word)

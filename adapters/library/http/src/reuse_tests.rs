@@ -43,11 +43,13 @@ fn client() -> Client {
     Client::new(trusted, Proxies::read(|_| None)).unwrap()
 }
 
+const NOT_IDEMPOTENT: Option<Idempotent> = None;
+
 /// Returns the number of the connection that answered.
-async fn post(client: &Client, url: &str, is_idempotent: bool) -> Result<Bytes, Error> {
+async fn post(client: &Client, url: &str, mark: Option<Idempotent>) -> Result<Bytes, Error> {
     let mut request = Request::post(url).body("").unwrap();
-    if is_idempotent {
-        request.extensions_mut().insert(Idempotent);
+    if let Some(mark) = mark {
+        request.extensions_mut().insert(mark);
     }
     let response = client.fetch(request, 1, Duration::from_secs(60)).await;
     // Lets the connection return to the pool.
@@ -62,7 +64,7 @@ async fn reuses_a_working_connection_until_its_lifetime_ends() {
     let (client, (url, _)) = (client(), serve(|_, _| Some(200)));
     for (age, connection) in [(0, "0"), (1, "0"), (LIFETIME.as_secs(), "1"), (0, "1")] {
         client.pool.advance(Duration::from_secs(age));
-        assert_eq!(post(&client, &url, false).await.unwrap(), connection);
+        assert_eq!(post(&client, &url, NOT_IDEMPOTENT).await.unwrap(), connection);
     }
 }
 
@@ -70,7 +72,7 @@ async fn reuses_a_working_connection_until_its_lifetime_ends() {
 async fn drops_connections_after_an_error_status_but_not_after_throttling() {
     let (client, (url, _)) = (client(), serve(|connection, _| Some([503, 404, 429][connection])));
     for connection in ["0", "1", "2", "2"] {
-        assert_eq!(post(&client, &url, false).await.unwrap(), connection);
+        assert_eq!(post(&client, &url, NOT_IDEMPOTENT).await.unwrap(), connection);
         client.pool.advance(SHORTEST_LIFETIME);
     }
 }
@@ -79,24 +81,24 @@ async fn drops_connections_after_an_error_status_but_not_after_throttling() {
 async fn drops_idle_connections_after_a_timeout_on_another() {
     let (silent, _) = serve(|_, _| Some(0));
     let (client, (url, _)) = (client(), serve(|_, _| Some(200)));
-    assert_eq!(post(&client, &url, false).await.unwrap(), "0");
+    assert_eq!(post(&client, &url, NOT_IDEMPOTENT).await.unwrap(), "0");
     let request = Request::get(silent).body("").unwrap();
     let late = client.fetch(request, 1, Duration::from_secs(1)).await;
     assert!(matches!(late, Err(Error::Timeout(_))), "{late:?}");
     client.pool.advance(SHORTEST_LIFETIME);
-    assert_eq!(post(&client, &url, false).await.unwrap(), "1");
+    assert_eq!(post(&client, &url, NOT_IDEMPOTENT).await.unwrap(), "1");
 }
 
 #[tokio::test]
 async fn resends_an_idempotent_request_only_if_a_reused_connection_was_closed() {
     for is_idempotent in [true, false] {
         let (client, (url, _)) = (client(), serve(|_, request| (request == 0).then_some(200)));
-        assert_eq!(post(&client, &url, is_idempotent).await.unwrap(), "0");
-        let second = post(&client, &url, is_idempotent).await.ok();
+        assert_eq!(post(&client, &url, is_idempotent.then_some(Idempotent)).await.unwrap(), "0");
+        let second = post(&client, &url, is_idempotent.then_some(Idempotent)).await.ok();
         assert_eq!(second, is_idempotent.then(|| Bytes::from("1")));
     }
     let (url, requests) = serve(|_, _| None);
-    let closed = post(&client(), &url, true).await;
+    let closed = post(&client(), &url, Some(Idempotent)).await;
     assert!(matches!(closed, Err(Error::Exchange(_))), "{closed:?}");
     assert_eq!(requests.load(Ordering::SeqCst), 1);
 }

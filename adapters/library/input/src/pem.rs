@@ -139,15 +139,21 @@ mod tests {
     #[test]
     fn finds_a_block_wherever_it_starts_unless_it_is_commented_out() {
         let block = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
-        for (between, blocks, is_needed) in [
-            ("\n", 2, false),
-            ("\r\n\r\n", 2, false),
-            ("subject=CN=b\n", 2, false),
-            ("", 2, true),
-            ("\n\u{feff}", 2, true),
-            ("\n# ", 1, false),
-            ("# ", 1, false),
-            ("\n// old: ", 1, false),
+        struct Case {
+            between: &'static str,
+            blocks: usize,
+            is_needed: bool,
+        }
+
+        for Case { between, blocks, is_needed } in [
+            Case { between: "\n", blocks: 2, is_needed: false },
+            Case { between: "\r\n\r\n", blocks: 2, is_needed: false },
+            Case { between: "subject=CN=b\n", blocks: 2, is_needed: false },
+            Case { between: "", blocks: 2, is_needed: true },
+            Case { between: "\n\u{feff}", blocks: 2, is_needed: true },
+            Case { between: "\n# ", blocks: 1, is_needed: false },
+            Case { between: "# ", blocks: 1, is_needed: false },
+            Case { between: "\n// old: ", blocks: 1, is_needed: false },
         ] {
             let text = [block, between, block].concat();
             assert_eq!(separate(&text), format!("{block}\n").repeat(blocks), "{between:?}");

@@ -17,6 +17,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const UNCONNECTED: [Code; 3] = [Code::BrokerTransportFailure, Code::AllBrokersDown, Code::Resolve];
 /// A broker that needs a login ends a connection without one at its first request, within this time.
 const FIRST_REQUEST_MILLIS: u64 = 2_000;
+/// A TLS record starts with its type, and then the protocol's version.
+const TLS_ALERT: u8 = 0x15;
+const TLS_HANDSHAKE: u8 = 0x16;
+const TLS_MAJOR_VERSION: u8 = 0x03;
 
 /// The failed connections of one client.
 #[derive(Debug)]
@@ -187,7 +191,9 @@ fn cause(text: &str) -> &str {
         let size = size.split(' ').next().and_then(|size| size.parse().ok());
         return match size.map(i32::to_be_bytes) {
             Some([b'H', b'T', b'T', b'P']) => "the server answered in HTTP",
-            Some([0x15 | 0x16, 0x03, ..]) => "the server answered in TLS",
+            Some([TLS_ALERT | TLS_HANDSHAKE, TLS_MAJOR_VERSION, ..]) => {
+                "the server answered in TLS"
+            }
             _ => "the server answered in another protocol",
         };
     }

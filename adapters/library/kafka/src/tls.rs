@@ -18,6 +18,9 @@ use std::sync::Arc;
 use x509_cert::Certificate;
 use x509_cert::der::DecodePem as _;
 
+/// The bytes that fill a line of 64 characters in Base64.
+const PEM_LINE_BYTES: usize = 48;
+
 /// The trusted CAs and the client's identity.
 #[derive(Debug, Clone)]
 pub struct Tls {
@@ -57,7 +60,7 @@ impl Tls {
         let mut pem = String::new();
         for certificate in rustls_native_certs::load_native_certs().certs {
             pem.push_str("-----BEGIN CERTIFICATE-----\n");
-            for line in certificate.chunks(48) {
+            for line in certificate.chunks(PEM_LINE_BYTES) {
                 STANDARD.encode_string(line, &mut pem);
                 pem.push('\n');
             }

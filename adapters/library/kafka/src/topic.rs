@@ -41,7 +41,7 @@ pub fn inspect<C: ClientContext>(
     topics: &[&str],
     timeout: Duration,
 ) -> Result<BTreeMap<String, Result<Topic, Failure>>, Failure> {
-    describe(client, topics, timeout, true)
+    describe(client, topics, timeout, Permissions::Include)
 }
 
 impl Options {
@@ -58,19 +58,27 @@ impl Options {
         name: &str,
         timeout: Duration,
     ) -> Result<Topic, Failure> {
-        let found = describe(client, &[name], timeout, false)?.remove(name);
+        let found = describe(client, &[name], timeout, Permissions::Omit)?.remove(name);
         let mut topic = found.expect("each topic has an entry")?;
         self.fill_unreported(name, &mut topic);
         Ok(topic)
     }
 }
 
+/// Whether a description has the operations that the client may perform on the topic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Permissions {
+    Include,
+    Omit,
+}
+
 fn describe<C: ClientContext>(
     client: &Client<C>,
     topics: &[&str],
     timeout: Duration,
-    with_permissions: bool,
+    permissions: Permissions,
 ) -> Result<BTreeMap<String, Result<Topic, Failure>>, Failure> {
+    let with_permissions = permissions == Permissions::Include;
     let request_failed = |code| unanswered(Some(code));
     let mut found =
         describe_topics(client, topics, timeout, with_permissions).map_err(request_failed)?;

@@ -13,7 +13,7 @@ use application_core::history::ports::search::{
     Compensation, Compensations, ConsumerOutcome, ErasedEvents, FoundEvent, FoundPage, TailBatch,
 };
 use application_core::operator::ports;
-use application_core::operator::ports::notes::EventNotes;
+use application_core::operator::ports::notes::{EventNotes, PastFailure};
 use application_core::operator::ports::{EventHistory, RetryDetails};
 use domain_core::consumption::Consumption;
 use domain_core::delivery::State;
@@ -465,7 +465,7 @@ impl EventDetails {
             steps.push(entry(attempt.sent_at, "publish", what, None));
         }
 
-        for (at, state, failure) in notes.failures {
+        for PastFailure { at, state, failure } in notes.failures {
             steps.push(entry(
                 at,
                 "publish",

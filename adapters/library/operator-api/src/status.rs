@@ -296,7 +296,7 @@ fn destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Desti
     };
 
     let pending = (depth.destinations.iter()).find(|destination| destination.destination == *name);
-    let failed = depth.failures.iter().filter(|(other, ..)| other == name);
+    let failed = depth.failures.iter().filter(|count| count.destination == *name);
     DestinationLine {
         name: name.clone(),
         state: state.to_owned(),
@@ -305,6 +305,6 @@ fn destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Desti
         relays,
         pending: pending.map_or(0, |pending| pending.events),
         oldest_seconds: pending.map_or(0, |pending| pending.age.as_secs()),
-        failed: failed.map(|(.., events)| events).sum(),
+        failed: failed.map(|count| count.events).sum(),
     }
 }

@@ -1,6 +1,6 @@
 //! Throughput and latency over the last hour.
 
-use application_core::operator::ports::{DeliveryHistory, Minute};
+use application_core::operator::ports::{DeliveryCounts, DeliveryHistory, Minute};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -52,7 +52,7 @@ pub struct DeliveryMinute {
 
 impl From<BTreeMap<String, DeliveryHistory>> for SubscriptionThroughput {
     fn from(all: BTreeMap<String, DeliveryHistory>) -> Self {
-        let minute = |(applied, failed)| DeliveryMinute { applied, failed };
+        let minute = |DeliveryCounts { applied, failed }| DeliveryMinute { applied, failed };
         let all = all.into_iter();
         Self {
             subscriptions: all.map(|(name, history)| (name, history.map(minute).into())).collect(),

@@ -397,8 +397,7 @@ impl std::fmt::Display for PauseLine {
 
 impl From<&PauseTarget> for PauseLine {
     fn from(pause: &PauseTarget) -> Self {
-        let (kind, name) = pause.parts();
-        Self { kind: kind.to_owned(), name: name.to_owned(), aggregate: None }
+        Self { kind: pause.kind().to_owned(), name: pause.name().to_owned(), aggregate: None }
     }
 }
 

@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The version of the lock file's format.
 const VERSION: &str = "0.2.0-draft";
+/// The characters of a NATS private key's seed, in Base32.
+const NKEY_SEED_LENGTH: usize = 58;
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -155,7 +157,7 @@ fn credential(text: &str) -> Option<&'static str> {
     }
 
     let seed = |word: &str| {
-        word.len() == 58
+        word.len() == NKEY_SEED_LENGTH
             && word.starts_with('S')
             && word.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'))
     };

@@ -56,7 +56,7 @@ impl OpenedFile {
         let file = match std::fs::metadata(path) {
             Ok(metadata) => {
                 require_regular(path, metadata.file_type())?;
-                open_with(path, access, false)?
+                open_with(path, access, Existence::MustExist)?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound && access == Access::Write => {
                 create(path)?
@@ -152,22 +152,32 @@ impl Location {
 }
 
 fn create(path: &Path) -> Result<File, OpenError> {
-    match open_with(path, Access::Write, true) {
+    match open_with(path, Access::Write, Existence::CreateNew) {
         // Another process created it in the meantime. The lock decides which one may write.
         Err(OpenError::Open { source, .. }) if source.kind() == io::ErrorKind::AlreadyExists => {
-            open_with(path, Access::Write, false)
+            open_with(path, Access::Write, Existence::MustExist)
         }
         other => other,
     }
 }
 
-fn open_with(path: &Path, access: Access, create_new: bool) -> Result<File, OpenError> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Existence {
+    MustExist,
+    /// Fails if the file exists.
+    CreateNew,
+}
+
+/// The permissions of a new file: only its owner may read and write it.
+const OWNER_ONLY: u32 = 0o600;
+
+fn open_with(path: &Path, access: Access, existence: Existence) -> Result<File, OpenError> {
     let mut options = OpenOptions::new();
     options
         .read(true)
         .write(access == Access::Write)
-        .create_new(create_new)
-        .mode(0o600)
+        .create_new(existence == Existence::CreateNew)
+        .mode(OWNER_ONLY)
         // Do not block if the file was replaced by a FIFO after the check.
         .custom_flags(NON_BLOCKING);
     options.open(path).map_err(|source| open_error(path, source))

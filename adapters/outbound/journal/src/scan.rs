@@ -163,7 +163,8 @@ impl<S: Source> Scanner<S> {
         let mut at_end = false;
         loop {
             let available = &self.buffer[self.start..self.end];
-            match record::framed_len(available, at_end) {
+            let input = if at_end { record::Input::Ended } else { record::Input::Continues };
+            match record::framed_len(available, input) {
                 Ok(Some(length)) => return Ok(length),
                 Ok(None) => at_end = !self.refill(limit)?,
                 Err(fault) => {

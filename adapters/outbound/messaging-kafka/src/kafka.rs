@@ -99,11 +99,12 @@ impl Kafka {
     /// The first failed check.
     pub async fn partitions(&self) -> Result<BTreeMap<LogicalDestinationId, i32>, Failure> {
         let mut retry_interval = tokio::time::interval(Duration::from_millis(300));
-        let mut attempts = 10;
+        const ATTEMPTS: u32 = 10;
+        let mut attempts = ATTEMPTS;
         while let Err(failure) = self.probe().await {
             attempts -= match failure.class {
                 FailureClass::DestinationMissing => 1,
-                FailureClass::BrokerUnavailable => attempts.min(5),
+                FailureClass::BrokerUnavailable => attempts.min(ATTEMPTS / 2),
                 _ => attempts,
             };
             if attempts == 0 {

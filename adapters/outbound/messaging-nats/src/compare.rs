@@ -4,6 +4,8 @@ use serde_json::Value;
 
 /// Fields that are ignored unless the contract sets them.
 const IGNORED: [&str; 4] = ["description", "metadata", "name", "placement"];
+/// The server's default for a consumer's `max_waiting`.
+const DEFAULT_MAX_WAITING: u64 = 512;
 
 /// A field whose value on the server is not the expected one.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,7 +52,8 @@ fn is_default(field: &str, value: &Value) -> bool {
         Value::Null => true,
         Value::Bool(value) => !value,
         Value::Number(number) => {
-            matches!(number.as_i64(), Some(-1 | 0)) || (field == "max_waiting" && *value == 512)
+            matches!(number.as_i64(), Some(-1 | 0))
+                || (field == "max_waiting" && *value == DEFAULT_MAX_WAITING)
         }
         Value::String(text) => text.is_empty() || text == "none",
         Value::Array(values) => values.is_empty(),

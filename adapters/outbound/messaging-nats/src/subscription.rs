@@ -151,7 +151,11 @@ fn incoming(message: &Message, stored_ms: Option<u64>) -> Incoming {
 /// `$JS.ACK.[DOMAIN.ACCOUNT.]STREAM.CONSUMER.DELIVERIES.SEQUENCE.SEQUENCE.NANOSECONDS.PENDING`.
 fn stored_ms(receipt: &str) -> Option<u64> {
     let tokens: Vec<&str> = receipt.strip_prefix("$JS.ACK.")?.split('.').collect();
-    let nanoseconds = tokens.get(if tokens.len() == 7 { 5 } else { 7 })?;
+    let nanoseconds = match tokens[..] {
+        [_stream, _consumer, _, _, _, nanoseconds, _pending] => nanoseconds,
+        [_domain, _account, _stream, _consumer, _, _, _, nanoseconds, ..] => nanoseconds,
+        _ => return None,
+    };
     Some(nanoseconds.parse::<u64>().ok()? / 1_000_000)
 }
 

@@ -26,8 +26,9 @@ pub(crate) const ABORTED: &str = "25P02";
 const NO_SUCH_CURSOR: &str = "34000";
 const NO_SUCH_SETTING: &str = "42704";
 
-/// How often, and how many times, a transaction that is still ending is polled.
-const STATUS_POLLS: (Duration, u32) = (Duration::from_millis(20), 25);
+/// How often a transaction that is still ending is polled.
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_STATUS_POLLS: u32 = 25;
 
 /// The protection of one transaction.
 #[derive(Debug, Clone, Copy)]
@@ -190,8 +191,8 @@ impl OwnedTransaction for TransactionStatus {
 
         // The driver rolls a dropped transaction back in the background. One that outlasts the
         // polls is waiting for an abandoned statement, and will be rolled back too.
-        let mut poll = tokio::time::interval(STATUS_POLLS.0);
-        for _ in 0..STATUS_POLLS.1 {
+        let mut poll = tokio::time::interval(STATUS_POLL_INTERVAL);
+        for _ in 0..MAX_STATUS_POLLS {
             poll.tick().await;
             match self.store.run(status).await?.as_deref() {
                 Some("in progress") => {}

@@ -40,7 +40,7 @@ pub use inbox::PostgresInbox;
 pub use migrate::{
     Layout1, Layout1Import, MigrationProgress, Platform, SCHEMA_VERSION, migration_script,
 };
-pub use migrate::{SchemaPresence, receipts_script};
+pub use migrate::{SchemaInspection, SchemaPresence, receipts_script};
 pub use relay::append_rules::AppendRules;
 pub use relay::clusters::DestinationCluster;
 pub use sessions::queue::PostgresSessions;

@@ -201,13 +201,13 @@ impl InteractionStore for SqliteInteractions {
 
 fn summary(row: SqliteRow) -> sqlx::Result<Summary> {
     Ok(Summary {
-        id: row.try_get(0)?,
-        name: row.try_get(1)?,
-        closure_digest: row.try_get(2)?,
-        state: row.try_get(3)?,
-        created_ms: row.try_get(4)?,
-        updated_ms: row.try_get(5)?,
-        due_ms: row.try_get(6)?,
+        id: row.try_get("operation_id")?,
+        name: row.try_get("name")?,
+        closure_digest: row.try_get("closure_digest")?,
+        state: row.try_get("state")?,
+        created_ms: row.try_get("created_ms")?,
+        updated_ms: row.try_get("updated_ms")?,
+        due_ms: row.try_get("due_ms")?,
     })
 }
 

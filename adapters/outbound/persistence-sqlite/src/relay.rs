@@ -156,7 +156,7 @@ async fn write_entry(
             // belong to other events.
             let settles = held && is_opened(tx, *batch_id).await?;
             let phase = if settles { "SETTLED" } else { "LATE" };
-            let result = Some((offsets.as_slice(), &**producer, failure.as_ref()));
+            let result = Some(BatchResult { offsets, producer, failure: failure.as_ref() });
 
             // Repeating a recorded settlement changes nothing.
             if record_batch(tx, *batch_id, phase, positions, result).await? && settles {
@@ -202,23 +202,31 @@ async fn is_opened(tx: &mut SqliteConnection, batch_id: [u8; 16]) -> Result<bool
     Ok(opened.fetch_optional(tx).await?.is_some())
 }
 
+/// The broker's answer to a batch.
+#[derive(Clone, Copy)]
+struct BatchResult<'a> {
+    offsets: &'a [i64],
+    producer: &'a str,
+    failure: Option<&'a Failure>,
+}
+
 /// Records a batch's phase, and returns whether the row is new.
 async fn record_batch(
     tx: &mut SqliteConnection,
     batch_id: [u8; 16],
     phase: &str,
     positions: &[i64],
-    result: Option<(&[i64], &str, Option<&Failure>)>,
+    result: Option<BatchResult<'_>>,
 ) -> Result<bool, Fault> {
-    let failure = result.and_then(|(_, _, failure)| failure);
+    let failure = result.and_then(|result| result.failure);
     let write = sqlx::query(include_str!("sql/write_batch.sql"))
         .bind(batch_id.to_vec())
         .bind(phase)
         .bind(positions.iter().min())
         .bind(positions.iter().max())
         .bind(json_list(positions))
-        .bind(result.map(|(offsets, _, _)| json_list(offsets)))
-        .bind(result.map(|(_, producer, _)| producer))
+        .bind(result.map(|result| json_list(result.offsets)))
+        .bind(result.map(|result| result.producer))
         .bind(failure.map(|failure| failure.certainty.as_str()))
         .bind(failure.map(|failure| failure.class.as_str()))
         .bind(failure.map(|failure| &failure.reason));

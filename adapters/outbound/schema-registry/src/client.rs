@@ -25,6 +25,10 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const REPLICA_LAGS: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1_500)];
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+/// The length at which a registry's error message is cut.
+const MAX_MESSAGE_CHARS: usize = 2_000;
+/// The lowest of the registry's own error codes, which are an HTTP status and two more digits.
+const FIRST_OWN_ERROR_CODE: u64 = 40_401;
 
 /// A schema registry with Confluent's API.
 #[derive(Clone)]
@@ -290,10 +294,11 @@ impl Registry {
             .unwrap_or_default()
             .chars()
             .filter(|letter| !letter.is_control())
-            .take(2_000)
+            .take(MAX_MESSAGE_CHARS)
             .collect();
 
-        let has_own_code = answer["error_code"].as_u64().is_some_and(|code| code > 40_400);
+        let has_own_code =
+            answer["error_code"].as_u64().is_some_and(|code| code >= FIRST_OWN_ERROR_CODE);
         let foreign = || {
             RegistryError::Unavailable(format!(
                 "its answer with status {status} is not a registry's: {}",

@@ -85,36 +85,85 @@ fn each_avro_type_keeps_a_fitting_value_and_rejects_another() {
     let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
     let decimal = json!({"type": "fixed", "name": "D", "size": 3, "logicalType": "decimal", "precision": 4, "scale": 2});
 
-    for (kind, good, golden, bad) in [
-        (json!("int"), json!(i32::MIN), "ffffffff0f", json!(2_147_483_648_i64)),
-        (json!("long"), json!(i64::MAX), "feffffffffffffffff01", json!(1.5)),
-        (json!("float"), json!(0.1), "cdcccc3d", json!(1e39)),
-        (json!("bytes"), json!("/w=="), "02ff", json!("secret")),
-        (json!(["string", "boolean"]), json!(true), "0201", json!(1)),
-        (json!(["string", "bytes"]), json!({"bytes": ""}), "0200", json!("secret")),
-        (decimal.clone(), json!("-0.05"), "fffffb", json!("0.001")),
-        (decimal, json!("99.99"), "00270f", json!("100")),
-        (logical("int", "date"), json!("1969-12-31"), "01", json!("2026-02-30")),
-        (logical("int", "time-millis"), json!("00:00:00.001"), "02", json!("24:00:00")),
-        (
-            logical("long", "timestamp-millis"),
-            json!("1969-12-31T23:59:59.999Z"),
-            "01",
-            json!("1970-01-01T00:00:00.0001Z"),
-        ),
-        (
-            logical("long", "timestamp-nanos"),
-            json!("1970-01-01T00:00:00Z"),
-            "00",
-            json!("1970-01-01T00:00:00.0000000001Z"),
-        ),
-        (
-            logical("long", "local-timestamp-micros"),
-            json!("1970-01-01T00:00:00.000002"),
-            "04",
-            json!("1970-01-01T00:00:00Z"),
-        ),
-        (logical("long", "unknown"), json!(1), "02", json!("secret")),
+    struct Sample {
+        /// The field's Avro type.
+        kind: Value,
+        good: Value,
+        /// The encoding of `good`, in hexadecimal.
+        golden: &'static str,
+        bad: Value,
+    }
+
+    for Sample { kind, good, golden, bad } in [
+        Sample {
+            kind: json!("int"),
+            good: json!(i32::MIN),
+            golden: "ffffffff0f",
+            bad: json!(2_147_483_648_i64),
+        },
+        Sample {
+            kind: json!("long"),
+            good: json!(i64::MAX),
+            golden: "feffffffffffffffff01",
+            bad: json!(1.5),
+        },
+        Sample { kind: json!("float"), good: json!(0.1), golden: "cdcccc3d", bad: json!(1e39) },
+        Sample { kind: json!("bytes"), good: json!("/w=="), golden: "02ff", bad: json!("secret") },
+        Sample {
+            kind: json!(["string", "boolean"]),
+            good: json!(true),
+            golden: "0201",
+            bad: json!(1),
+        },
+        Sample {
+            kind: json!(["string", "bytes"]),
+            good: json!({"bytes": ""}),
+            golden: "0200",
+            bad: json!("secret"),
+        },
+        Sample {
+            kind: decimal.clone(),
+            good: json!("-0.05"),
+            golden: "fffffb",
+            bad: json!("0.001"),
+        },
+        Sample { kind: decimal, good: json!("99.99"), golden: "00270f", bad: json!("100") },
+        Sample {
+            kind: logical("int", "date"),
+            good: json!("1969-12-31"),
+            golden: "01",
+            bad: json!("2026-02-30"),
+        },
+        Sample {
+            kind: logical("int", "time-millis"),
+            good: json!("00:00:00.001"),
+            golden: "02",
+            bad: json!("24:00:00"),
+        },
+        Sample {
+            kind: logical("long", "timestamp-millis"),
+            good: json!("1969-12-31T23:59:59.999Z"),
+            golden: "01",
+            bad: json!("1970-01-01T00:00:00.0001Z"),
+        },
+        Sample {
+            kind: logical("long", "timestamp-nanos"),
+            good: json!("1970-01-01T00:00:00Z"),
+            golden: "00",
+            bad: json!("1970-01-01T00:00:00.0000000001Z"),
+        },
+        Sample {
+            kind: logical("long", "local-timestamp-micros"),
+            good: json!("1970-01-01T00:00:00.000002"),
+            golden: "04",
+            bad: json!("1970-01-01T00:00:00Z"),
+        },
+        Sample {
+            kind: logical("long", "unknown"),
+            good: json!(1),
+            golden: "02",
+            bad: json!("secret"),
+        },
     ] {
         let record =
             json!({"type": "record", "name": "R", "fields": [{"name": "v", "type": kind}]});

@@ -35,6 +35,8 @@ use tokio::time::timeout;
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of response bytes that are drained so that the connection can be reused.
 const DRAIN_BYTES: usize = 64 << 10;
+/// The sizes of a signing key that Standard Webhooks allows.
+const KEY_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 
 /// Why a [`HttpWebhook`] cannot be created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -246,7 +248,7 @@ fn keys(secret: &SecretString) -> Result<Vec<hmac::Key>, WebhookError> {
 fn key(secret: &str) -> Option<hmac::Key> {
     let secret = secret.strip_prefix("whsec_").unwrap_or(secret);
     let bytes = STANDARD.decode(secret).ok()?;
-    (24..=64).contains(&bytes.len()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+    KEY_BYTES.contains(&bytes.len()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
 }
 
 fn sign(key: &hmac::Key, id: &str, time: u64, body: &[u8]) -> String {
@@ -330,16 +332,22 @@ mod tests {
         let webhook = HttpWebhook::new(&url, &SECRET.into()).expect("a webhook");
 
         let event = event("e-1", "k", 1);
-        for (status, done, is_later) in [
-            (204, true, false),
-            (302, false, true),
-            (422, false, false),
-            (401, false, true),
-            (404, false, true),
-            (407, false, true),
-            (500, false, true),
-            (503, false, true),
-            (429, false, true),
+        struct Case {
+            status: u16,
+            done: bool,
+            is_later: bool,
+        }
+
+        for Case { status, done, is_later } in [
+            Case { status: 204, done: true, is_later: false },
+            Case { status: 302, done: false, is_later: true },
+            Case { status: 422, done: false, is_later: false },
+            Case { status: 401, done: false, is_later: true },
+            Case { status: 404, done: false, is_later: true },
+            Case { status: 407, done: false, is_later: true },
+            Case { status: 500, done: false, is_later: true },
+            Case { status: 503, done: false, is_later: true },
+            Case { status: 429, done: false, is_later: true },
         ] {
             let (delivered, request) =
                 tokio::join!(webhook.deliver(&event), answer(&listener, status));

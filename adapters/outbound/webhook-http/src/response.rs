@@ -7,8 +7,10 @@ use library_http::{Incoming, StatusCode, header};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Bytes of a response body that are kept, and how long they are waited for.
-const EXCERPT: (usize, Duration) = (512, Duration::from_millis(250));
+/// How much of a response body is kept.
+const EXCERPT_BYTES: usize = 512;
+/// How long that part is waited for.
+const EXCERPT_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) async fn read(
     response: &mut library_http::Response<Incoming>,
@@ -21,16 +23,16 @@ pub(crate) async fn read(
 
     let mut excerpt = Vec::new();
     let read = async {
-        while excerpt.len() < EXCERPT.0
+        while excerpt.len() < EXCERPT_BYTES
             && let Some(Ok(frame)) = response.body_mut().frame().await
         {
-            let room = EXCERPT.0 - excerpt.len();
+            let room = EXCERPT_BYTES - excerpt.len();
             excerpt.extend(frame.into_data().unwrap_or_default().into_iter().take(room));
         }
     };
 
     // A slow body is cut short.
-    let _ = timeout(EXCERPT.1, read).await;
+    let _ = timeout(EXCERPT_TIMEOUT, read).await;
     let excerpt = String::from_utf8_lossy(&excerpt).replace('\0', "\u{fffd}");
     Response { status, kind, excerpt }
 }

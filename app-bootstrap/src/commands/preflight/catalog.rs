@@ -80,8 +80,8 @@ fn report(differences: &[Difference], findings: &mut Findings) {
             Difference::EditedSchema(version) => findings.fail(version, text),
             Difference::EditedTerm(version, _) => findings.unpublishable(version, text),
             Difference::Unpinned(version) => findings.unpublished(version, text),
-            Difference::Topic(..) => findings.unpublished("topics", text),
-            Difference::Tenants(..) => findings.unpublished("tenants", text),
+            Difference::Topic { .. } => findings.unpublished("topics", text),
+            Difference::Tenants { .. } => findings.unpublished("tenants", text),
             Difference::SequenceRule(_)
             | Difference::LockRule(_)
             | Difference::ValidationRule(_) => rules.push(text),

@@ -19,7 +19,7 @@ pub(super) use findings::Stage;
 
 use crate::config::{Environment, Profile, Secret};
 use crate::release::cards::Tuple;
-use crate::runtime::database::{DATABASE, open, operator_url};
+use crate::runtime::database::{DATABASE, DatabaseUrl, open};
 use crate::runtime::process::wall_clock;
 use application_core::BrokerKind;
 use application_core::catalog::CatalogStore as _;
@@ -130,7 +130,7 @@ type User<'p> = (&'static str, &'p Secret);
 
 /// The profile's database users, each with the roles that it needs.
 pub(super) fn database_users(profile: &Profile) -> Vec<(User<'_>, Vec<&'static str>)> {
-    let (key, url) = operator_url(profile);
+    let DatabaseUrl { key, secret: url } = DatabaseUrl::of_operators(profile);
     let mut roles = vec!["countersign_relay"];
     if !profile.subscriptions.is_empty() {
         roles.push("countersign_consumer");

@@ -14,6 +14,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use testkit::service::app::get;
 
+/// The HTTP statuses of `/readyz`.
+const READY: &str = "200";
+const UNREADY: &str = "503";
+
 /// The pipeline `approveSite` ends with a request, and `planTwice` is two requests.
 const REQUESTS: [[&str; 3]; 5] = [
     [
@@ -261,15 +265,14 @@ fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
         let listen = format!("metrics.listen = '{address}'\n[nats]");
         harness.edit_profile("direct", "[nats]", &listen);
 
-        let becomes_ready = |ready: bool| {
-            let status = if ready { "200" } else { "503" };
+        let wait_for_readyz = |status: &str| {
             until("the readiness changes", || {
                 get(&address, "/readyz").filter(|page| page.split(' ').nth(1) == Some(status))
             });
         };
 
         let _serve = harness.serve();
-        becomes_ready(true);
+        wait_for_readyz(READY);
         for (call, name) in [
             ("CONSUMER.DELETE.CREW.planner", "consumer planner of"),
             ("CONSUMER.DELETE.CREW.worker-east", "consumer worker-east of"),
@@ -277,10 +280,10 @@ fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
         ] {
             let deleted: Value = harness.nats.answer(call, &json!({}));
             assert_eq!(deleted["success"], true, "{deleted}");
-            becomes_ready(false);
+            wait_for_readyz(UNREADY);
             harness.wait_for_log(name);
             harness.provision();
-            becomes_ready(true);
+            wait_for_readyz(READY);
         }
 
         harness.start_workers();

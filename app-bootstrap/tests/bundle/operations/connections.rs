@@ -9,6 +9,12 @@ use crate::issuer::Issuer;
 use crate::server::{Nats, VERSIONS, until};
 use serde_json::json;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Readiness {
+    Ready,
+    Unready,
+}
+
 #[test]
 fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_dead() {
     let (site, [port]) = (Site::new(&[]), testkit::ports::reserve());
@@ -23,9 +29,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         (tokio::runtime::Runtime::new().unwrap(), testkit::unique_name("executor"));
     let admin = testkit::postgres::url(&testkit::postgres::server(), &name);
     let execute = |sql: String| runtime.block_on(testkit::postgres::execute(&admin, &sql));
-    let url = |password: &str| {
-        format!("postgres://{name}:{password}@{}", admin.split_once('@').unwrap().1)
-    };
+    let url = |password: &str| testkit::postgres::with_login(&admin, &name, password);
     runtime.block_on(testkit::postgres::create_migrated(&name));
     execute(format!("CREATE ROLE {name} LOGIN PASSWORD 'first' IN ROLE countersign_executor"));
 
@@ -39,7 +43,8 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         write("countersign.toml", &text);
     };
 
-    let becomes_ready = |is_ready: bool| {
+    let becomes = |readiness: Readiness| {
+        let is_ready = readiness == Readiness::Ready;
         until("the readiness changes", || {
             get(port, "/livez")?;
             (get(port, "/readyz").is_some() == is_ready).then_some(())
@@ -64,25 +69,25 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     serve.env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "300").env_remove("RUST_LOG");
 
     let _serve = Serve(serve.stderr(log).spawn().unwrap());
-    becomes_ready(false);
+    becomes(Readiness::Unready);
     write("password", "current");
-    becomes_ready(true);
+    becomes(Readiness::Ready);
 
     drop(first);
-    becomes_ready(false);
+    becomes(Readiness::Unready);
     write("user.nk", &nkeys::KeyPair::new_user().seed().unwrap());
     configure(&second, "nkey-file = 'user.nk'");
     site.wait_for_log("stay in use: cannot connect to the NATS server: the login to NATS failed");
     write("user.nk", &key.seed().unwrap());
-    becomes_ready(true);
+    becomes(Readiness::Ready);
 
     execute(format!("ALTER ROLE {name} PASSWORD 'second'"));
     execute(format!(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{name}'"
     ));
-    becomes_ready(false);
+    becomes(Readiness::Unready);
     write("database", &url("second"));
-    becomes_ready(true);
+    becomes(Readiness::Ready);
 
     drop(second);
     configure(&site.nats, "");

@@ -79,7 +79,7 @@ impl Network {
                 proxy.cut().await;
                 proxy.restore_to(impostor.address).await;
             }
-            Fault::GoSilent => proxy.silence(true),
+            Fault::GoSilent => proxy.start_silence(),
             Fault::EmptyMetadata => gateway.hide_brokers(),
             Fault::RebootstrapRequired => gateway.require_rebootstrap(),
         }
@@ -102,7 +102,7 @@ impl Network {
                 proxy.cut().await;
                 proxy.restore_to(gateway.address).await;
             }
-            Fault::GoSilent => proxy.silence(false),
+            Fault::GoSilent => proxy.end_silence(),
             Fault::EmptyMetadata | Fault::RebootstrapRequired => gateway.edit(|_, _| {}),
         }
     }

@@ -368,5 +368,5 @@ consumer-groups = ["{}.{LEDGER}"]
 }
 
 fn as_user(url: &str, user: &str) -> String {
-    format!("postgres://{user}:test@{}", url.split_once('@').unwrap().1)
+    testkit::postgres::with_login(url, user, "test")
 }

@@ -79,7 +79,7 @@ async fn one_owner_and_declared_shards_pass() {
     create_user(&admin, "shop", "CREATEROLE").await;
     for app in &mut apps {
         execute(&admin, &format!("ALTER DATABASE {} OWNER TO shop", app.topic)).await;
-        app.url = format!("postgres://shop:test@{}", app.url.split_once('@').unwrap().1);
+        app.url = testkit::postgres::with_login(&app.url, "shop", "test");
         app.run(&["prepare"]);
     }
 

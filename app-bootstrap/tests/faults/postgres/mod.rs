@@ -97,5 +97,5 @@ async fn create_database(url: &str, suffix: &str, options: &str) -> String {
 /// Creates a database user and returns `url` with its credentials.
 async fn create_user(url: &str, name: &str, options: &str) -> String {
     execute(url, &format!("CREATE ROLE {name} LOGIN PASSWORD 'test' {options}")).await;
-    format!("postgres://{name}:test@{}", url.split_once('@').unwrap().1)
+    testkit::postgres::with_login(url, name, "test")
 }

@@ -17,7 +17,7 @@ async fn follow_guide(app: &TestApp, url: &str, start: &str) {
 }
 
 fn url_of(user: &str, admin: &str) -> String {
-    format!("postgres://{user}:test@{}", admin.split_once('@').unwrap().1)
+    testkit::postgres::with_login(admin, user, "test")
 }
 
 /// Runs the three commands, which must succeed, and returns whether each warned.

@@ -34,8 +34,15 @@ pub(crate) async fn use_least_privilege(app: &TestApp) {
     app.edit("[kafka]", &operators);
 }
 
-/// Verifies the topic. Returns the report's nonzero results and the listed events.
-fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> (Value, Vec<Value>) {
+struct Verified {
+    /// The report's nonzero results.
+    counts: Value,
+    /// The listed events.
+    items: Vec<Value>,
+}
+
+/// Verifies the topic.
+fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> Verified {
     let mut command = app.command(&VERIFY);
     let output = command.args(more).envs(environment.iter().cloned()).output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
@@ -52,12 +59,14 @@ fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> (Va
         "{stderr}"
     );
 
-    (results.into_iter().filter(|(_, count)| *count > 0).collect(), items)
+    Verified { counts: results.into_iter().filter(|(_, count)| *count > 0).collect(), items }
 }
 
 async fn await_verify_counts(app: &TestApp, expected: Value) {
-    eventually(&expected.to_string(), async || (verify(app, &[], &[]).0 == expected).then_some(()))
-        .await;
+    eventually(&expected.to_string(), async || {
+        (verify(app, &[], &[]).counts == expected).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,13 +83,13 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_topic)").await;
 
     let server = operator_api(&relay).await;
-    assert_eq!(verify(&app, &server, &[]).0, json!({ "found": 4500 }));
+    assert_eq!(verify(&app, &server, &[]).counts, json!({ "found": 4500 }));
     assert_eq!(audit_details(&app, "verify_topic").await.len(), 1);
     assert_eq!(relay.warnings(), "");
     assert_eq!(relay.stop().await, Some(0));
 
     let later = ["--since", "2999-01-01T00:00:00Z"];
-    assert_eq!(verify(&app, &[], &later).0, json!({}));
+    assert_eq!(verify(&app, &[], &later).counts, json!({}));
 
     // The state that a process leaves when it dies halfway, once its lease has expired.
     let crashed = "UPDATE countersign.outbox_verification SET state = 'RUNNING', finished_at = NULL, found = 17, \
@@ -91,7 +100,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
 
     // The records are younger than the topic's retention, so their deletion is a loss.
     app.kafka().delete_before(0, 10).await;
-    let (counts, items) = verify(&app, &[], &[]);
+    let Verified { counts, items } = verify(&app, &[], &[]);
     assert_eq!(counts, json!({ "found": 4490, "missing": 10 }));
 
     let offsets: Vec<_> = items.iter().map(|item| item["offset"].as_i64().unwrap()).collect();
@@ -100,7 +109,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     await_verify_counts(&app, json!({ "found": 4490, "expired": 10 })).await;
 
     app.kafka().delete().await;
-    let (counts, items) = verify(&app, &[], &["--limit", "5000"]);
+    let Verified { counts, items } = verify(&app, &[], &["--limit", "5000"]);
     assert_eq!(counts, json!({ "missing": 4500 }));
 
     let named = items.iter().map(|item| item["eventId"].as_str().unwrap().to_owned());
@@ -115,7 +124,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
 
     produce(&app, "e-7", "changed").await;
     app.kafka().delete_before(0, 10).await;
-    let (counts, items) = verify(&app, &[], &[]);
+    let Verified { counts, items } = verify(&app, &[], &[]);
     assert_eq!(counts, json!({ "missing": 4499, "different": 1 }));
     assert_eq!((&items[6]["eventId"], &items[6]["problem"]), (&json!("e-7"), &json!("DIFFERENT")));
     wait_for(&app, "NOT EXISTS (SELECT FROM countersign.outbox_verification_expected)").await;
@@ -152,7 +161,7 @@ async fn verifies_every_wire_format() {
     }
 
     wait_until_delivered(&app).await;
-    assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 8 }));
+    assert_eq!(verify(&app, &[], &[]).counts, json!({ "found": 8 }));
 
     // The `record` format needs a topic of its own.
     // Its records have no id, and two of them are identical.
@@ -174,12 +183,12 @@ async fn verifies_every_wire_format() {
     }
 
     wait_until_delivered(&app).await;
-    assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 3, "otherTopic": 8 }));
+    assert_eq!(verify(&app, &[], &[]).counts, json!({ "found": 3, "otherTopic": 8 }));
     app.kafka().delete_before(0, 1).await;
-    assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 2, "missing": 1, "otherTopic": 8 }));
+    assert_eq!(verify(&app, &[], &[]).counts, json!({ "found": 2, "missing": 1, "otherTopic": 8 }));
 
     recreate(&app, 1).await;
-    assert_eq!(verify(&app, &[], &[]).0, json!({ "missing": 3, "otherTopic": 8 }));
+    assert_eq!(verify(&app, &[], &[]).counts, json!({ "missing": 3, "otherTopic": 8 }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,5 +214,5 @@ async fn allows_for_compaction() {
         (first.header("id") == Some("e-4")).then_some(())
     })
     .await;
-    assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 2, "compacted": 3 }));
+    assert_eq!(verify(&app, &[], &[]).counts, json!({ "found": 2, "compacted": 3 }));
 }

@@ -74,7 +74,7 @@ async fn preflight_checks_the_connection_limit() {
         app.topic
     );
     app.connect().await.execute(AssertSqlSafe(user)).await.unwrap();
-    app.url = format!("postgres://{}:test@{}", app.topic, app.url.split_once('@').unwrap().1);
+    app.url = testkit::postgres::with_login(&app.url, &app.topic, "test");
     assert!(app.run(&["preflight"]).contains("? postgres.max-connections: 16"));
     app.edit("[kafka]", "[postgres]\nmax-connections = 6\n[kafka]");
     assert!(!app.run(&["preflight"]).contains("? "));

@@ -40,14 +40,21 @@ async fn set_size_limit(app: &TestApp, bytes: u32) {
     app.kafka().configure(&[limit]).await;
 }
 
-/// Appends one event and returns its id. A `long` event exceeds the topic's size limit.
-async fn append(app: &TestApp, aggregate: &str, long: bool) -> String {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Size {
+    Small,
+    /// Exceeds the topic's size limit.
+    TooLarge,
+}
+
+/// Appends one event and returns its id.
+async fn append(app: &TestApp, aggregate: &str, size: Size) -> String {
     let append = "SELECT countersign.append('shop.order.placed', $1, json_build_object('customer', \
                   (SELECT string_agg(md5(number::text), '') FROM generate_series(1, $2) number), \
                   'total', '1', 'lines', '[]'::json)::text)";
     let row = sqlx::query(append)
         .bind(aggregate)
-        .bind(if long { 1_500 } else { 1 })
+        .bind(if size == Size::TooLarge { 1_500 } else { 1 })
         .fetch_one(&mut app.connect().await)
         .await;
     row.unwrap().get(0)
@@ -71,8 +78,8 @@ async fn diagnoses_and_resolves_oversized_events() {
     let relay = app.serve();
     let api = operator_api(&relay).await;
     let mut event_ids = Vec::new();
-    for long in [false, true, false, true, false] {
-        event_ids.push(append(&app, "order-1", long).await);
+    for size in [Size::Small, Size::TooLarge, Size::Small, Size::TooLarge, Size::Small] {
+        event_ids.push(append(&app, "order-1", size).await);
     }
 
     let (first, second) = (event_ids[1].clone(), event_ids[3].clone());
@@ -166,7 +173,7 @@ async fn pauses_and_resumes_an_aggregate() {
     let app = app().await;
     let relay = app.serve();
     let api = operator_api(&relay).await;
-    let event = append(&app, "order-1", false).await;
+    let event = append(&app, "order-1", Size::Small).await;
     app.records(1).await;
 
     let details: Value =
@@ -177,10 +184,10 @@ async fn pauses_and_resumes_an_aggregate() {
 
     let mut event_ids = vec![event];
     for _ in 0..2 {
-        event_ids.push(append(&app, "order-1", false).await);
+        event_ids.push(append(&app, "order-1", Size::Small).await);
     }
 
-    append(&app, "order-2", false).await;
+    append(&app, "order-2", Size::Small).await;
     app.records(2).await;
     let held = eventually("both events are pending", async || {
         let held = run_remote(&app, &api, &["aggregates", "list"]);
@@ -299,8 +306,8 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let api = operator_api(&relay).await;
     for number in 0..20 {
         let aggregate = format!("order-{number}");
-        append(&app, &aggregate, true).await;
-        append(&app, &aggregate, false).await;
+        append(&app, &aggregate, Size::TooLarge).await;
+        append(&app, &aggregate, Size::Small).await;
     }
 
     eventually("one cause is named for all", async || {

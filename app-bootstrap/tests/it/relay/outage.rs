@@ -36,7 +36,7 @@ async fn reports_an_unresponsive_database_and_recovers() {
     app.append(0..5).await;
     app.records(5).await;
 
-    proxy.silence(true);
+    proxy.start_silence();
     let silent = Instant::now();
     app.append(5..15).await;
     let described = await_state(&app, "ACTIVE_NOT_READY").await;
@@ -46,7 +46,7 @@ async fn reports_an_unresponsive_database_and_recovers() {
     let delay = silent.elapsed();
     assert!(delay < Duration::from_secs(25), "reported only after {delay:?}");
 
-    proxy.silence(false);
+    proxy.end_silence();
     assert_eq!(app.records(15).await.len(), 15);
     await_state(&app, "ACTIVE_READY").await;
     relay.logged("database: warning cleared after").await;

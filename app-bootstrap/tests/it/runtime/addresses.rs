@@ -156,8 +156,7 @@ async fn follows_kafka_connect_and_the_operators_database() {
     );
     execute(&app, &setup).await.unwrap();
 
-    let url =
-        |password| format!("postgres://{user}:{password}@{}", app.url.split_once('@').unwrap().1);
+    let url = |password| testkit::postgres::with_login(&app.url, &user, password);
     let old = TcpListener::bind(loopback(0)).await.unwrap();
     let old_address = old.local_addr().unwrap().to_string();
     let tables = format!(

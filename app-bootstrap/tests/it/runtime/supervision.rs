@@ -184,9 +184,9 @@ async fn the_watchdog_ignores_an_outage_a_lock_wait_a_pause_and_a_suspension() {
     pass(DISTURBANCE).await;
     drop(blocker);
 
-    proxy.silence(true);
+    proxy.start_silence();
     pass(DISTURBANCE).await;
-    proxy.silence(false);
+    proxy.end_silence();
 
     signal(process.child.id(), "-STOP");
     pass(DISTURBANCE).await;

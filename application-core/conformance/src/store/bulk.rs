@@ -9,7 +9,7 @@ use application_core::operator::ports::Refusal;
 use application_core::operator::ports::StoredEvent;
 use application_core::operator::ports::{
     ActionContext, BulkItem, BulkProgress, BulkStatus, BulkTransaction, DispositionRequest,
-    EventSummary, RunningBulk, Selection, StoredBulk,
+    EventSummary, PreviewCounts, RunningBulk, Selection, StoredBulk,
 };
 use domain_core::audit::AuditEntry;
 use domain_core::bulk::{BulkState, BulkStep, Pace, SAVED_UP};
@@ -42,13 +42,13 @@ impl BulkTransaction for Tx<'_> {
         &mut self,
         id: &CommandId,
         selection: &Selection,
-    ) -> Result<Option<[i64; 3]>> {
+    ) -> Result<Option<PreviewCounts>> {
         let mut events: Vec<_> = self.tables.matching_events(&selection.filter, 0).collect();
         if !selection.includes_unverified() {
             events.retain(|event| event.delivery.state != State::LegacyRecordedUnverified);
         }
         if events.is_empty() {
-            return Ok(Some([0; 3]));
+            return Ok(Some(PreviewCounts { matched: 0, aggregates: 0, parked: 0 }));
         }
 
         let mut aggregates: Vec<_> = events.iter().map(|event| event.key.clone()).collect();
@@ -74,7 +74,11 @@ impl BulkTransaction for Tx<'_> {
             failed: 0,
             refusals: Vec::new(),
         };
-        let counts = [status.matched, status.aggregates, status.waiting].map(u64::cast_signed);
+        let counts = PreviewCounts {
+            matched: status.matched,
+            aggregates: status.aggregates,
+            parked: status.waiting,
+        };
 
         let bulk = Bulk {
             number: self.tables.bulks.len(),

@@ -10,6 +10,16 @@ use domain_core::lane::Lane;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
+/// How a batch is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sending {
+    Normally,
+    /// While the previous batch is in flight. It must arrive only after that one.
+    BehindPrevious,
+    /// With `Batch::alone`, which isolates a rejected record.
+    Alone,
+}
+
 /// The maximum number of attempts for one batch. The broker may have transient faults.
 const TRIES: u8 = 50;
 
@@ -28,32 +38,31 @@ impl<'s> Sender<'s> {
     fn send(
         &mut self,
         events: &[OutboxEvent],
-        follows: bool,
-        alone: bool,
+        sending: Sending,
     ) -> BoxFuture<'static, PublishResult> {
         let batch = |number| {
             let mut batch = [number; 16];
             batch[..4].copy_from_slice(&self.lane.number.to_be_bytes());
             batch
         };
-        let follows = follows.then(|| batch(self.batches));
+        let follows = (sending == Sending::BehindPrevious).then(|| batch(self.batches));
         self.batches += 1;
 
         self.broker.publish(Batch {
             lane: self.lane.clone(),
             batch_id: batch(self.batches),
             follows,
-            alone,
+            alone: sending == Sending::Alone,
             records: Default::default(),
             events: Arc::new(events.to_vec()),
         })
     }
 
     /// Sends until all events are acknowledged, resuming after the acknowledged prefix.
-    async fn deliver(&mut self, events: &[OutboxEvent], alone: bool) -> Vec<i64> {
+    async fn deliver(&mut self, events: &[OutboxEvent], sending: Sending) -> Vec<i64> {
         let mut offsets = Vec::new();
         for _ in 0..TRIES {
-            let published = self.send(&events[offsets.len()..], false, alone).await;
+            let published = self.send(&events[offsets.len()..], sending).await;
             offsets.extend(published.offsets);
             if offsets.len() == events.len() {
                 return offsets;
@@ -71,10 +80,10 @@ impl<'s> Sender<'s> {
 impl Sender<'_> {
     /// Sends until the broker rejects an event.
     /// Returns the number of events acknowledged before it.
-    async fn send_until_rejected(&mut self, events: &[OutboxEvent], alone: bool) -> usize {
+    async fn send_until_rejected(&mut self, events: &[OutboxEvent], sending: Sending) -> usize {
         let mut acknowledged = 0;
         for _ in 0..TRIES {
-            let published = self.send(&events[acknowledged..], false, alone).await;
+            let published = self.send(&events[acknowledged..], sending).await;
             acknowledged += published.offsets.len();
             match published.end {
                 BatchOutcome::Refused(_) => return acknowledged,
@@ -153,7 +162,7 @@ pub async fn batches_arrive_intact_and_in_order(subject: &dyn BrokerSubject) {
 
     let mut offsets = Vec::new();
     for batch in sent.chunks(100) {
-        offsets.extend(sender.deliver(batch, false).await);
+        offsets.extend(sender.deliver(batch, Sending::Normally).await);
     }
     assert_eq!(arrived(subject, 0).await, expected(&sent));
 
@@ -169,13 +178,13 @@ pub async fn batches_arrive_intact_and_in_order(subject: &dyn BrokerSubject) {
 pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
     let sent = events(0..201);
     let mut sender = Sender::new(subject, 0);
-    sender.deliver(&sent[..1], false).await;
+    sender.deliver(&sent[..1], Sending::Normally).await;
 
     let mut done = 1;
     for _ in 0..TRIES {
         let half = done + (sent.len() - done) / 2;
-        let first = sender.send(&sent[done..half], false, false);
-        let second = sender.send(&sent[half..], true, false);
+        let first = sender.send(&sent[done..half], Sending::Normally);
+        let second = sender.send(&sent[half..], Sending::BehindPrevious);
         let (first, second) = futures_util::future::join(first, second).await;
         if first.end != BatchOutcome::Complete {
             assert_eq!((second.offsets.len(), &second.end), (0, &BatchOutcome::Short), "{first:?}");
@@ -194,14 +203,14 @@ pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
 pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject) {
     let refused = event(1, &subject.refused_payload());
     let mut sender = Sender::new(subject, 0);
-    let unknown = sender.send(&events(7..8), true, false).await;
+    let unknown = sender.send(&events(7..8), Sending::BehindPrevious).await;
     assert_eq!((unknown.offsets.len(), unknown.end), (0, BatchOutcome::Short));
 
-    sender.deliver(&events(0..1), false).await;
+    sender.deliver(&events(0..1), Sending::Normally).await;
     let batch = [refused, event(2, "{}")];
     for _ in 0..TRIES {
-        let first = sender.send(&batch, false, false);
-        let second = sender.send(&events(3..6), true, false);
+        let first = sender.send(&batch, Sending::Normally);
+        let second = sender.send(&events(3..6), Sending::BehindPrevious);
         let (first, second) = futures_util::future::join(first, second).await;
         assert!(first.offsets.is_empty() && second.offsets.is_empty(), "{first:?}, {second:?}");
         if matches!(first.end, BatchOutcome::Refused(_)) {
@@ -210,7 +219,7 @@ pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject)
     }
 
     // Once this is acknowledged, any earlier record in flight would have arrived.
-    sender.deliver(&events(8..9), true).await;
+    sender.deliver(&events(8..9), Sending::Alone).await;
     let log = arrived(subject, 0).await;
     assert_eq!(log, expected(&[events(0..1), events(8..9)].concat()));
 }
@@ -218,20 +227,20 @@ pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject)
 /// A rejected event ends its batch. Sending events singly isolates it from the valid ones.
 pub async fn isolates_a_rejected_event(subject: &dyn BrokerSubject) {
     let mut sender = Sender::new(subject, 0);
-    sender.deliver(&events(0..1), false).await;
+    sender.deliver(&events(0..1), Sending::Normally).await;
     let refused = event(3, &subject.refused_payload());
     let batch = [events(1..3), vec![refused.clone()], events(4..5)].concat();
-    let acknowledged = sender.send_until_rejected(&batch, false).await;
+    let acknowledged = sender.send_until_rejected(&batch, Sending::Normally).await;
     assert!(acknowledged <= 2, "events after a rejected one must not be acknowledged");
 
-    sender.deliver(&batch[acknowledged..2], true).await;
+    sender.deliver(&batch[acknowledged..2], Sending::Alone).await;
     for _ in 0..2 {
-        sender.send_until_rejected(std::slice::from_ref(&refused), true).await;
+        sender.send_until_rejected(std::slice::from_ref(&refused), Sending::Alone).await;
     }
 
     let check = subject.broker().check_topic(&sender.lane).await;
     assert_eq!(check, TopicCheck::AsBound);
-    sender.deliver(&events(4..5), true).await;
+    sender.deliver(&events(4..5), Sending::Alone).await;
     let valid = [events(0..3), events(4..5)].concat();
     assert_eq!(arrived(subject, 0).await, expected(&valid));
 }
@@ -239,10 +248,11 @@ pub async fn isolates_a_rejected_event(subject: &dyn BrokerSubject) {
 /// One lane can switch between the shared producer and its own without affecting other lanes.
 pub async fn lane_can_switch_to_its_own_producer(subject: &dyn BrokerSubject) {
     let (mut first, mut second) = (Sender::new(subject, 0), Sender::new(subject, 1));
-    for (number, alone) in (0..).zip([false, true, true, false, true, false]) {
+    use Sending::{Alone, Normally};
+    for (number, sending) in (0..).zip([Normally, Alone, Alone, Normally, Alone, Normally]) {
         let batch = events(number * 10..(number + 1) * 10);
-        first.deliver(&batch, alone).await;
-        second.deliver(&batch, false).await;
+        first.deliver(&batch, sending).await;
+        second.deliver(&batch, Normally).await;
     }
     let sent = expected(&events(0..60));
     assert_eq!(arrived(subject, 0).await, sent);

@@ -85,12 +85,19 @@ pub async fn a_read_obeys_its_limits_and_always_advances(subject: &dyn StoreSubj
     publish_orders(subject, 0..4).await;
     let size = read(subject, 0, UNLIMITED).await.records[0].value.len();
 
-    for (first, limit, count, next) in [
-        (0, ReadLimit { records: 3, ..UNLIMITED }, 3, 3),
-        (1, ReadLimit { bytes: 1, ..UNLIMITED }, 1, 2),
-        (0, ReadLimit { bytes: size + 1, ..UNLIMITED }, 2, 2),
-        (4, UNLIMITED, 0, 4),
-        (9, UNLIMITED, 0, 9),
+    struct Case {
+        first: i64,
+        limit: ReadLimit,
+        count: usize,
+        next: i64,
+    }
+
+    for Case { first, limit, count, next } in [
+        Case { first: 0, limit: ReadLimit { records: 3, ..UNLIMITED }, count: 3, next: 3 },
+        Case { first: 1, limit: ReadLimit { bytes: 1, ..UNLIMITED }, count: 1, next: 2 },
+        Case { first: 0, limit: ReadLimit { bytes: size + 1, ..UNLIMITED }, count: 2, next: 2 },
+        Case { first: 4, limit: UNLIMITED, count: 0, next: 4 },
+        Case { first: 9, limit: UNLIMITED, count: 0, next: 9 },
     ] {
         let page = read(subject, first, limit).await;
         assert_eq!((page.records.len(), page.next), (count, next), "from {first}, {limit:?}");

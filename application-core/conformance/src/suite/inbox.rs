@@ -335,10 +335,17 @@ pub async fn each_record_state_is_listed_and_retried_alike(subject: &dyn InboxSu
 
     let listed = holds(subject).await;
     let due = inbox.released("shop.events", 0).await.expect("read");
-    for (offset, listed_as_released, is_due, retried) in [
-        (1, Some(true), true, Ok(())),
-        (2, Some(false), false, Ok(())),
-        (3, None, false, Err(Refusal::NotHeld)),
+    struct Case {
+        offset: i64,
+        listed_as_released: Option<bool>,
+        is_due: bool,
+        retried: Result<(), Refusal>,
+    }
+
+    for Case { offset, listed_as_released, is_due, retried } in [
+        Case { offset: 1, listed_as_released: Some(true), is_due: true, retried: Ok(()) },
+        Case { offset: 2, listed_as_released: Some(false), is_due: false, retried: Ok(()) },
+        Case { offset: 3, listed_as_released: None, is_due: false, retried: Err(Refusal::NotHeld) },
     ] {
         let found = listed.iter().find(|hold| hold.record.offset == offset);
         assert_eq!(found.map(|hold| hold.released), listed_as_released);

@@ -89,11 +89,18 @@ async fn purges_only_old_settled_operations(store: &dyn InteractionStore) {
 
 async fn lists_pages_newest_first(store: &dyn InteractionStore) {
     let mut rows = Vec::new();
-    for (id, created_ms, state, due_ms) in [
-        ("b", 30, "RUNNING", Some(7)),
-        ("a", 20, "FAILED", Some(7)),
-        ("B", 20, "FAILED", None),
-        ("c", 10, "SUCCEEDED", None),
+    struct Operation {
+        id: &'static str,
+        created_ms: u64,
+        state: &'static str,
+        due_ms: Option<u64>,
+    }
+
+    for Operation { id, created_ms, state, due_ms } in [
+        Operation { id: "b", created_ms: 30, state: "RUNNING", due_ms: Some(7) },
+        Operation { id: "a", created_ms: 20, state: "FAILED", due_ms: Some(7) },
+        Operation { id: "B", created_ms: 20, state: "FAILED", due_ms: None },
+        Operation { id: "c", created_ms: 10, state: "SUCCEEDED", due_ms: None },
     ] {
         let mut row = change(id, 0, "");
         row.summary = Summary { created_ms, state: state.to_owned(), due_ms, ..row.summary };

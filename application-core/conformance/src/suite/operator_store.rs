@@ -240,14 +240,15 @@ pub async fn rejects_actions_on_in_flight_events(subject: &dyn StoreSubject) {
     dispose(subject, &event, Disposition::Hold).await.expect("the lease has expired");
 }
 
-/// Pauses or resumes. Repeating either returns [`Refusal::Unchanged`].
-async fn pause(
-    subject: &dyn StoreSubject,
-    pause: &PauseTarget,
-    paused: bool,
-) -> Result<(), Refusal> {
-    let pause = pause.clone();
-    perform(subject, &OperatorAction::Pause { pause, paused }).await.map(|_| ())
+/// Repeating a pause returns [`Refusal::Unchanged`].
+async fn pause(subject: &dyn StoreSubject, target: &PauseTarget) -> Result<(), Refusal> {
+    let action = OperatorAction::Pause { pause: target.clone(), paused: true };
+    perform(subject, &action).await.map(drop)
+}
+
+async fn resume(subject: &dyn StoreSubject, target: &PauseTarget) -> Result<(), Refusal> {
+    let action = OperatorAction::Pause { pause: target.clone(), paused: false };
+    perform(subject, &action).await.map(drop)
 }
 
 async fn paused_by(subject: &dyn StoreSubject, event: &EventId) -> Option<PauseTarget> {
@@ -264,8 +265,8 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
     for one in [PauseTarget::Everything, PauseTarget::Destination(destination)] {
         let read = worker.read(events[0].lane).await;
         let acts = subject.acts().await;
-        assert_eq!(pause(subject, &one, true).await, Ok(()));
-        assert_eq!(pause(subject, &one, true).await, Err(Refusal::Unchanged));
+        assert_eq!(pause(subject, &one).await, Ok(()));
+        assert_eq!(pause(subject, &one).await, Err(Refusal::Unchanged));
         assert_eq!(subject.acts().await, acts + 1);
 
         let status = subject.view().outbox(1).await.expect("store call");
@@ -276,21 +277,21 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
         assert_eq!(opened, WriteOutcome::Stale, "{one:?}");
         assert!(worker.read(events[0].lane).await.events.is_empty(), "{one:?}");
         assert!(!worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
-        assert_eq!(pause(subject, &one, false).await, Ok(()));
+        assert_eq!(resume(subject, &one).await, Ok(()));
         assert!(worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
     }
 
     // A misspelled destination is rejected, because it would pause nothing.
     let destination = LogicalDestinationId::parse("shpo-events").expect("valid");
     let misspelled = PauseTarget::Destination(destination.clone());
-    let refused = pause(subject, &misspelled, true).await;
+    let refused = pause(subject, &misspelled).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
 
     let refused = perform(subject, &OperatorAction::Rebind { destination }).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
     let key = PartitionKey::derive("system", "shop-events", "order", "a");
     let ordering_key = PauseTarget::Aggregate(key);
-    assert_eq!(pause(subject, &ordering_key, true).await, Ok(()));
+    assert_eq!(pause(subject, &ordering_key).await, Ok(()));
 
     let read = worker.read(events[0].lane).await;
     assert!(read.events[0].blocked, "the ordering key is paused");
@@ -300,18 +301,18 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
 
     let other = worker.read(events[1].lane).await;
     assert!(!other.events[0].blocked && positions(&other) == [events[1].position]);
-    assert_eq!(pause(subject, &ordering_key, false).await, Ok(()));
+    assert_eq!(resume(subject, &ordering_key).await, Ok(()));
 
     let read = worker.read(events[0].lane).await;
     assert!(positions(&read).contains(&events[0].position) && !read.events[0].blocked);
 }
 
-pub(super) async fn freeze(
-    subject: &dyn StoreSubject,
-    frozen: bool,
-    wait: Duration,
-) -> Result<(), Refusal> {
-    let action = OperatorAction::Admission { frozen, wait };
+pub(super) async fn freeze(subject: &dyn StoreSubject, wait: Duration) -> Result<(), Refusal> {
+    perform(subject, &OperatorAction::Admission { frozen: true, wait }).await.map(drop)
+}
+
+pub(super) async fn unfreeze(subject: &dyn StoreSubject, wait: Duration) -> Result<(), Refusal> {
+    let action = OperatorAction::Admission { frozen: false, wait };
     perform(subject, &action).await.map(|_| ())
 }
 
@@ -325,11 +326,11 @@ pub(super) async fn epoch(subject: &dyn StoreSubject) -> Epoch {
 pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     let mut transaction = subject.begin().await;
     let id = transaction.append(&Append::order("a")).await.expect("valid");
-    let timed_out = freeze(subject, true, Duration::from_millis(100)).await;
+    let timed_out = freeze(subject, Duration::from_millis(100)).await;
     assert_eq!(timed_out, Err(Refusal::Busy), "an open transaction has appended");
     assert!(!epoch(subject).await.frozen);
 
-    let patient = freeze(subject, true, Duration::from_secs(20));
+    let patient = freeze(subject, Duration::from_secs(20));
     let (frozen, committed) = futures_util::future::join(patient, transaction.commit()).await;
     committed.expect("it had appended before");
     assert_eq!(frozen, Ok(()));
@@ -344,7 +345,7 @@ pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
     let read = worker.read(event.lane).await;
     worker.deliver(1, &read, &[event.position]).await;
-    let resumed = freeze(subject, false, Duration::from_secs(20)).await;
+    let resumed = unfreeze(subject, Duration::from_secs(20)).await;
     assert_eq!(resumed, Ok(()));
 
     commit_one(subject, Append::order("b")).await;
@@ -366,7 +367,7 @@ pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     let early = switch(first.number, Authority::Cdc).await;
     assert_eq!(early, Err(Refusal::NotDrained), "appends are not frozen");
     let event = commit_one(subject, Append::order("a")).await;
-    assert_eq!(freeze(subject, true, patient).await, Ok(()));
+    assert_eq!(freeze(subject, patient).await, Ok(()));
 
     let first = epoch(subject).await;
     let early = switch(first.number, Authority::Cdc).await;
@@ -386,7 +387,7 @@ pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     assert_eq!((second.number, second.authority), (first.number + 1, Authority::Cdc));
     assert!(worker.lease(&[]).await.is_empty());
     assert_eq!(switch(second.number, Authority::PollingV2).await, Ok(()));
-    assert_eq!(freeze(subject, false, patient).await, Ok(()));
+    assert_eq!(unfreeze(subject, patient).await, Ok(()));
 
     let event = commit_one(subject, Append::order("a")).await;
     worker.lease(&[]).await;
@@ -395,9 +396,13 @@ pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
 
 /// Retention deletes old, resolved events that have no legal hold, oldest first.
 pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubject) {
-    let hold = async |event_id: &EventId, held| {
-        let event_id = event_id.clone();
-        perform(subject, &OperatorAction::LegalHold { event_id, held }).await.map(|_| ())
+    let place_legal_hold = async |event_id: &EventId| {
+        let action = OperatorAction::LegalHold { event_id: event_id.clone(), held: true };
+        perform(subject, &action).await.map(drop)
+    };
+    let remove_legal_hold = async |event_id: &EventId| {
+        let action = OperatorAction::LegalHold { event_id: event_id.clone(), held: false };
+        perform(subject, &action).await.map(drop)
     };
 
     let mut events = Vec::new();
@@ -417,11 +422,11 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
     assert_eq!(remove().await, 0, "no event is old enough");
 
     subject.pass(DAY * 4).await;
-    assert_eq!(hold(&events[0].id, true).await, Ok(()));
-    assert_eq!(hold(&events[0].id, true).await, Err(Refusal::Unchanged));
+    assert_eq!(place_legal_hold(&events[0].id).await, Ok(()));
+    assert_eq!(place_legal_hold(&events[0].id).await, Err(Refusal::Unchanged));
 
     let unknown = EventId::parse("nobody").expect("valid");
-    assert_eq!(hold(&unknown, true).await, Err(Refusal::NoEvent));
+    assert_eq!(place_legal_hold(&unknown).await, Err(Refusal::NoEvent));
     let acts = subject.acts().await;
     assert_eq!((remove().await, remove().await, remove().await), (1, 1, 0));
     assert_eq!(subject.acts().await, acts, "audit rows outlive their events");
@@ -430,7 +435,7 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
         let details = subject.view().event_details(&events[number].id).await.expect("store call");
         assert_eq!(details.is_some(), stays, "event {number}");
     }
-    assert_eq!(hold(&events[0].id, false).await, Ok(()));
+    assert_eq!(remove_legal_hold(&events[0].id).await, Ok(()));
 
     // A store may recheck the three events that it has kept in rotation, one in each run.
     assert_eq!(remove().await + remove().await + remove().await + remove().await, 1);

@@ -5,7 +5,7 @@ use super::helpers::{
     Stored, Worker, action_context, command, commit_one, dispose, event_details, perform,
     positions, request,
 };
-use super::operator_store::{epoch, freeze};
+use super::operator_store::{epoch, freeze, unfreeze};
 use super::{Append, StoreSubject};
 use crate::fixture::HORIZON;
 use application_core::operator::ports::{
@@ -115,9 +115,9 @@ pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn Sto
 /// All such events share an ordering key.
 async fn append_under(subject: &dyn StoreSubject, authority: Authority) -> Stored {
     let (expected, wait) = (epoch(subject).await.number, Duration::from_secs(20));
-    freeze(subject, true, wait).await.expect("frozen");
+    freeze(subject, wait).await.expect("frozen");
     perform(subject, &OperatorAction::Epoch { expected, authority, wait }).await.expect("switched");
-    freeze(subject, false, wait).await.expect("resumed");
+    unfreeze(subject, wait).await.expect("resumed");
     commit_one(subject, Append::order("a")).await
 }
 

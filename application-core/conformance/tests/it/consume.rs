@@ -63,7 +63,17 @@ struct ConsumeHarness {
 }
 
 impl ConsumeHarness {
-    fn new(dead_letters: bool, most_stored: u32) -> Self {
+    /// With room for more stored records than a test needs.
+    fn new() -> Self {
+        Self::storing_at_most(100)
+    }
+
+    fn with_dead_letters(mut self) -> Self {
+        self.consume.dead_letters = Some(self.letters.clone() as Arc<dyn DeadLetters>);
+        self
+    }
+
+    fn storing_at_most(most_stored: u32) -> Self {
         let time = Arc::new(ManualTime::default());
         let inboxes = FakeInboxes::new(time.clone());
         inboxes.bad().insert("bad".to_owned());
@@ -73,7 +83,7 @@ impl ConsumeHarness {
         let consume = Consume {
             inbox: Arc::new(inboxes.inbox(&consumer("a"), most_stored)),
             reader: Arc::new(read),
-            dead_letters: dead_letters.then(|| letters.clone() as Arc<dyn DeadLetters>),
+            dead_letters: None,
             tries: Tries::DEFAULT,
             timer: time,
             observer: waits.clone(),
@@ -129,7 +139,7 @@ fn malformed(key: &str, offset: i64) -> Received {
 
 #[test]
 fn holds_only_the_poison_record() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     let batch = [
         event("e-1", "k", 1),
         event("bad", "k", 2),
@@ -153,7 +163,7 @@ fn holds_only_the_poison_record() {
 /// The observer is notified of progress, although no event was applied.
 #[test]
 fn unsubscribed_records_count_as_progress() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     harness.process([event("other", "l", 1)]).expect("taken");
     assert_eq!(harness.next_offset(), 2);
     assert_eq!(harness.waits.1.load(Ordering::Relaxed), 1);
@@ -161,7 +171,7 @@ fn unsubscribed_records_count_as_progress() {
 
 #[test]
 fn commits_past_a_dead_letter_only_after_its_acknowledgement() {
-    let harness = ConsumeHarness::new(true, 100);
+    let harness = ConsumeHarness::new().with_dead_letters();
     harness.letters.failures.store(3, Ordering::Relaxed);
     let batch = [event("bad", "k", 1), event("e-2", "k", 2), malformed("k", 3)];
     harness.process(batch).expect("taken");
@@ -179,7 +189,7 @@ fn commits_past_a_dead_letter_only_after_its_acknowledgement() {
 
 #[test]
 fn waits_for_an_unavailable_store_without_holding_records() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     // The next 50 calls find the database unavailable.
     harness.inboxes.go_away(50);
     harness.process([event("e-1", "k", 1), event("e-2", "k", 2)]).expect("taken");
@@ -191,7 +201,7 @@ fn waits_for_an_unavailable_store_without_holding_records() {
 /// An outage of a dependency that every event needs can last indefinitely.
 #[test]
 fn holds_no_record_while_every_record_fails_transiently() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     // The handler fails transiently on the next 50 batches.
     harness.inboxes.be_late(50);
     let batch = [event("e-1", "k", 1), event("e-2", "l", 2)];
@@ -203,7 +213,7 @@ fn holds_no_record_while_every_record_fails_transiently() {
 /// If one event keeps returning `Later` while others succeed, it is held and blocks only its key.
 #[test]
 fn one_postponed_event_does_not_block_others() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     harness.inboxes.bad().insert("late-1".to_owned());
     let others =
         (2..=8).map(|offset| event(&format!("e-{offset}"), &format!("k{}", offset % 4), offset));
@@ -221,7 +231,7 @@ fn one_postponed_event_does_not_block_others() {
 #[test]
 fn several_postponed_events_do_not_block_others() {
     for good in [2, 26] {
-        let harness = ConsumeHarness::new(false, 100);
+        let harness = ConsumeHarness::new();
         let late = [("late-1", "k", 1), ("late-2", "l", 2), ("late-3", "m", 3)];
         let late = late.map(|(id, key, offset)| event(id, key, offset));
         for event in &late {
@@ -245,7 +255,7 @@ fn several_postponed_events_do_not_block_others() {
 /// One contract's dependency can be unavailable while other contracts succeed.
 #[test]
 fn success_of_another_contract_causes_no_hold() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     let late = ["late-1", "late-2"].map(|id| event(id, id, if id == "late-1" { 1 } else { 2 }));
     for event in &late {
         harness.inboxes.bad().insert(event.event_id.to_string());
@@ -270,7 +280,7 @@ fn success_of_another_contract_causes_no_hold() {
 /// After a crash or during a replay, a record can arrive that precedes a held one.
 #[test]
 fn earlier_record_arriving_after_a_hold_does_not_block() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     for event in [event("bad", "k", 2), event("e-1", "k", 1)] {
         let taken = block_on(harness.consume.take(vec![event.record], &|_| ()));
         taken.expect("taken");
@@ -284,7 +294,7 @@ fn earlier_record_arriving_after_a_hold_does_not_block() {
 /// Applying a released record frees storage for the next one.
 #[test]
 fn release_frees_a_full_store() {
-    let harness = ConsumeHarness::new(false, 1);
+    let harness = ConsumeHarness::storing_at_most(1);
     harness.process([event("bad", "k", 1)]).expect("taken");
     harness.inboxes.bad().clear();
     harness.release();
@@ -296,7 +306,7 @@ fn release_frees_a_full_store() {
 /// the records again.
 #[test]
 fn released_records_wait_for_an_unavailable_dependency() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     let others = (2..=5).map(|offset| event(&format!("e-{offset}"), "k", offset));
     let records = [event("bad", "k", 1)].into_iter().chain(others);
     harness.process(records).expect("taken");
@@ -315,7 +325,7 @@ fn released_records_wait_for_an_unavailable_dependency() {
 /// partition would spin.
 #[test]
 fn blocked_records_do_not_count_as_progress() {
-    let harness = ConsumeHarness::new(false, 100);
+    let harness = ConsumeHarness::new();
     harness.inboxes.bad().insert("late-1".to_owned());
     let others = [
         event("e-2", "k", 2),

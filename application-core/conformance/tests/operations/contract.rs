@@ -48,9 +48,15 @@ pub(crate) fn adapter(version: &str) -> Adapter {
     Adapter { version: version.into(), ..Adapter::default() }
 }
 
-fn sender(subject: &str, payload: &str, stored: bool) -> Sender {
-    let stream = stored.then(|| Stream { name: "CREW".into(), duplicate_window_ms: 60_000 });
-    Sender { address: address(subject), payloads: vec![payload.into()], stream, reply: None }
+/// Sends to a JetStream stream.
+fn stored_sender(subject: &str, payload: &str) -> Sender {
+    let stream = Stream { name: "CREW".into(), duplicate_window_ms: 60_000 };
+    Sender { stream: Some(stream), ..core_sender(subject, payload) }
+}
+
+/// Sends with Core NATS, which stores nothing.
+fn core_sender(subject: &str, payload: &str) -> Sender {
+    Sender { address: address(subject), payloads: vec![payload.into()], stream: None, reply: None }
 }
 
 /// The consumer's name is the subject's last token.
@@ -95,7 +101,7 @@ pub(crate) fn inspect(mode: CompletionMode) -> Interaction {
 
     let gathers = mode != CompletionMode::None;
     Interaction {
-        request: Some(sender("crew.{peer}.ask", "ask", true)),
+        request: Some(stored_sender("crew.{peer}.ask", "ask")),
         peer_consumer: Some(PeerConsumer { stream: "CREW".into(), name: "{1}".into() }),
         results: gathers.then_some(results),
         inputs: [
@@ -188,7 +194,7 @@ pub(crate) trait Vary: Sized {
 
     /// Peers with open branches are asked to stop, and confirm it.
     fn cooperative(self) -> Interaction {
-        let (request, result) = (sender("crew.{peer}.cancel", "any", true), receiver("cancelled"));
+        let (request, result) = (stored_sender("crew.{peer}.cancel", "any"), receiver("cancelled"));
         self.with_results(|it| {
             it.cancellation = Some(Cancellation { request, result, timeout_ms: 2_500 })
         })
@@ -197,7 +203,7 @@ pub(crate) trait Vary: Sized {
     /// Uses Core NATS, and keeps no durable state.
     fn in_memory(self) -> Interaction {
         self.with_results(|it| it.receiver.consumer = None).with(|it| {
-            (it.request, it.peer_consumer) = (Some(sender("crew.{peer}.ask", "ask", false)), None);
+            (it.request, it.peer_consumer) = (Some(core_sender("crew.{peer}.ask", "ask")), None);
             (it.delivery.durable, it.audience.include_offline) = (false, false);
         })
     }
@@ -235,9 +241,9 @@ pub(crate) fn contract(inspect: Interaction) -> Contract {
         ]
         .into(),
         senders: [
-            ("sendNotice".into(), sender("sites.notice", "verdict", false)),
-            ("sendRecord".into(), sender("sites.record", "verdict", true)),
-            ("quote".into(), Sender { reply, ..sender("crew.{peer}.quote", "string", false) }),
+            ("sendNotice".into(), core_sender("sites.notice", "verdict")),
+            ("sendRecord".into(), stored_sender("sites.record", "verdict")),
+            ("quote".into(), Sender { reply, ..core_sender("crew.{peer}.quote", "string") }),
         ]
         .into(),
         workflows: ["repair".into()].into(),

@@ -147,7 +147,7 @@ fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
 
     harness.pass(500);
     if harness.published("ask").len() > asked {
-        harness.answer_request(asked, true);
+        harness.approve_request(asked);
     }
     Some(harness.show_after(ms, &id).state().to_owned())
 }

@@ -202,10 +202,21 @@ pub(crate) fn site_input() -> Value {
     json!({"crew": "north", "site": "hall 7"})
 }
 
-/// A request turned into its answer.
 pub(crate) fn answer(request: &Value, approved: bool) -> Value {
+    if approved { approval(request) } else { rejection(request) }
+}
+
+/// A request turned into an answer that approves it.
+pub(crate) fn approval(request: &Value) -> Value {
     let mut answer = request.clone();
-    answer["approved"] = approved.into();
+    answer["approved"] = true.into();
+    answer
+}
+
+/// A request turned into an answer that rejects it.
+pub(crate) fn rejection(request: &Value) -> Value {
+    let mut answer = request.clone();
+    answer["approved"] = false.into();
     answer
 }
 
@@ -341,10 +352,16 @@ impl ExecutorHarness {
         broker.messages.iter().filter(|message| message.kind() == kind).map(Message::json).collect()
     }
 
-    /// Answers the request that was published at this position.
-    pub(crate) fn answer_request(&self, request: usize, approved: bool) {
+    /// Answers the request that was published at this position with an approval.
+    pub(crate) fn approve_request(&self, request: usize) {
         let request = &self.published("ask")[request];
-        self.shared.answer_as(request["peer"].as_str().expect("a peer"), answer(request, approved));
+        self.shared.answer_as(request["peer"].as_str().expect("a peer"), approval(request));
+    }
+
+    /// Like [`Self::approve_request`], with a rejection.
+    pub(crate) fn reject_request(&self, request: usize) {
+        let request = &self.published("ask")[request];
+        self.shared.answer_as(request["peer"].as_str().expect("a peer"), rejection(request));
     }
 
     pub(crate) fn set_offline(&self, peers: &[&str]) {

@@ -4,7 +4,7 @@
 //! fence, a number that makes earlier results stale.
 
 use crate::contract::*;
-use crate::harness::{CREW, ExecutorHarness, answer, site_input, states};
+use crate::harness::{CREW, ExecutorHarness, approval, rejection, site_input, states};
 use crate::scheduler::{EPOCH_MS, Time, lock};
 use application_core::nats::adapters::Verdict;
 use application_core::nats::definition::{AudienceKind, Dispatch};
@@ -37,26 +37,107 @@ fn the_memory_store_passes_the_conformance_suite() {
 #[test]
 fn each_completion_mode_decides_in_both_deliveries() {
     let (yes, no) = (Some(true), Some(false));
-    for (mode, answers, partial, state, at_deadline) in [
-        (TWO_THIRDS, [yes, yes, None], false, "SUCCEEDED", false),
-        (TWO_THIRDS, [no, no, None], true, "FAILED", false),
-        (TWO_THIRDS, [yes, no, None], false, "FAILED", true),
-        (TWO_THIRDS, [yes, no, None], true, "PARTIAL", true),
-        (Mode::FirstSuccess, [no, yes, None], false, "SUCCEEDED", false),
-        (Mode::FirstSuccess, [None; 3], true, "FAILED", true),
-        (Mode::AllTerminal, [no, yes, no], false, "SUCCEEDED", false),
-        (Mode::AllTerminal, [yes, yes, None], false, "FAILED", true),
-        (Mode::AllSuccessful, [yes; 3], false, "SUCCEEDED", false),
-        (Mode::AllSuccessful, [no, None, None], false, "FAILED", false),
-        (Mode::None, [None; 3], false, "SUCCEEDED", false),
+    struct Case {
+        mode: Mode,
+        /// Whether each peer approves.
+        answers: [Option<bool>; 3],
+        /// Whether the rule allows a partial outcome on a timeout.
+        partial: bool,
+        state: &'static str,
+        /// Whether only the deadline decides it.
+        at_deadline: bool,
+    }
+
+    for Case { mode, answers, partial, state, at_deadline } in [
+        Case {
+            mode: TWO_THIRDS,
+            answers: [yes, yes, None],
+            partial: false,
+            state: "SUCCEEDED",
+            at_deadline: false,
+        },
+        Case {
+            mode: TWO_THIRDS,
+            answers: [no, no, None],
+            partial: true,
+            state: "FAILED",
+            at_deadline: false,
+        },
+        Case {
+            mode: TWO_THIRDS,
+            answers: [yes, no, None],
+            partial: false,
+            state: "FAILED",
+            at_deadline: true,
+        },
+        Case {
+            mode: TWO_THIRDS,
+            answers: [yes, no, None],
+            partial: true,
+            state: "PARTIAL",
+            at_deadline: true,
+        },
+        Case {
+            mode: Mode::FirstSuccess,
+            answers: [no, yes, None],
+            partial: false,
+            state: "SUCCEEDED",
+            at_deadline: false,
+        },
+        Case {
+            mode: Mode::FirstSuccess,
+            answers: [None; 3],
+            partial: true,
+            state: "FAILED",
+            at_deadline: true,
+        },
+        Case {
+            mode: Mode::AllTerminal,
+            answers: [no, yes, no],
+            partial: false,
+            state: "SUCCEEDED",
+            at_deadline: false,
+        },
+        Case {
+            mode: Mode::AllTerminal,
+            answers: [yes, yes, None],
+            partial: false,
+            state: "FAILED",
+            at_deadline: true,
+        },
+        Case {
+            mode: Mode::AllSuccessful,
+            answers: [yes; 3],
+            partial: false,
+            state: "SUCCEEDED",
+            at_deadline: false,
+        },
+        Case {
+            mode: Mode::AllSuccessful,
+            answers: [no, None, None],
+            partial: false,
+            state: "FAILED",
+            at_deadline: false,
+        },
+        Case {
+            mode: Mode::None,
+            answers: [None; 3],
+            partial: false,
+            state: "SUCCEEDED",
+            at_deadline: false,
+        },
     ] {
         for interaction in [inspect(mode), inspect(mode).in_memory()] {
             let mut harness =
                 ExecutorHarness::new(interaction.with(|it| it.rule.partial_on_timeout = partial));
             let id = harness.start("inspect", site_input());
-            answers.iter().zip(0..).for_each(|(approved, n)| {
-                approved.iter().for_each(|it| harness.answer_request(n, *it))
-            });
+            for (request, answer) in answers.into_iter().enumerate() {
+                match answer {
+                    Some(true) => harness.approve_request(request),
+                    Some(false) => harness.reject_request(request),
+                    None => {}
+                }
+            }
 
             let done = harness.wait(&id);
             assert_eq!(
@@ -82,15 +163,15 @@ fn bad_results_are_counted_and_do_not_vote() {
     let [ada, bob, _] = &harness.published("ask")[..] else { panic!("three requests") };
 
     let edited = |field: &str, value: Value| {
-        let mut answer = answer(bob, true);
+        let mut answer = approval(bob);
         answer[field] = value;
         answer
     };
 
     let shared = harness.shared.clone();
-    shared.answer_as("ada", answer(ada, true));
-    shared.answer_as("ada", answer(ada, false));
-    shared.answer_as("ada", answer(bob, true));
+    shared.answer_as("ada", approval(ada));
+    shared.answer_as("ada", rejection(ada));
+    shared.answer_as("ada", approval(bob));
     shared.answer_as("ada", edited("peer", "ada".into()));
     shared.answer_as("bob", edited("fence", 2.into()));
     shared.answer_as("bob", edited("approved", "true".into()));
@@ -113,9 +194,9 @@ fn results_stored_by_the_deadline_count_after_a_long_outage() {
     let id = harness.start("inspect", site_input());
     harness.scheduler.kill(0);
     harness.pass(DEADLINE_MS - 100);
-    (0..2).for_each(|request| harness.answer_request(request, true));
+    (0..2).for_each(|request| harness.approve_request(request));
     harness.pass(200);
-    harness.answer_request(2, true);
+    harness.approve_request(2);
     harness.pass(RECOVERY_MS / 2);
     harness.restart(0);
 
@@ -139,11 +220,11 @@ fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
     lock(&harness.shared.broker).down = false;
     assert_eq!(states(&harness.show_after(4_000, &id)), [Dispatched; 3]);
     harness.shared.store_down.store(true, Relaxed);
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     harness.pass(10_000);
     harness.shared.store_down.store(false, Relaxed);
     harness.shared.attested.store(false, Relaxed);
-    (1..3).for_each(|request| harness.answer_request(request, true));
+    (1..3).for_each(|request| harness.approve_request(request));
     assert_eq!(states(&harness.show_after(10_000, &id)), [Dispatched; 3]);
 
     harness.shared.attested.store(true, Relaxed);
@@ -164,7 +245,7 @@ fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
         .with(|it| (it.dispatch, it.audience.kind) = (Dispatch::Direct, AudienceKind::Peer));
     let mut harness = ExecutorHarness::new(direct);
     let id = harness.start("inspect", json!({"crew": "dee", "site": ""}));
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     let branches = harness.wait(&id).branches;
     assert_eq!(Vec::from_iter(branches.iter().map(|branch| &branch.peer)), ["dee"]);
     assert_eq!(harness.published("ask").len(), 1);
@@ -195,9 +276,9 @@ fn an_expired_lease_moves_the_branch_and_fences_the_old_peer() {
     let moved = harness.show_after(2 * LEASE_MS, &id).branches.remove(0);
     assert_eq!((&*moved.id, &*moved.peer, moved.attempt, moved.fence), ("ada", "cyd", 2, 2));
 
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     assert_eq!(json!(harness.show_after(100, &id).ignored), json!({"stale": 1}));
-    harness.answer_request(1, true);
+    harness.approve_request(1);
     assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
 }
 
@@ -215,11 +296,11 @@ fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
 
     harness.restart(0);
     let id = harness.start("inspect", site_input());
-    (0..2).for_each(|request| harness.answer_request(request, true));
+    (0..2).for_each(|request| harness.approve_request(request));
     assert_eq!(states(&harness.show_after(100, &id)), [Waiting, Dispatched, Dispatched]);
 
     harness.pass(400);
-    harness.answer_request(3, true);
+    harness.approve_request(3);
     let operation = harness.show_after(100, &id);
     assert_eq!(
         (states(&operation), json!(operation.ignored)),
@@ -233,7 +314,7 @@ fn renewals_do_not_grow_the_log_without_bound() {
         inspect(Mode::AllSuccessful).leased(1).with(|it| it.deadline_ms = 600_000),
     );
     let id = harness.start("inspect", site_input());
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     harness.pass(120_000);
 
     let stored = block_on(harness.store.load(&id, 0)).unwrap();
@@ -245,7 +326,7 @@ fn renewals_do_not_grow_the_log_without_bound() {
     );
 
     harness.restart(0);
-    (1..3).for_each(|request| harness.answer_request(request, true));
+    (1..3).for_each(|request| harness.approve_request(request));
     assert_eq!(harness.wait(&id).output, Some(json!({"approvals": 3})));
 }
 
@@ -253,7 +334,7 @@ fn renewals_do_not_grow_the_log_without_bound() {
 fn revocation_ends_open_branches_and_keeps_accepted_results() {
     let mut harness = ExecutorHarness::new(inspect(Mode::AllTerminal));
     let id = harness.start("inspect", site_input());
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     harness.set_crew(&["dee"], &[]);
     assert_eq!(
         states(&harness.show_after(300, &id)),
@@ -264,7 +345,7 @@ fn revocation_ends_open_branches_and_keeps_accepted_results() {
     harness.set_crew(&CREW, &["ada", "bob"]);
     assert_eq!(states(&harness.show_after(300, &id)), [Succeeded, Revoked, Dispatched]);
     harness.set_crew(&CREW, &["cyd"]);
-    (1..3).for_each(|request| harness.answer_request(request, true));
+    (1..3).for_each(|request| harness.approve_request(request));
     assert_eq!(states(&harness.wait(&id)), [Succeeded, Revoked, Revoked]);
 }
 
@@ -286,10 +367,10 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
     }
 
     let id = harness.start("inspect", with_work(&[("z", "ada"), ("y", "ada"), ("x", "bob")]));
-    (0..2).for_each(|request| harness.answer_request(request, true));
+    (0..2).for_each(|request| harness.approve_request(request));
     assert_eq!(harness.show_after(200, &id).state(), "RUNNING");
 
-    harness.answer_request(2, true);
+    harness.approve_request(2);
     let output = harness.wait(&id).output.unwrap();
     assert_eq!([0, 1, 2].map(|n| output[n]["job"]["part"].clone()), ["do x", "do y", "do z"]);
 }
@@ -329,7 +410,7 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
         inspect(Mode::FirstSuccess).cooperative().with_results(|it| it.wait_for_settled = true);
     let mut harness = ExecutorHarness::new(settling);
     let id = harness.start("inspect", site_input());
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     harness.pass(300);
 
     let mut requests = harness.published("cancel");
@@ -364,7 +445,7 @@ fn cancelling_is_final_and_starts_no_further_attempt() {
     let id = harness.start("inspect", site_input());
     assert_eq!(harness.cancel(&id).state(), "CANCELLED");
 
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     let settled = harness.show_after(SETTLEMENT_MS + 300, &id);
     assert_eq!(
         (settled.state(), states(&settled)),
@@ -389,7 +470,7 @@ fn an_operation_resumes_only_under_its_own_bundle() {
     let id = harness.start("inspect", site_input());
     let original = std::mem::replace(&mut harness.setup.contract.closure_digest, "changed".into());
     harness.restart(0);
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     assert_eq!(harness.show_after(2 * DEADLINE_MS, &id).state(), "RUNNING");
 
     let cancelled = id.clone();
@@ -424,7 +505,7 @@ fn stored_bytes_grow_linearly_with_the_audience() {
         let id = harness.start("inspect", site_input());
         for batch in harness.published("ask").chunks(50) {
             batch.iter().for_each(|ask| {
-                harness.shared.answer_as(ask["peer"].as_str().unwrap(), answer(ask, true))
+                harness.shared.answer_as(ask["peer"].as_str().unwrap(), approval(ask))
             });
             harness.pass(30);
         }
@@ -468,7 +549,7 @@ fn a_result_with_an_integer_beyond_64_bits_is_invalid_instead_of_rounded() {
     let id = harness.start("inspect", site_input());
     let reply = |harness: &ExecutorHarness, request: usize, total: &str| {
         let request = &harness.published("ask")[request];
-        let fields = answer(request, true).to_string();
+        let fields = approval(request).to_string();
         let serial = lock(&harness.shared.broker).messages.len();
         let payload = fields.replacen('{', &format!(r#"{{"serial":{serial},"total":{total},"#), 1);
         let peer = request["peer"].as_str().expect("a peer");

@@ -28,11 +28,11 @@ fn quote(key: &str) -> Invocation {
 fn a_pipeline_passes_its_output_on_across_a_restart() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS));
     let id = harness.start("notify", site_input());
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     harness.pass(100);
     harness.restart(0);
     assert_eq!(harness.start("notify", site_input()), id);
-    harness.answer_request(2, true);
+    harness.approve_request(2);
     assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED"; 2]);
     assert_eq!(harness.published("notice"), [json!({"approvals": 2, "run": id})]);
     assert_eq!(harness.published("ask").len(), 3);
@@ -43,7 +43,7 @@ fn a_partial_step_stops_the_pipeline() {
     let mut harness =
         ExecutorHarness::new(inspect(TWO_THIRDS).with(|it| it.rule.partial_on_timeout = true));
     let id = harness.start("notify", site_input());
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     let done = harness.wait(&id);
     assert_eq!(
         (done.state(), done.reason.as_deref()),
@@ -58,10 +58,10 @@ fn wait_for_settled_delays_the_next_step() {
         inspect(Mode::FirstSuccess).with_results(|it| it.wait_for_settled = true),
     );
     let id = harness.start("notify", site_input());
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     assert_eq!(steps(&harness.show_after(2_000, &id)), ["RUNNING"]);
 
-    (1..3).for_each(|request| harness.answer_request(request, true));
+    (1..3).for_each(|request| harness.approve_request(request));
     assert_eq!(harness.show_after(200, &id).state(), "SUCCEEDED");
     assert_eq!(
         harness.published("notice")[0]["approvals"],
@@ -87,7 +87,7 @@ fn a_transform_feeds_the_next_step_and_an_invalid_payload_fails_it() {
         harness.restart(0);
 
         let id = harness.start("notify", site_input());
-        harness.answer_request(0, true);
+        harness.approve_request(0);
         assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED", state]);
         assert_eq!(
             harness.published("notice").iter().filter(|it| it["approvals"] == 10).count(),
@@ -121,7 +121,7 @@ fn cancelling_a_pipeline_cancels_its_interaction() {
     let id = harness.start("notify", site_input());
     let cancelled = harness.cancel(&id);
     assert_eq!((cancelled.state(), steps(&cancelled)), ("CANCELLED", vec!["CANCELLED"]));
-    (0..3).for_each(|request| harness.answer_request(request, true));
+    (0..3).for_each(|request| harness.approve_request(request));
     assert_eq!(
         harness.show_after(5_000, cancelled.steps[0].operation.as_ref().unwrap()).state(),
         "CANCELLED"
@@ -139,7 +139,7 @@ fn an_in_memory_step_belongs_to_its_process_and_is_never_repeated() {
         if killed {
             harness.restart(0);
         }
-        harness.answer_request(0, true);
+        harness.approve_request(0);
         assert_eq!((harness.wait(&id).state(), harness.published("ask").len()), (state, 3));
     }
 }
@@ -216,7 +216,7 @@ fn a_stopping_executor_finishes_its_in_memory_step_and_leaves_the_next() {
 
     let id = harness.start("notify", site_input());
     harness.pass(2_000);
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     assert_eq!(steps(&harness.show_after(60_000, &id)), ["SUCCEEDED"]);
     assert!(harness.published("notice").is_empty());
 
@@ -237,7 +237,7 @@ fn an_executor_without_the_transform_leaves_the_step_to_another() {
 
     let id = harness.start("notify", site_input());
     harness.scheduler.kill(0);
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     assert_eq!(steps(&harness.show_after(5_000, &id)), ["SUCCEEDED"]);
 
     harness.restart(0);
@@ -269,7 +269,7 @@ fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
     transforms.insert("deadline.v1".into(), Arc::new(|context, _| Ok(json!(context.deadline_ms))));
     harness.restart(0);
     let id = harness.start("notify", site_input());
-    harness.answer_request(0, true);
+    harness.approve_request(0);
     harness.wait(&id);
 
     let sent = harness.published("quote").remove(0);

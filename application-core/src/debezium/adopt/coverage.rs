@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const TABLES: &str = "table.include.list";
 const MESSAGES: &str = "message.prefix.include.list";
+/// How many names a message lists.
+const LISTED_NAMES: usize = 5;
 
 /// A connector and the table that it is meant to read.
 pub(super) struct Reader<'a> {
@@ -215,7 +217,7 @@ fn any_of(list: &str) -> Result<String, PatternError> {
 }
 
 fn list(names: &[String]) -> String {
-    match names.split_at_checked(5) {
+    match names.split_at_checked(LISTED_NAMES) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ if names.is_empty() => "this table".to_owned(),
         _ => names.join(", "),

@@ -3,6 +3,7 @@
 //! connector's output is a remark.
 
 use super::coverage::{Reader, TABLES};
+use super::translate::Translation;
 use super::{Connector, Plan, Remark, Settings, translate};
 use crate::debezium::adopt::Replication;
 use crate::debezium::ports::connect::ConnectorConfig;
@@ -12,6 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The start of the name of every contract that a plan creates.
 pub const CONTRACT_PREFIX: &str = "adopted.";
+/// Kafka's limit for a topic's name.
+const MAX_TOPIC_BYTES: usize = 249;
+/// How much of a topic's name its destination keeps, which leaves room for a hash.
+const DESTINATION_STEM_BYTES: usize = 72;
 
 /// Plans adoptions.
 pub struct Planner<'a> {
@@ -85,24 +90,8 @@ impl Planner<'_> {
                 let config = &request.config;
 
                 let mut translation = translate(&table, Settings::new(config.clone()));
-                if let Some(source) = &translation.source {
-                    let reader =
-                        Reader { replication: self.tables, table: &table.name, source, config };
-                    let mut found = reader.gaps().await?;
-                    if config.get("connector.class").is_some() {
-                        let messages = format!("{}.message", translation.topic_prefix);
-                        found.extend(
-                            reader.extras(request.active_topics.contains(&messages)).await?,
-                        );
-                    }
-
-                    // The translation checked only the text of the table list; use the database's
-                    // answer instead.
-                    let remarks = &mut translation.remarks;
-                    remarks.retain(|remark| remark.setting != TABLES);
-                    found.retain(|new| remarks.iter().all(|old| old.setting != new.setting));
-                    remarks.extend(found);
-                }
+                self.check_source(&table.name, config, &request.active_topics, &mut translation)
+                    .await?;
 
                 let had_source = previous.as_ref().is_some_and(|plan| plan.source.is_some());
                 if had_source && translation.source.is_none() {
@@ -148,24 +137,58 @@ impl Planner<'_> {
         };
         let contracts = &mut plan.mapping.topics;
 
-        for topic in topics {
-            if !contracts.contains_key(&topic) {
-                let is_free = |name: &str| {
-                    !contracts.values().any(|contract| destination_of(contract) == name)
-                        && request.destinations.get(name).is_none_or(|other| *other == topic)
-                };
-                let contract = format!("{CONTRACT_PREFIX}{}", destination_name(&topic, is_free));
-                contracts.insert(topic, contract);
-            }
-        }
-
+        name_contracts(contracts, topics, &request.destinations);
         contracts.retain(|topic, _| !request.without_topics.contains(topic));
         if contracts.is_empty() {
             return Err(PlanError::NoTopics);
         }
 
-        let plan = Some(plan);
-        Ok(Draft { plan, remarks })
+        Ok(Draft { plan: Some(plan), remarks })
+    }
+
+    /// Adds the remarks on what the connector's slot and publication leave out or add.
+    async fn check_source(
+        &self,
+        table: &str,
+        config: &ConnectorConfig,
+        active_topics: &[String],
+        translation: &mut Translation,
+    ) -> Result<(), PlanError> {
+        let Some(source) = &translation.source else { return Ok(()) };
+
+        let reader = Reader { replication: self.tables, table, source, config };
+        let mut found = reader.gaps().await?;
+        if config.get("connector.class").is_some() {
+            let messages = format!("{}.message", translation.topic_prefix);
+            found.extend(reader.extras(active_topics.contains(&messages)).await?);
+        }
+
+        // The translation checked only the text of the table list; use the database's
+        // answer instead.
+        let remarks = &mut translation.remarks;
+        remarks.retain(|remark| remark.setting != TABLES);
+        found.retain(|new| remarks.iter().all(|old| old.setting != new.setting));
+        remarks.extend(found);
+        Ok(())
+    }
+}
+
+/// Adds a contract for each new topic to `contracts`, which is keyed by topic. `destinations` has
+/// the topics of the existing destinations, whose names it may reuse only for those topics.
+fn name_contracts(
+    contracts: &mut BTreeMap<String, String>,
+    topics: BTreeSet<String>,
+    destinations: &BTreeMap<String, String>,
+) {
+    for topic in topics {
+        if !contracts.contains_key(&topic) {
+            let is_free = |name: &str| {
+                !contracts.values().any(|contract| destination_of(contract) == name)
+                    && destinations.get(name).is_none_or(|other| *other == topic)
+            };
+            let contract = format!("{CONTRACT_PREFIX}{}", destination_name(&topic, is_free));
+            contracts.insert(topic, contract);
+        }
     }
 }
 
@@ -176,7 +199,7 @@ pub fn destination_of(contract: &str) -> &str {
 
 fn is_topic(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    (1..=249).contains(&name.len()) && name.bytes().all(allowed)
+    (1..=MAX_TOPIC_BYTES).contains(&name.len()) && name.bytes().all(allowed)
 }
 
 /// Whether a topic carries the connector's heartbeats, transaction metadata or logical decoding
@@ -193,7 +216,7 @@ fn destination_name(topic: &str, is_free: impl Fn(&str) -> bool) -> String {
     if !name.starts_with(|first: char| first.is_ascii_lowercase()) {
         name.insert_str(0, "topic-");
     }
-    name.truncate(72);
+    name.truncate(DESTINATION_STEM_BYTES);
     if is_free(&name) {
         return name;
     }

@@ -5,6 +5,7 @@
 //! Invariant: nothing that was imported is sent before the switch, and the table itself is never
 //! changed, so until then an abort leaves the poller exactly where it stopped.
 
+use super::takeover::SlotUse;
 use super::takeover::locked;
 use super::{Handover, Lock, Plan, Ports, State};
 use crate::debezium::cutover::{Context, Outcome, Procedure, Step, StepError, Ticket};
@@ -185,7 +186,7 @@ impl Procedure for PollerTakeover {
                 ),
             });
         }
-        self.ports.check(&self.handover, false, problems).await
+        self.ports.check(&self.handover, SlotUse::NotRead, problems).await
     }
 
     async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {

@@ -6,6 +6,7 @@
 
 use super::connector::{offset_at, step_error};
 use super::settings::has_reference;
+use super::takeover::SlotUse;
 use super::takeover::{OPERATOR_WAIT, locked};
 use super::{Handover, Ports, Settings, Slot, Source, Undelivered, translate};
 use crate::debezium::adopt::Replication;
@@ -59,7 +60,7 @@ impl Revert {
                 _ => {}
             }
         }
-        self.ports.check(&self.handover, false, problems).await
+        self.ports.check(&self.handover, SlotUse::NotRead, problems).await
     }
 
     /// The key of the connector's offset.

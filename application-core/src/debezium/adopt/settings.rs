@@ -47,28 +47,56 @@ const UNSUPPORTED: &str = "column. converters post.processors datatype.propagate
     topic.naming.strategy topic.delimiter field.name.adjustment.mode sanitize.field.names key.converter. value.converter. \
     header.converter.";
 
-/// Prefixes with their own verdict: whether it blocks, and the text.
-const VERDICTS: [(&str, bool, &str); 8] = [
-    (
-        "producer.override.partitioner.",
-        true,
-        "records are partitioned by the murmur2 hash of their key; if --partitioner offers the same rule, pass it with --ignore",
-    ),
-    ("producer.override.interceptor.", true, "producer interceptors are not run"),
-    ("producer.override.compression.type", false, "set kafka.compression in the profile instead"),
-    (
-        "producer.override.max.request.size",
-        false,
-        "set record-bytes on the destinations in the profile instead",
-    ),
-    ("errors.tolerance", false, "a row that cannot be published is quarantined, never skipped"),
-    ("exactly.once.support", false, "the relay delivers at least once, without Kafka transactions"),
-    ("heartbeat.", false, "no heartbeats are published, and there is no slot that needs them"),
-    (
-        "topic.creation.",
-        false,
-        "the relay creates no topics; create a new route's topic and add it with --topic",
-    ),
+/// The remark on a setting that needs its own explanation.
+struct Verdict {
+    /// Its name or, if this ends with a dot, the start of the names that it covers.
+    setting: &'static str,
+    /// Whether it prevents the adoption.
+    blocking: bool,
+    text: &'static str,
+}
+
+const VERDICTS: [Verdict; 8] = [
+    Verdict {
+        setting: "producer.override.partitioner.",
+        blocking: true,
+        text: "records are partitioned by the murmur2 hash of their key; if --partitioner offers the same rule, pass it with --ignore",
+    },
+    Verdict {
+        setting: "producer.override.interceptor.",
+        blocking: true,
+        text: "producer interceptors are not run",
+    },
+    Verdict {
+        setting: "producer.override.compression.type",
+        blocking: false,
+        text: "set kafka.compression in the profile instead",
+    },
+    Verdict {
+        setting: "producer.override.max.request.size",
+        blocking: false,
+        text: "set record-bytes on the destinations in the profile instead",
+    },
+    Verdict {
+        setting: "errors.tolerance",
+        blocking: false,
+        text: "a row that cannot be published is quarantined, never skipped",
+    },
+    Verdict {
+        setting: "exactly.once.support",
+        blocking: false,
+        text: "the relay delivers at least once, without Kafka transactions",
+    },
+    Verdict {
+        setting: "heartbeat.",
+        blocking: false,
+        text: "no heartbeats are published, and there is no slot that needs them",
+    },
+    Verdict {
+        setting: "topic.creation.",
+        blocking: false,
+        text: "the relay creates no topics; create a new route's topic and add it with --topic",
+    },
 ];
 
 impl Remark {
@@ -128,19 +156,19 @@ impl Settings {
     }
 
     pub(super) fn block(&mut self, setting: &str, text: impl Into<String>) {
-        self.remark(setting, true, text);
+        self.remark(Remark::blocking(setting, text));
     }
 
     pub(super) fn note(&mut self, setting: &str, text: impl Into<String>) {
-        self.remark(setting, false, text);
+        self.remark(Remark { setting: setting.to_owned(), blocking: false, text: text.into() });
     }
 
-    fn remark(&mut self, setting: &str, blocking: bool, text: impl Into<String>) {
+    fn remark(&mut self, remark: Remark) {
         // Any other verdict would be about the placeholder's text.
-        if self.remarks.contains(&Remark::unresolved(setting)) {
+        if self.remarks.contains(&Remark::unresolved(&remark.setting)) {
             return;
         }
-        self.remarks.push(Remark { setting: setting.to_owned(), blocking, text: text.into() });
+        self.remarks.push(remark);
     }
 
     /// All remarks, including one for each unread property that may matter. A connector runs in
@@ -148,8 +176,9 @@ impl Settings {
     pub(super) fn finish(mut self, is_connector: bool) -> Vec<Remark> {
         for key in std::mem::take(&mut self.unread).into_keys() {
             let covers = |name: &str| key == name || name.ends_with('.') && key.starts_with(name);
-            match VERDICTS.iter().find(|(name, ..)| covers(name)) {
-                Some((_, blocking, text)) => self.remark(&key, *blocking, *text),
+            match VERDICTS.iter().find(|verdict| covers(verdict.setting)) {
+                Some(verdict) if verdict.blocking => self.block(&key, verdict.text),
+                Some(verdict) => self.note(&key, verdict.text),
                 None if HARMLESS.split(' ').any(covers) => {}
                 None if is_connector && !UNSUPPORTED.split(' ').any(covers) => {
                     self.note(&key, "Debezium 3.6 ignores this setting, and so does the plan");

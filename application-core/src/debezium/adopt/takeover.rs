@@ -60,6 +60,13 @@ pub struct Takeover {
     pub handover: Handover,
 }
 
+/// Whether the remaining steps read the connector's replication slot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SlotUse {
+    Read,
+    NotRead,
+}
+
 impl Handover {
     fn default_deadline() -> Duration {
         Duration::from_secs(60)
@@ -109,9 +116,10 @@ impl Ports {
     pub(super) async fn check(
         &self,
         handover: &Handover,
-        reads_slot: bool,
+        slot: SlotUse,
         mut problems: Vec<String>,
     ) -> Result<(), StepError> {
+        let reads_slot = slot == SlotUse::Read;
         problems.extend(self.capture.obstacles(&handover.plan, reads_slot).await?);
         if handover.plan.source.is_some() && !self.slots.check_privilege().await? {
             let text = "the database user needs the REPLICATION attribute, to read and change the connector's slot";
@@ -384,7 +392,8 @@ impl Procedure for Takeover {
                 ));
             }
         }
-        self.ports.check(&self.handover, plan.source.is_some(), problems).await
+        let slot = if plan.source.is_some() { SlotUse::Read } else { SlotUse::NotRead };
+        self.ports.check(&self.handover, slot, problems).await
     }
 
     async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
@@ -402,7 +411,7 @@ impl Procedure for Takeover {
                 Ok(locked(capture.install(plan, cx.ticket()).await?, &plan.table))
             }
             ("catch-up", _) => {
-                self.ports.check(&self.handover, false, Vec::new()).await?;
+                self.ports.check(&self.handover, SlotUse::NotRead, Vec::new()).await?;
                 if let waiting @ Outcome::Waiting(_) = self.await_relay().await? {
                     return Ok(waiting);
                 }

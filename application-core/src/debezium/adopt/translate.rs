@@ -10,6 +10,15 @@ use super::{Field, Header, Kind, Mapping, Remark, Route, Settings, Source, Table
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+/// A column that the record's value has beside the payload.
+struct ValueField {
+    /// Its name in the value.
+    name: String,
+    field: Field,
+    /// The members of its Kafka Connect schema.
+    schema: String,
+}
+
 /// The result of a translation. The mapping is usable only if no remark is blocking.
 #[derive(Debug)]
 pub struct Translation {
@@ -329,11 +338,8 @@ impl Translator<'_> {
         Some(field)
     }
 
-    /// The additional headers, and the additional fields of the value with their names and schemas.
-    fn additional_fields(
-        &mut self,
-        converter: Converter,
-    ) -> (Vec<Header>, Vec<(String, Field, String)>) {
+    /// The additional headers, and the additional fields of the value.
+    fn additional_fields(&mut self, converter: Converter) -> (Vec<Header>, Vec<ValueField>) {
         const SETTING: &str = "table.fields.additional.placement";
         let ignore_missing = self.take_is("table.field.additional.missing", "ignore")
             | self.take_is("table.fields.additional.error.on.missing", "false");
@@ -356,7 +362,7 @@ impl Translator<'_> {
                 "header" => {
                     headers.push(Header { name, field: self.convert((field, schema), converter) })
                 }
-                "envelope" => envelope.push((name, field, schema)),
+                "envelope" => envelope.push(ValueField { name, field, schema }),
                 _ => self.block(
                     SETTING,
                     format!("column {column} must be placed in `header` or `envelope`"),
@@ -407,7 +413,7 @@ impl Translator<'_> {
             topics: BTreeMap::new(),
             headers,
             timestamp: self.timestamp(),
-            envelope: envelope.into_iter().map(|(_, field, _)| field).collect(),
+            envelope: envelope.into_iter().map(|added| added.field).collect(),
             encoding,
             view: None,
         };
@@ -418,7 +424,7 @@ impl Translator<'_> {
     fn value(
         &mut self,
         is_connector: bool,
-        envelope: &[(String, Field, String)],
+        envelope: &[ValueField],
         topic_prefix: &str,
     ) -> (Field, Option<Value>) {
         const SETTING: &str = "table.field.event.payload";
@@ -455,7 +461,7 @@ impl Translator<'_> {
             self.block(SETTING, format!("column {name} must be text or JSON"));
         }
 
-        for (_, field, _) in envelope {
+        for ValueField { field, .. } in envelope {
             self.check_date(field, converter);
         }
 
@@ -471,7 +477,10 @@ impl Translator<'_> {
         set("tombstone", tombstone, json!(true));
         set("expand", expand, json!({ "name": name, "nulls": nulls, "emptyArrays": empty_arrays }));
 
-        let field = |(name, field, schema): &(String, Field, String)| json!({ "name": name, "string": field.kind.is_string(), "schema": schemas.then_some(schema) });
+        let field = |ValueField { name, field, schema }: &ValueField| {
+            let schema = schemas.then_some(schema);
+            json!({ "name": name, "string": field.kind.is_string(), "schema": schema })
+        };
         let fields: Vec<_> = envelope.iter().map(field).collect();
         let namespace = format!("{topic_prefix}.{}", self.table.debezium_name);
         set("envelope", !envelope.is_empty(), json!({ "namespace": namespace, "fields": fields }));

@@ -22,6 +22,7 @@ use crate::audit::ActionContext;
 use crate::debezium::ports::cdc::{CdcStore, Connector, Policy};
 use crate::debezium::ports::connect::{ConnectError, ConnectorConfig, KafkaConnect};
 use crate::history::ports::topic_reader::{TopicReadError, TopicReader};
+use crate::history::reconcile::CompareFrom;
 use crate::history::reconcile::{Comparison, Reconcile, ReconcileError, Resent};
 use crate::store::StoreError;
 use domain_core::cdc::{ConnectorRole, GapCause, Lsn};
@@ -138,13 +139,13 @@ impl Cdc {
         let still_overdue = |now: &Connector| {
             before.gap.is_none() && before.overdue.is_some() && now.overdue == before.overdue
         };
-        reconcile.compare(false).await?;
+        reconcile.compare(CompareFrom::LastComparison).await?;
 
         let mut after = self.connector(role).await?;
         if still_overdue(&after) {
             // A record can reach the topic before its transaction is visible, as under synchronous
             // replication. An earlier pass then skipped it.
-            reconcile.compare(true).await?;
+            reconcile.compare(CompareFrom::OldestMissing).await?;
             after = self.connector(role).await?;
             if still_overdue(&after) {
                 self.store.report_gap(&after, GapCause::EventsMissing).await?;

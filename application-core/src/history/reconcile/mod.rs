@@ -93,12 +93,22 @@ pub(crate) struct Reconcile<'a> {
     pub expected: &'a dyn ExpectedEvents,
 }
 
+/// Where a comparison starts to read a topic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CompareFrom {
+    /// Where the previous comparison stopped.
+    LastComparison,
+    /// Before the oldest event that has not been found.
+    OldestMissing,
+}
+
 impl Reconcile<'_> {
-    /// Reads each topic to its current end. See [`ExpectedEvents::topics`] for `rewind`.
+    /// Reads each topic to its current end.
     ///
     /// # Errors
     /// The first [`ReconcileError`], after all topics were tried.
-    pub(crate) async fn compare(&self, rewind: bool) -> Result<(), ReconcileError> {
+    pub(crate) async fn compare(&self, from: CompareFrom) -> Result<(), ReconcileError> {
+        let rewind = from == CompareFrom::OldestMissing;
         let mut result = Ok(());
         for (topic, offsets) in self.expected.topics(rewind).await? {
             result = result.and(self.compare_topic(&topic, offsets).await);
@@ -112,7 +122,7 @@ impl Reconcile<'_> {
     /// # Errors
     /// [`ReconcileError`]. Nothing is resent unless the comparison was complete.
     pub(crate) async fn repair(&self, context: &ActionContext) -> Result<Resent, ReconcileError> {
-        self.compare(true).await?;
+        self.compare(CompareFrom::OldestMissing).await?;
         let mut total = Resent::default();
         while !total.finished {
             let batch = self.expected.resend_missing(context).await?;

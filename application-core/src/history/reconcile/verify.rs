@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const ATTEMPTS: u32 = 3;
 pub(super) const ENVELOPE_START: &str = r#"{"envelopeVersion":1,"eventId":""#;
 const STRUCTURED_START: &str = r#"{"specversion":"1.0","id":""#;
+/// How many quotation marks of a record's value are passed in search of its destination.
+const SEARCHED_QUOTES: usize = 40;
 
 /// Called after each page, because a verification can take hours.
 type Heartbeat<'a> = &'a (dyn Fn() + Sync);
@@ -117,22 +119,7 @@ impl Verifier {
         heartbeat: Heartbeat<'_>,
     ) -> Result<bool, ReconcileError> {
         let before = self.describe(topic).await?;
-        while let Some(page) = run.next_delivered().await? {
-            heartbeat();
-            if page
-                .iter()
-                .filter_map(|event| event.format.as_ref())
-                .any(|format| format.lacks_pin())
-            {
-                let what = "a delivered event has no pinned schema id; run `countersign contracts publish`".to_owned();
-                return Err(StoreError::Refused { what, unready: false }.into());
-            }
-
-            let expected =
-                |delivered: &DeliveredEvent| (delivered.event.position, expected_digest(delivered));
-            run.expect(&page.iter().map(expected).collect::<Vec<_>>()).await?;
-        }
-
+        expect_delivered(run, heartbeat).await?;
         run.locate().await?;
         let mut first_timestamps = BTreeMap::new();
         let rules = run.cleanup_rules(None, &[]).await?;
@@ -279,6 +266,27 @@ pub(super) fn observed(record: &TopicRecord) -> ObservedRecord {
     }
 }
 
+/// Saves the digest of the record that each delivered event should have in the topic.
+async fn expect_delivered(
+    run: &mut dyn VerificationRun,
+    heartbeat: Heartbeat<'_>,
+) -> Result<(), ReconcileError> {
+    while let Some(page) = run.next_delivered().await? {
+        heartbeat();
+        if page.iter().filter_map(|event| event.format.as_ref()).any(|format| format.lacks_pin()) {
+            let what =
+                "a delivered event has no pinned schema id; run `countersign contracts publish`"
+                    .to_owned();
+            return Err(StoreError::Refused { what, unready: false }.into());
+        }
+
+        let expected =
+            |delivered: &DeliveredEvent| (delivered.event.position, expected_digest(delivered));
+        run.expect(&page.iter().map(expected).collect::<Vec<_>>()).await?;
+    }
+    Ok(())
+}
+
 /// Identifies a record that an outbox published by the destination in it.
 /// Every format but `record` names one.
 pub(super) fn outbox_record(
@@ -287,7 +295,7 @@ pub(super) fn outbox_record(
     // Both documents have the destination among their first members, ahead of any free text.
     let member = |start: &str, name: &str| {
         let rest = record.value.as_deref()?.strip_prefix(start.as_bytes())?;
-        let mut parts = rest.split(|byte| *byte == b'"').take(40);
+        let mut parts = rest.split(|byte| *byte == b'"').take(SEARCHED_QUOTES);
         parts.find(|part| *part == name.as_bytes())?;
         std::str::from_utf8(parts.nth(1)?).ok()
     };

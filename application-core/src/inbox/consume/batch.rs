@@ -17,8 +17,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The first and the longest backoff while a store or topic is unavailable.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The first delay while a store or topic is unavailable.
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
 /// Attempts to dead-letter a record before it is held instead.
 const DEAD_LETTER_TRIES: u32 = 5;
 
@@ -350,8 +351,8 @@ impl Consume {
 
     pub(super) async fn wait(&self, partition: i32, reason: &str, waited: &mut u32) {
         self.observer.observe(Observation::Waits(partition, reason));
-        let wait = BACKOFF.0.saturating_mul(2_u32.saturating_pow(*waited));
+        let wait = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(*waited));
         *waited += 1;
-        self.timer.sleep(wait.min(BACKOFF.1)).await;
+        self.timer.sleep(wait.min(LONGEST_BACKOFF)).await;
     }
 }

@@ -85,7 +85,7 @@ pub(super) async fn select<T: BulkTransaction>(
         // A concurrent request has used this id.
         // The idempotency check that follows reports a duplicate or a conflict.
         None => Ok(None),
-        Some([0, ..]) => Err(Refusal::NoEvent),
+        Some(counts) if counts.matched == 0 => Err(Refusal::NoEvent),
         Some(counts) => Ok(Some(selection.outcome(id, counts))),
     })
 }

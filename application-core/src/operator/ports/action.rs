@@ -141,7 +141,7 @@ impl OperatorAction {
         Cow::Borrowed(match self {
             Self::Dispose(DispositionRequest { event_id, .. })
             | Self::LegalHold { event_id, .. } => event_id.as_str(),
-            Self::Pause { pause, .. } => pause.parts().1,
+            Self::Pause { pause, .. } => pause.name(),
             Self::Rebind { destination } => destination.as_str(),
             Self::Bulk { bulk, .. } => bulk.as_str(),
             Self::Replay(request) => request.consumer.as_str(),
@@ -162,7 +162,7 @@ impl OperatorAction {
                 "compensatingEventId": request.compensating(),
             }),
             Self::Pause { pause, .. } => {
-                json!({ "kind": pause.parts().0, "name": pause.parts().1 })
+                json!({ "kind": pause.kind(), "name": pause.name() })
             }
             Self::Admission { frozen, .. } => json!({ "frozen": frozen }),
             Self::Epoch { expected, authority, .. } => {
@@ -241,12 +241,21 @@ impl ActionContext {
 }
 
 impl PauseTarget {
-    /// Its kind and name, as stored and displayed.
-    pub fn parts(&self) -> (&'static str, &str) {
+    /// Its kind, as stored and displayed.
+    pub fn kind(&self) -> &'static str {
         match self {
-            Self::Everything => ("EVERYTHING", ""),
-            Self::Destination(destination) => ("DESTINATION", destination.as_str()),
-            Self::Aggregate(key) => ("SCOPE", key.as_str()),
+            Self::Everything => "EVERYTHING",
+            Self::Destination(_) => "DESTINATION",
+            Self::Aggregate(_) => "SCOPE",
+        }
+    }
+
+    /// The destination or the ordering key; empty for the whole outbox.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Everything => "",
+            Self::Destination(destination) => destination.as_str(),
+            Self::Aggregate(key) => key.as_str(),
         }
     }
 

@@ -55,6 +55,26 @@ pub struct DeliveryStatus {
     pub state: State,
 }
 
+/// The size of a bulk action when it is previewed.
+#[derive(Debug, Clone, Copy)]
+pub struct PreviewCounts {
+    /// The matching events.
+    pub matched: u64,
+    /// Their aggregates.
+    pub aggregates: u64,
+    /// The events parked behind them.
+    pub parked: u64,
+}
+
+impl PreviewCounts {
+    /// Adds the counts to an action's JSON outcome, under their stored names.
+    pub fn add_to(self, outcome: &mut Value) {
+        outcome["matched"] = self.matched.into();
+        outcome["scopes"] = self.aggregates.into();
+        outcome["waiting"] = self.parked.into();
+    }
+}
+
 impl Selection {
     /// Whether unverified events may be selected. Another publisher has usually sent them, so a
     /// bulk requeue includes them only when it names their state.
@@ -62,14 +82,11 @@ impl Selection {
         self.filter.state.is_some() || self.disposition == Disposition::AcceptLegacy
     }
 
-    /// The preview: the numbers of matching events, of their aggregates, and of events parked
-    /// behind them.
-    pub fn outcome(&self, id: &CommandId, [matched, aggregates, waiting]: [i64; 3]) -> Value {
+    /// The preview, as the API returns it.
+    pub fn outcome(&self, id: &CommandId, counts: PreviewCounts) -> Value {
         let mut outcome = self.facts();
         outcome["bulkId"] = id.as_str().into();
-        outcome["matched"] = matched.into();
-        outcome["scopes"] = aggregates.into();
-        outcome["waiting"] = waiting.into();
+        counts.add_to(&mut outcome);
         outcome
     }
 

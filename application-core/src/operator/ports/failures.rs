@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 const MAX_FIELDS: usize = 10;
+/// A longer name of a field, or one with more digits, may be data such as an id.
+const MAX_NAME_BYTES: usize = 64;
+const MAX_NAME_DIGITS: usize = 6;
 
 /// A contract of which a large share of events has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,7 +133,7 @@ impl<'r> Violation<'r> {
 fn is_identifier(name: &str) -> bool {
     let legal = |character: char| character.is_alphanumeric() || "_-$".contains(character);
     let digits = name.bytes().filter(u8::is_ascii_digit).count();
-    name.len() <= 64 && digits <= 6 && name.chars().all(legal)
+    name.len() <= MAX_NAME_BYTES && digits <= MAX_NAME_DIGITS && name.chars().all(legal)
 }
 
 #[cfg(test)]

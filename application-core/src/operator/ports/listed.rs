@@ -24,10 +24,21 @@ pub struct ListedSelection {
 /// The items of a [`ListedSelection`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ListedItems {
-    /// Failed events, each with its delivery generation and row version.
-    Events(Vec<(EventId, i64, i64)>),
+    /// Failed events.
+    Events(Vec<ListedEvent>),
     /// Held records, each with its row version.
     HeldRecords(Vec<(HeldRecord, i64)>),
+}
+
+/// An event, in the version that the operator saw.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListedEvent {
+    /// Its id.
+    pub id: EventId,
+    /// Its delivery generation, which a requeue raises.
+    pub generation: i64,
+    /// The version of its delivery state.
+    pub row_version: i64,
 }
 
 impl ListedSelection {
@@ -39,7 +50,7 @@ impl ListedSelection {
         match &self.items {
             ListedItems::Events(events) => events
                 .iter()
-                .map(|(id, generation, version)| format!("{id}@{generation}.{version}"))
+                .map(|event| format!("{}@{}.{}", event.id, event.generation, event.row_version))
                 .collect(),
             ListedItems::HeldRecords(records) => {
                 records.iter().map(|(record, version)| format!("{record}@{version}")).collect()

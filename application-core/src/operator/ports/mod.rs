@@ -27,13 +27,15 @@ pub use action::{ActionOutcome, OperatorAction, PauseTarget};
 pub use audit_search::{AuditCriteria, PageRequest};
 pub use command_store::{CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported};
 pub use cutover::{Cutover, PlannedStep};
-pub use disposition::{DeliveryStatus, DispositionRequest, FUTILE_REQUEUE, Selection};
+pub use disposition::{
+    DeliveryStatus, DispositionRequest, FUTILE_REQUEUE, PreviewCounts, Selection,
+};
 pub use filter::Filter;
 pub use hold::{HeldRecord, Hold, ResumeRequest};
 pub use refusal::Refusal;
 pub use store::RetentionStep;
 pub use store::{OperatorStore, Retention};
-pub use subscriptions::{DeliveryHistory, LatestReceipt};
+pub use subscriptions::{DeliveryCounts, DeliveryHistory, LatestReceipt};
 pub use subscriptions::{
     HoldSelection, PendingRetry, RetryDetails, SubscriptionAction, SubscriptionAdmin,
     SubscriptionStatus,

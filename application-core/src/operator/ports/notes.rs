@@ -13,7 +13,17 @@ pub struct EventNotes {
     pub correlation_id: Option<String>,
     /// Whether its last batch went to a log in the database, whatever the profile's broker is.
     pub in_log: bool,
-    /// Its latest 50 failures, oldest first, each with its time and the state that the event
-    /// entered.
-    pub failures: Vec<(DatabaseInstant, State, Failure)>,
+    /// Its latest 50 failures, oldest first.
+    pub failures: Vec<PastFailure>,
+}
+
+/// One failure in an event's history.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PastFailure {
+    /// When it was recorded.
+    pub at: DatabaseInstant,
+    /// The state that the event entered.
+    pub state: State,
+    /// Its cause.
+    pub failure: Failure,
 }

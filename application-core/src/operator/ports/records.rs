@@ -4,8 +4,14 @@ use super::{HeldRecord, PendingRetry};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// A position in a list. Its meaning is the store's, and the default is the start.
-pub type RecordCursor = (i64, i64);
+/// A position in a list, which is ordered by these fields. The default is the start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RecordCursor {
+    /// The time by which the store orders records, or 0 if it uses none.
+    pub since: i64,
+    /// The store's number of the record.
+    pub serial: i64,
+}
 
 /// Selects a page of records, oldest first. An absent filter matches every record.
 #[derive(Debug, Clone, Default)]

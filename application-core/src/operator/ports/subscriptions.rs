@@ -17,8 +17,17 @@ use domain_core::topic::TopicIdentity;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Applied events and failed attempts in each of the last 60 minutes, oldest first.
-pub type DeliveryHistory = [(u64, u64); 60];
+/// A subscription's last 60 minutes, oldest first.
+pub type DeliveryHistory = [DeliveryCounts; 60];
+
+/// The deliveries of one minute.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DeliveryCounts {
+    /// Applied events.
+    pub applied: u64,
+    /// Failed attempts.
+    pub failed: u64,
+}
 
 /// An operator action on subscriptions whose request has a structured filter.
 #[derive(Debug, Clone, PartialEq, Eq)]

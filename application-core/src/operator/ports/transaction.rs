@@ -5,6 +5,7 @@
 //! takes the locks that it needs, in the store's lock order, and holds them until the transaction
 //! ends.
 
+use super::PreviewCounts;
 use super::{
     ActionContext, DeliveryStatus, DispositionRequest, EventDetails, PauseTarget, Receipt, Refusal,
     ResumeRequest, Selection,
@@ -165,7 +166,7 @@ pub trait BulkTransaction: CommandTransaction {
         &mut self,
         id: &CommandId,
         selection: &Selection,
-    ) -> Result<Option<[i64; 3]>, Self::Error>;
+    ) -> Result<Option<PreviewCounts>, Self::Error>;
 
     /// Locks and reads a bulk action.
     async fn lock_bulk(&mut self, id: &CommandId) -> Result<Option<StoredBulk>, Self::Error>;

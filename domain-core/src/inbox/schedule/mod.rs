@@ -28,8 +28,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use task::{Class, KeyId};
 
-/// Records and bytes that a partition buffers from each [`Origin`]. One read may exceed the bytes.
-const BUFFER: (usize, usize) = (1_024, 8 << 20);
+/// How many records a partition buffers from each [`Origin`].
+const BUFFER_RECORDS: usize = 1_024;
+/// How many bytes it buffers from each. One read may exceed this.
+const BUFFER_BYTES: usize = 8 << 20;
 /// The longest pause that a receiver can ask for.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3_600);
 /// The delay after a failure that does not count, and between attempts to store a record while
@@ -37,6 +39,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(3_600);
 const SHORT_DELAY: Duration = Duration::from_secs(1);
 /// Unused rate limit that may be made up for, because timers fire late.
 const RATE_SLACK: Duration = Duration::from_millis(10);
+/// How much a retry's delay is lengthened at random.
+const MAX_JITTER_PER_MILLE: u32 = 200;
 
 /// The state of one subscription in one process.
 #[derive(Debug)]
@@ -162,7 +166,7 @@ impl<T> Scheduler<T> {
         let partition = &self.partitions[&assignment];
         let (records, bytes) = partition.buffered[origin as usize];
         let paused = origin == Origin::Fetched && !partition.overflow.is_empty();
-        if paused || bytes >= BUFFER.1 { 0 } else { BUFFER.0.saturating_sub(records) }
+        if paused || bytes >= BUFFER_BYTES { 0 } else { BUFFER_RECORDS.saturating_sub(records) }
     }
 
     /// Whether a request slot is idle while the partition's full buffer may hide other keys.
@@ -349,7 +353,7 @@ impl<T> Scheduler<T> {
         }
 
         let retry = delay.map(|delay| {
-            let jittered = delay + delay / 1_000 * (self.draw() % 200);
+            let jittered = delay + delay / 1_000 * (self.draw() % MAX_JITTER_PER_MILLE);
             Retry { attempts, delay: jittered.max(self.paused_until.saturating_sub(now)) }
         });
         Verdict { retry, outage }

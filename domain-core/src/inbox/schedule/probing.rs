@@ -5,7 +5,7 @@
 
 use super::breaker::Probes;
 use super::task::Class;
-use super::{BUFFER, FailureKind, Origin, Partition, Scheduler, Task};
+use super::{BUFFER_BYTES, BUFFER_RECORDS, FailureKind, Origin, Partition, Scheduler, Task};
 use std::time::Duration;
 
 /// The shortest time that requests may hang before another probe starts beside them.
@@ -52,7 +52,9 @@ impl<T> Scheduler<T> {
         let crowded = |partition: &Partition| {
             let (records, bytes) = partition.buffered[Origin::Fetched as usize];
             partition.overflow.is_empty()
-                && (partition.is_crowded || records > BUFFER.0 / 2 || bytes > BUFFER.1 / 2)
+                && (partition.is_crowded
+                    || records > BUFFER_RECORDS / 2
+                    || bytes > BUFFER_BYTES / 2)
         };
         self.breaker.probes(class).filter(|_| {
             class == Class::Retry

@@ -44,6 +44,13 @@ pub struct Actor {
     findings: Vec<String>,
 }
 
+/// Whether a rollback undoes all that a handler has done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effects {
+    Transactional,
+    External,
+}
+
 struct Handler {
     name: String,
     check: InputCheck,
@@ -104,7 +111,7 @@ impl Actor {
             + Sync
             + 'static,
     {
-        self.add::<I>(name, false, UserStep::borrowing(handler, Effect::Completed))
+        self.add::<I>(name, Effects::Transactional, UserStep::borrowing(handler, Effect::Completed))
     }
 
     /// Handles a command with effects outside the transaction, such as a payment. After a crash, a
@@ -123,7 +130,7 @@ impl Actor {
             + Sync
             + 'static,
     {
-        self.add::<I>(name, true, UserStep::borrowing(handler, Effect::Completed))
+        self.add::<I>(name, Effects::External, UserStep::borrowing(handler, Effect::Completed))
     }
 
     /// Establishes the effect of an interrupted [external](Self::handle_external) command, before
@@ -158,7 +165,7 @@ impl Actor {
         F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<(Transaction, O), Error>> + Send + 'static,
     {
-        self.add::<I>(name, false, completing(handler))
+        self.add::<I>(name, Effects::Transactional, completing(handler))
     }
 
     /// Like [`handle_external`](Self::handle_external), for the handlers of [`on`](Self::on).
@@ -170,7 +177,7 @@ impl Actor {
         F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<(Transaction, O), Error>> + Send + 'static,
     {
-        self.add::<I>(name, true, completing(handler))
+        self.add::<I>(name, Effects::External, completing(handler))
     }
 
     /// Decides who may use a session. It is called for every request and for every poll of a
@@ -208,11 +215,11 @@ impl Actor {
         self
     }
 
-    fn add<I: DeserializeOwned>(mut self, name: &str, external: bool, step: UserStep) -> Self {
+    fn add<I: DeserializeOwned>(mut self, name: &str, effects: Effects, step: UserStep) -> Self {
         self.commands.push(Handler {
             name: name.to_owned(),
             check: |input| parse::<I>(input).map(drop),
-            external,
+            external: effects == Effects::External,
             step,
         });
         self

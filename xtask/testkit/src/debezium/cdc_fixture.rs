@@ -10,7 +10,7 @@ use application_core::debezium::ports::connect::{
 };
 use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl CdcOutbox {
         );
         execute(&app, &users).await.unwrap();
 
-        let store = PostgresStore::at(&user_url(&app, "operator"), false, 2).unwrap();
+        let store = PostgresStore::at(&user_url(&app, "operator"), TlsPolicy::Optional, 2).unwrap();
         let cdc = Cdc {
             store: Arc::new(store),
             connect: Arc::new(connect.client.clone()),
@@ -215,8 +215,18 @@ impl CdcOutbox {
         serde_json::from_str(text.lines().next().unwrap()).expect(&text)
     }
 
-    /// Waits until `serve` has this readiness and finding.
-    pub async fn health(&self, ready: bool, code: Option<&str>) {
+    /// Waits until `serve` is ready.
+    pub async fn wait_until_ready(&self) {
+        self.wait_for_health(None).await;
+    }
+
+    /// Waits until `serve` is unready, with a finding that contains `text`.
+    pub async fn wait_until_unready(&self, text: &str) {
+        self.wait_for_health(Some(text)).await;
+    }
+
+    async fn wait_for_health(&self, code: Option<&str>) {
+        let ready = code.is_none();
         within(Duration::from_mins(2), &format!("ready is {ready} with {code:?}"), async || {
             let report = self.app.described().pop()?;
             let found = code.is_none_or(|code| report["reasons"].to_string().contains(code));

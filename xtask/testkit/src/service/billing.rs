@@ -83,9 +83,13 @@ impl Billing {
         status
     }
 
-    /// Withholds the responses, or sends them.
-    pub fn stall(&self, stalled: bool) {
-        self.1.send_replace(stalled);
+    pub fn withhold_responses(&self) {
+        self.1.send_replace(true);
+    }
+
+    /// Sends the withheld responses, and later ones at once.
+    pub fn release_responses(&self) {
+        self.1.send_replace(false);
     }
 
     pub fn respond(&self, mut status: impl FnMut(&Value) -> u16 + Send + 'static) {

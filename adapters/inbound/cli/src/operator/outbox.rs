@@ -61,6 +61,13 @@ pub struct Pause {
     why: Justification,
 }
 
+/// Whether a command begins a pause or a freeze, or ends it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Switch {
+    On,
+    Off,
+}
+
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct PauseTarget {
@@ -85,12 +92,12 @@ impl Outbox {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
             Self::Status => status(session).await,
-            Self::Pause(pause) => pause.run(session, true).await,
-            Self::Unpause(pause) => pause.run(session, false).await,
+            Self::Pause(pause) => pause.run(session, Switch::On).await,
+            Self::Unpause(pause) => pause.run(session, Switch::Off).await,
             Self::Verify(verify) => verify.run(session).await,
             Self::Rebind { destination, why } => rebind(session, &destination, &why).await,
-            Self::Freeze(wait) => set_frozen(session, wait, true).await,
-            Self::Unfreeze(wait) => set_frozen(session, wait, false).await,
+            Self::Freeze(wait) => set_frozen(session, wait, Switch::On).await,
+            Self::Unfreeze(wait) => set_frozen(session, wait, Switch::Off).await,
             Self::Epoch { expected, authority, wait } => {
                 start_epoch(session, expected, authority, wait).await
             }
@@ -112,12 +119,12 @@ async fn status(session: &Session) -> anyhow::Result<Exit> {
 }
 
 impl Pause {
-    async fn run(self, session: &Session, paused: bool) -> anyhow::Result<Exit> {
+    async fn run(self, session: &Session, pause: Switch) -> anyhow::Result<Exit> {
         let (kind, name) = match self.target.destination {
             Some(name) => ("DESTINATION", name),
             None => ("EVERYTHING", String::new()),
         };
-        set_paused(session, kind, name, paused, &self.why).await
+        set_paused(session, kind, name, pause == Switch::On, &self.why).await
     }
 }
 
@@ -166,7 +173,8 @@ async fn rebind(session: &Session, destination: &str, why: &Justification) -> an
     Ok(Exit::Done)
 }
 
-async fn set_frozen(session: &Session, wait: Wait, frozen: bool) -> anyhow::Result<Exit> {
+async fn set_frozen(session: &Session, wait: Wait, freeze: Switch) -> anyhow::Result<Exit> {
+    let frozen = freeze == Switch::On;
     let Wait { seconds, why } = wait;
     let request = FreezeRequest { frozen, wait_seconds: seconds, ..why.request() };
     let message = if frozen {

@@ -5,7 +5,7 @@ use crate::operator::suggestion::aimed;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 
 pub(super) fn status(status: &DeploymentStatus) -> String {
-    let at = status.at.get(..19).unwrap_or(&status.at).replace('T', " ");
+    let at = status.at.get(.."YYYY-MM-DDThh:mm:ss".len()).unwrap_or(&status.at).replace('T', " ");
     let mut parts = vec![match status.problems.len() {
         0 => format!("Healthy at {at} UTC."),
         count => format!("{} at {at} UTC.", plural(count as u64, "problem")),

@@ -10,7 +10,7 @@ use super::context::{Forwarded, Params};
 use super::page::{self, ErrorPage};
 use super::{banner, cookies};
 use crate::guard::{BODY_BYTES, Guard, SITE, is_same_origin, read_body};
-use crate::identity::{Reason, Sso};
+use crate::identity::{Reason, Roles, Sso};
 use application_core::operator::Principal;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -116,7 +116,7 @@ async fn wanted(request: Request) -> String {
 pub(crate) async fn signed_in_user(guard: &Guard, headers: &HeaderMap) -> Option<Principal> {
     let forwarded = guard.forwarded(headers).map(str::to_owned);
     let token = forwarded.or_else(|| cookies::token(headers))?;
-    let who = guard.verify(&token, false).await.ok();
+    let who = guard.verify(&token, Roles::Optional).await.ok();
     who.inspect(|_| banner::reveal_database())
 }
 

@@ -16,6 +16,8 @@ use url::form_urlencoded::{byte_serialize, parse};
 pub(crate) const MAX_BYTES: usize = 600;
 
 const COOKIE: &str = "confirmation";
+/// How long a message waits for the browser to follow the redirect.
+const COOKIE_SECONDS: u32 = 30;
 
 tokio::task_local! {
     static MESSAGE: Option<String>;
@@ -24,7 +26,7 @@ tokio::task_local! {
 /// Redirects to a page, which shows `message` once.
 pub(crate) fn redirect(to: &str, message: &str) -> Response {
     let encoded: String = byte_serialize(message.as_bytes()).collect();
-    (set_cookie(&encoded, 30), Redirect::to(to)).into_response()
+    (set_cookie(&encoded, COOKIE_SECONDS), Redirect::to(to)).into_response()
 }
 
 /// Provides the message to the page of a request, and deletes its cookie.

@@ -3,7 +3,7 @@
 //! Invariant: an action carries the version that the operator saw. A form keeps one idempotency key
 //! from its first display until it succeeds, so submitting it twice acts once.
 
-use super::action::{Action, Choice, Field, Input};
+use super::action::{Action, Choice, Field, Input, LinkedAction};
 use super::context::{Context, Form, Params};
 use super::page::{ErrorPage, command, count, missing, page};
 use super::{confirmation, reads, suggestions};
@@ -20,28 +20,30 @@ pub(crate) fn buttons(base_url: &str, actions: &[Action]) -> Markup {
 /// Like [`buttons`], with a query string that prefills the forms.
 pub(crate) fn prefilled_buttons(base_url: &str, query: &str, actions: &[Action]) -> Markup {
     let mark = if query.is_empty() { "" } else { "?" };
-    let linked =
-        actions.iter().map(|action| (format!("{base_url}/{}{mark}{query}", action.word), action));
-    linked_buttons(linked)
+    let form_url = |action: &Action| format!("{base_url}/{}{mark}{query}", action.word);
+    button_list(actions.iter().map(|action| button(&form_url(action), action)).collect())
 }
 
 /// Like [`buttons`], with the URL of each action's form.
-pub(crate) fn linked_buttons<'a>(actions: impl Iterator<Item = (String, &'a Action)>) -> Markup {
-    let actions = Vec::from_iter(actions);
+pub(crate) fn linked_buttons<'a>(actions: impl IntoIterator<Item = &'a LinkedAction>) -> Markup {
+    button_list(
+        actions.into_iter().map(|linked| button(&linked.form_url, &linked.action)).collect(),
+    )
+}
+
+fn button_list(buttons: Vec<Markup>) -> Markup {
+    html! { @if !buttons.is_empty() { ul.acts { @for button in buttons { li { (button) } } } } }
+}
+
+fn button(form_url: &str, action: &Action) -> Markup {
     html! {
-        @if !actions.is_empty() { ul.acts {
-            @for (form, action) in actions {
-                li {
-                    @match &action.unavailable {
-                        None => a.button data-destructive[action.destructive] href=(form) { (action.name) }
-                        Some(_) => span.button aria-disabled="true" role="link" { (action.name) }
-                    }
-                    p { @match &action.unavailable {
-                        None => (action.effect),
-                        Some(why) => { "Unavailable: " (why) "." }
-                    } }
-                }
-            }
+        @match &action.unavailable {
+            None => a.button data-destructive[action.destructive] href=(form_url) { (action.name) }
+            Some(_) => span.button aria-disabled="true" role="link" { (action.name) }
+        }
+        p { @match &action.unavailable {
+            None => (action.effect),
+            Some(why) => { "Unavailable: " (why) "." }
         } }
     }
 }

@@ -9,14 +9,22 @@ use library_operator_api::view::Events;
 use maud::html;
 use serde_json::Value;
 
-/// The objects that have a page of their own: their name, API collection and console path.
-const OBJECTS: &[(&str, &str, &str)] = &[
-    ("Event", "/outbox", "/console/events"),
-    ("Scheduled event", "/scheduled", "/console/scheduled"),
-    ("Bulk action", "/bulk", "/console/bulk"),
-    ("Replay", "/replays", "/console/replays"),
-    ("Verification", "/verifications", "/console/verifications"),
-    ("Erasure", "/erasures", "/console/erasures"),
+/// A kind of object that has a page of its own.
+struct Object {
+    name: &'static str,
+    /// Its collection in the API.
+    api: &'static str,
+    /// The path of its pages in the console.
+    pages: &'static str,
+}
+
+const OBJECTS: &[Object] = &[
+    Object { name: "Event", api: "/outbox", pages: "/console/events" },
+    Object { name: "Scheduled event", api: "/scheduled", pages: "/console/scheduled" },
+    Object { name: "Bulk action", api: "/bulk", pages: "/console/bulk" },
+    Object { name: "Replay", api: "/replays", pages: "/console/replays" },
+    Object { name: "Verification", api: "/verifications", pages: "/console/verifications" },
+    Object { name: "Erasure", api: "/erasures", pages: "/console/erasures" },
 ];
 
 /// The kind of object that has the id, and the URL of its page.
@@ -59,10 +67,10 @@ pub(crate) async fn search(context: Context, params: Params) -> Result<Response,
 async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
     let mut matches = Vec::from_iter(aggregate(context, id, None).await?);
     // A record's id always has colons, which tells it from the other routes below `/inbox`.
-    let record = ("Held record", "/inbox", "/console/inbox");
+    let record = Object { name: "Held record", api: "/inbox", pages: "/console/inbox" };
     let record = id.contains(':').then_some(&record);
-    for (name, collection, pages) in OBJECTS.iter().chain(record) {
-        let path = format!("{collection}/{}", segment(id));
+    for Object { name, api, pages } in OBJECTS.iter().chain(record) {
+        let path = format!("{api}/{}", segment(id));
         if !probe(context, &path).await?.is_null() {
             matches.push((*name, format!("{pages}/{}", segment(id))));
         }

@@ -4,6 +4,7 @@
 use super::cookies;
 use super::page::ErrorPage;
 use crate::guard::Guard;
+use crate::identity::Roles;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Redirect, Response};
@@ -14,7 +15,7 @@ pub(super) async fn sign_out(State(guard): State<Arc<Guard>>, headers: HeaderMap
     // Only a valid token is stored, so that a stranger cannot fill the table.
     let mut ended = Ok(());
     if let (Some(token), Some(sessions)) = (cookies::token(&headers), &guard.ended)
-        && guard.authenticator.verify(&token, true).await.is_ok()
+        && guard.authenticator.verify(&token, Roles::Required).await.is_ok()
     {
         ended = sessions.end(guard.authenticator.session(&token)).await;
     }

@@ -71,6 +71,13 @@ pub struct SignIn {
     pub sso: Option<SsoClient>,
 }
 
+/// Whether a valid token must also grant a permission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Roles {
+    Required,
+    Optional,
+}
+
 /// Maps a bearer token to a principal.
 #[derive(Debug)]
 pub enum Authenticator {
@@ -158,7 +165,7 @@ impl Authenticator {
         if claims.get("nonce").and_then(Value::as_str) != Some(attempt.state.as_str()) {
             return Err(failed("the ID token's `nonce` is not that of this sign-in"));
         }
-        tokens.principal(&claims, true).map(|_| token)
+        tokens.principal(&claims, Roles::Required).map(|_| token)
     }
 
     /// The header in which an SSO proxy forwards the token.
@@ -181,20 +188,20 @@ impl Authenticator {
 
     /// The token's principal, or `None` if the token is invalid.
     pub async fn recognize(&self, token: &str) -> Option<Principal> {
-        self.verify(token, false).await.ok()
+        self.verify(token, Roles::Optional).await.ok()
     }
 
-    /// The token's principal. With `needs_role`, the token must also grant a permission.
+    /// The token's principal.
     pub(crate) async fn verify(
         &self,
         token: &str,
-        needs_role: bool,
+        requirement: Roles,
     ) -> Result<Principal, Rejection> {
         let (printed, _session) = token.split_once(session::SEPARATOR).unwrap_or((token, ""));
         match self {
             // Comparing hashes keeps the timing from revealing the token.
             Self::OneTime(hash, principal) if Sha256Digest::of(printed.as_bytes()) == *hash => {
-                if needs_role && principal.permissions.is_empty() {
+                if requirement == Roles::Required && principal.permissions.is_empty() {
                     Err(Reason::MissingRoles.because("the token grants no permission"))
                 } else {
                     Ok(principal.clone())
@@ -205,7 +212,7 @@ impl Authenticator {
             Self::Tokens(tokens) => {
                 let mut audiences = vec![tokens.issuer.audience.as_str()];
                 audiences.extend(tokens.sso.as_ref().map(|sso| sso.client.id.as_str()));
-                tokens.principal(&tokens.claims(token, &audiences).await?, needs_role)
+                tokens.principal(&tokens.claims(token, &audiences).await?, requirement)
             }
         }
     }
@@ -267,26 +274,7 @@ impl Tokens {
         }
 
         let claims = &unverified.claims;
-        let now = jsonwebtoken::get_current_timestamp() as f64;
-        let time = |name: &str| {
-            let seconds = claims.get(name).and_then(Value::as_f64);
-            seconds.filter(|seconds| (0.0..u64::MAX as f64).contains(seconds)).ok_or_else(|| {
-                Reason::Malformed
-                    .because(format!("`{name}` is {}, but must be a time in seconds", shown(name)))
-            })
-        };
-        if time("exp")? < now {
-            return Err(
-                Reason::Expired.because(format!("`exp` is {}, which has passed", shown("exp")))
-            );
-        }
-
-        if claims.contains_key("nbf") && time("nbf")? > now + CLOCK_SKEW_SECONDS {
-            return Err(Reason::NotYetValid.because(format!(
-                "`nbf` is {}, which is in the future; check the clocks",
-                shown("nbf")
-            )));
-        }
+        check_lifetime(claims)?;
         if !is_our_issuer {
             return Err(wrong_issuer());
         }
@@ -300,7 +288,7 @@ impl Tokens {
         Ok(unverified.claims)
     }
 
-    fn principal(&self, claims: &Claims, needs_role: bool) -> Result<Principal, Rejection> {
+    fn principal(&self, claims: &Claims, requirement: Roles) -> Result<Principal, Rejection> {
         let subject = claim(claims, &self.name_claim);
         let Some(name) = subject.and_then(operator_name) else {
             return Err(Reason::InvalidSubject.because(format!(
@@ -324,7 +312,7 @@ impl Tokens {
         let roles = roles.iter().filter_map(|role| self.issuer.roles.get(*role));
         let principal = Principal::with_roles(name, roles);
 
-        if needs_role && principal.permissions.is_empty() {
+        if requirement == Roles::Required && principal.permissions.is_empty() {
             let elsewhere =
                 claims.get("_claim_names").and_then(|names| names.get(&self.issuer.roles_claim));
             if elsewhere.is_some() {
@@ -353,6 +341,30 @@ fn is_cognito_token_for(claims: &Claims, audiences: &[&str]) -> bool {
     !claims.contains_key("aud")
         && text("token_use") == Some("access")
         && text("client_id").is_some_and(|client| audiences.contains(&client))
+}
+
+/// Rejects a token that has expired or is not valid yet.
+fn check_lifetime(claims: &Claims) -> Result<(), Rejection> {
+    let shown = |name: &str| excerpt(claims.get(name));
+    let now = jsonwebtoken::get_current_timestamp() as f64;
+    let time = |name: &str| {
+        let seconds = claims.get(name).and_then(Value::as_f64);
+        seconds.filter(|seconds| (0.0..u64::MAX as f64).contains(seconds)).ok_or_else(|| {
+            Reason::Malformed
+                .because(format!("`{name}` is {}, but must be a time in seconds", shown(name)))
+        })
+    };
+    if time("exp")? < now {
+        return Err(Reason::Expired.because(format!("`exp` is {}, which has passed", shown("exp"))));
+    }
+
+    if claims.contains_key("nbf") && time("nbf")? > now + CLOCK_SKEW_SECONDS {
+        return Err(Reason::NotYetValid.because(format!(
+            "`nbf` is {}, which is in the future; check the clocks",
+            shown("nbf")
+        )));
+    }
+    Ok(())
 }
 
 /// Whether a claim is one of these names, or a list of strings with one of them.

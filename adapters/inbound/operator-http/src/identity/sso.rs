@@ -34,6 +34,10 @@ const RETRY: Duration = Duration::from_secs(10);
 const RESPONSE_TIME: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES: usize = 1024 * 1024;
 const REDACTED: &str = "[redacted]";
+/// A longer word in a provider's error may be a token, and is redacted.
+const MAX_WORD_BYTES: usize = 66;
+/// The length at which a provider's error is cut.
+const MAX_ERROR_CHARS: usize = 400;
 
 /// Reads a secret's current value, so that it can be rotated without a restart.
 type ReadSecret = Box<dyn Fn() -> Result<SecretString, String> + Send + Sync>;
@@ -137,9 +141,11 @@ pub(crate) fn describe_error(error: &str, description: Option<&str>, secrets: &[
         let encoded: String = byte_serialize(secret.as_bytes()).collect();
         text = text.replace(secret, REDACTED).replace(&encoded, REDACTED);
     }
-    let words = text.split_whitespace().map(|word| if word.len() > 66 { REDACTED } else { word });
+    let words = text
+        .split_whitespace()
+        .map(|word| if word.len() > MAX_WORD_BYTES { REDACTED } else { word });
     let line = words.collect::<Vec<_>>().join(" ");
-    line.chars().filter(|character| !character.is_control()).take(400).collect()
+    line.chars().filter(|character| !character.is_control()).take(MAX_ERROR_CHARS).collect()
 }
 
 impl Sso {

@@ -241,13 +241,13 @@ async fn tells_the_reasons_for_a_rejection_apart() {
         (TestIssuer::new().token(&header, &claims()), Reason::BadSignature, "ES256"),
         ("opaque".to_owned(), Reason::Malformed, "not a signed JWT"),
     ] {
-        let rejection = authenticator.verify(&token, true).await.unwrap_err();
+        let rejection = authenticator.verify(&token, Roles::Required).await.unwrap_err();
         assert_eq!(rejection.reason, reason, "{rejection:?}");
         assert!(rejection.detail.contains(detail) && rejection.detail.len() < 400, "{rejection:?}");
     }
 
     let long = with(&header, "groups", json!("x".repeat(24_000)));
-    assert!(authenticator.verify(&long, true).await.is_ok());
+    assert!(authenticator.verify(&long, Roles::Required).await.is_ok());
 }
 
 #[test]
@@ -268,7 +268,10 @@ async fn names_the_operator_by_a_verified_email_address() {
     let Authenticator::Tokens(mut tokens) = test_issuer.authenticator() else { unreachable!() };
     tokens.name_claim = "email".to_owned();
     let name = |claims: Value| {
-        tokens.principal(claims.as_object().unwrap(), false).ok().map(|who| who.name.to_string())
+        tokens
+            .principal(claims.as_object().unwrap(), Roles::Optional)
+            .ok()
+            .map(|who| who.name.to_string())
     };
     assert_eq!(name(json!({ "sub": "1", "email": "a@b.c" })).as_deref(), Some("a@b.c"));
     assert_eq!(name(json!({ "sub": "1", "email": "a@b.c", "email_verified": false })), None);

@@ -20,15 +20,18 @@ const ACROSS_CLIENTS: &str = " If another person has taken the earlier step, you
 
 /// A token that this guard has verified for the current request.
 #[derive(Clone)]
-pub(crate) struct VerifiedToken(pub(crate) Arc<Guard>, pub(crate) Arc<str>);
+pub(crate) struct VerifiedToken {
+    pub(crate) guard: Arc<Guard>,
+    pub(crate) token: Arc<str>,
+}
 
 impl VerifiedToken {
     /// `None` for a development token.
     fn claims(&self) -> Option<(&Tokens, Claims)> {
-        let Authenticator::Tokens(tokens) = &self.0.authenticator else {
+        let Authenticator::Tokens(tokens) = &self.guard.authenticator else {
             return None;
         };
-        Some((tokens, insecure_decode::<Claims>(&*self.1).ok()?.claims))
+        Some((tokens, insecure_decode::<Claims>(&*self.token).ok()?.claims))
     }
 }
 

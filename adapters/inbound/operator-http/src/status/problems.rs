@@ -1,11 +1,12 @@
 //! The deployment's problems as a section of a console page.
 
+use crate::console::action::LinkedAction;
 use crate::console::action::missing;
 use crate::console::context::url;
 use crate::console::page::{bare_command, duration, prose};
 use crate::console::runbooks;
 use crate::inbox::console::filters::{HELD, RETRYING};
-use crate::inbox::console::record_actions::needed;
+use crate::inbox::console::record_actions::required_permissions;
 use crate::operator::console::aggregates::pause_url;
 use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
@@ -96,15 +97,15 @@ fn actions(
             retry_now && lines().any(|line| line.retrying > 0),
         ),
     ] {
-        let (form, action) = prefilled(who, kind, &[("name", name)]);
+        let LinkedAction { form_url, action } = prefilled(who, kind, &[("name", name)]);
         if suits && is_running && action.unavailable.is_none() {
-            actions.push((label, form));
+            actions.push((label, form_url));
         }
     }
 
     if retry_held
         && lines().any(|line| line.held > 0)
-        && missing(who, needed(Resume::Retry)).is_none()
+        && missing(who, required_permissions(Resume::Retry)).is_none()
     {
         let form = url("/console/select-records/retry", &[("subscription", name)]);
         actions.push(("Retry held records".to_owned(), form));

@@ -7,7 +7,7 @@
 mod attribute;
 
 use super::nesting::{self, MAXIMUM_DEPTH, TooDeep};
-use super::serde_attributes::{Serde, unevaluated};
+use super::serde_attributes::{Named, Serde, unevaluated};
 use super::written::{Fields, Json, decimal, kind, nullable, object, text_of, unknown};
 use super::{Draft, WARNING, document};
 use crate::Findings;
@@ -179,7 +179,7 @@ impl Reader<'_> {
                 continue;
             };
 
-            let name = serde.name(&ident.unraw().to_string(), rule, false);
+            let name = serde.name(&ident.unraw().to_string(), rule, Named::Field);
             let at = format!("{at}.{ident}");
             if serde.flatten {
                 self.flatten(&mut all, &field.ty, &at);
@@ -244,7 +244,11 @@ impl Reader<'_> {
             .collect();
 
         let name = |(variant, own): &(&Variant, Serde)| {
-            own.name(&variant.ident.unraw().to_string(), serde.rename_all.as_deref(), true)
+            own.name(
+                &variant.ident.unraw().to_string(),
+                serde.rename_all.as_deref(),
+                Named::Variant,
+            )
         };
         let plain = variants.iter().all(|(variant, _)| matches!(variant.fields, syn::Fields::Unit));
         if plain && serde.tag.is_none() && !serde.untagged {
@@ -261,7 +265,7 @@ impl Reader<'_> {
             let named = object([("const", Json::Text(name(one)))]);
             if let (Some(tag), None) = (&serde.tag, &serde.content) {
                 let mut fields = Fields::none();
-                fields.add(tag, named, true);
+                fields.add_required(tag, named);
                 match &variant.fields {
                     syn::Fields::Unit => {}
                     syn::Fields::Named(inside) => {
@@ -291,14 +295,14 @@ impl Reader<'_> {
             let mut fields = Fields::none();
             forms.push(match (&serde.tag, &serde.content, inside) {
                 (Some(tag), Some(content), inside) => {
-                    fields.add(tag, named, true);
-                    inside.into_iter().for_each(|inside| fields.add(content, inside, true));
+                    fields.add_required(tag, named);
+                    inside.into_iter().for_each(|inside| fields.add_required(content, inside));
                     fields.closed()
                 }
                 (_, _, inside) if serde.untagged => inside.unwrap_or_else(|| kind("null")),
                 (_, _, None) => named,
                 (_, _, Some(inside)) => {
-                    fields.add(&name(one), inside, true);
+                    fields.add_required(&name(one), inside);
                     fields.closed()
                 }
             });

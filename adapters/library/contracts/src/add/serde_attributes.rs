@@ -23,6 +23,15 @@ pub(super) struct Serde {
     pub(super) sometimes: bool,
 }
 
+/// What an identifier names, which decides how it is split into words.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Named {
+    /// In `snake_case`.
+    Field,
+    /// In `PascalCase`.
+    Variant,
+}
+
 impl Serde {
     /// Parses the attributes. Invalid ones are left for the compiler to report.
     pub(super) fn of(attributes: &[Attribute]) -> Self {
@@ -66,12 +75,12 @@ impl Serde {
     }
 
     /// The serialized name of a field, or of a variant, whose words start with capitals.
-    pub(super) fn name(&self, ident: &str, rule: Option<&str>, variant: bool) -> String {
+    pub(super) fn name(&self, ident: &str, rule: Option<&str>, named: Named) -> String {
         if let Some(name) = &self.rename {
             return name.clone();
         }
 
-        let words = words(ident, variant);
+        let words = words(ident, named);
         let capital = |word: &String| {
             let mut letters = word.chars();
             letters
@@ -82,8 +91,8 @@ impl Serde {
         let capitals: Vec<String> = words.iter().map(capital).collect();
 
         match rule {
-            Some("lowercase") if variant => words.concat(),
-            Some("UPPERCASE") if variant => words.concat().to_uppercase(),
+            Some("lowercase") if named == Named::Variant => words.concat(),
+            Some("UPPERCASE") if named == Named::Variant => words.concat().to_uppercase(),
             Some("PascalCase") => capitals.concat(),
             Some("camelCase") => {
                 words.iter().take(1).chain(capitals.iter().skip(1)).map(String::as_str).collect()
@@ -115,8 +124,8 @@ pub(super) fn unevaluated(attribute: &Attribute) -> Option<String> {
     changes_json.then_some(name)
 }
 
-fn words(ident: &str, variant: bool) -> Vec<String> {
-    if !variant {
+fn words(ident: &str, named: Named) -> Vec<String> {
+    if named == Named::Field {
         return ident.split('_').map(str::to_owned).collect();
     }
 
@@ -136,7 +145,7 @@ mod tests {
 
     #[test]
     fn names_as_serde_writes_them() {
-        let name = |ident, rule, variant| Serde::default().name(ident, Some(rule), variant);
+        let name = |ident, rule, named| Serde::default().name(ident, Some(rule), named);
         for (rule, field, variant) in [
             ("lowercase", "order_id", "paidlate"),
             ("UPPERCASE", "ORDER_ID", "PAIDLATE"),
@@ -147,8 +156,8 @@ mod tests {
             ("kebab-case", "order-id", "paid-late"),
             ("SCREAMING-KEBAB-CASE", "ORDER-ID", "PAID-LATE"),
         ] {
-            assert_eq!(name("order_id", rule, false), field);
-            assert_eq!(name("PaidLate", rule, true), variant);
+            assert_eq!(name("order_id", rule, Named::Field), field);
+            assert_eq!(name("PaidLate", rule, Named::Variant), variant);
         }
     }
 }

@@ -93,6 +93,11 @@ impl Fields {
         Self { properties: Vec::new(), required: Vec::new(), further: Json::Bool(false) }
     }
 
+    pub(super) fn add_required(&mut self, name: &str, schema: Json) {
+        self.required.push(name.into());
+        self.properties.push((name.to_owned(), schema));
+    }
+
     pub(super) fn add(&mut self, name: &str, schema: Json, required: bool) {
         self.properties.push((name.to_owned(), schema));
         if required {

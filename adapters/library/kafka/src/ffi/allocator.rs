@@ -9,13 +9,32 @@
 /// It affects the whole process, so only `main` may call it, before it starts any thread.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub fn tune_allocator() {
+    struct Setting {
+        parameter: libc::c_int,
+        value: libc::c_int,
+        /// The environment variable that overrides it.
+        variable: &'static str,
+        /// Its name in `GLIBC_TUNABLES`, which overrides it too.
+        tunable: &'static str,
+    }
+
     let settings = [
-        (libc::M_ARENA_MAX, 2, "MALLOC_ARENA_MAX", "malloc.arena_max"),
-        (libc::M_MMAP_THRESHOLD, 128 << 10, "MALLOC_MMAP_THRESHOLD_", "malloc.mmap_threshold"),
+        Setting {
+            parameter: libc::M_ARENA_MAX,
+            value: 2,
+            variable: "MALLOC_ARENA_MAX",
+            tunable: "malloc.arena_max",
+        },
+        Setting {
+            parameter: libc::M_MMAP_THRESHOLD,
+            value: 128 << 10,
+            variable: "MALLOC_MMAP_THRESHOLD_",
+            tunable: "malloc.mmap_threshold",
+        },
     ];
     let tunables = std::env::var("GLIBC_TUNABLES").unwrap_or_default();
 
-    for (parameter, value, variable, tunable) in settings {
+    for Setting { parameter, value, variable, tunable } in settings {
         if std::env::var_os(variable).is_none() && !tunables.contains(tunable) {
             // SAFETY: the call takes no pointer. If it fails, the default stays in effect.
             unsafe { libc::mallopt(parameter, value) };

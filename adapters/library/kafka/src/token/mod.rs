@@ -190,7 +190,14 @@ mod tests {
         let source = TokenSource::new(Provider::Msk(MskIam::new("eu-west-1").unwrap()));
         let at = |minute| UNIX_EPOCH + Duration::from_mins(minute);
 
-        let issued = |minute, available: bool| {
+        #[derive(Clone, Copy, PartialEq, Eq)]
+        enum Issuer {
+            Up,
+            Down,
+        }
+
+        let issued = |minute, issuer: Issuer| {
+            let available = issuer == Issuer::Up;
             let token = Token {
                 value: "token".into(),
                 issued: at(minute),
@@ -200,11 +207,11 @@ mod tests {
             let fetch = |_: &Provider| available.then_some(token).ok_or("down".to_owned());
             source.token(at(minute), fetch).map(|token| token.issued)
         };
-        assert_eq!(issued(0, true), Ok(at(0)));
-        assert_eq!(issued(29, true), Ok(at(0)));
-        assert_eq!(issued(48, true), Ok(at(48)));
-        assert_eq!(issued(100, false), Ok(at(48)));
-        assert_eq!(issued(108, false), Err("down".to_owned()));
-        assert_eq!(issued(109, true), Ok(at(109)));
+        assert_eq!(issued(0, Issuer::Up), Ok(at(0)));
+        assert_eq!(issued(29, Issuer::Up), Ok(at(0)));
+        assert_eq!(issued(48, Issuer::Up), Ok(at(48)));
+        assert_eq!(issued(100, Issuer::Down), Ok(at(48)));
+        assert_eq!(issued(108, Issuer::Down), Err("down".to_owned()));
+        assert_eq!(issued(109, Issuer::Up), Ok(at(109)));
     }
 }

@@ -10,6 +10,13 @@ use crate::profile::{Completion, DispatchMode, Quorum};
 use crate::rules::interactions::{self, Parts};
 use crate::schema::{payload, required_field};
 
+/// What an operation does with its message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Send,
+    Receive,
+}
+
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for parts in interactions::all(model) {
         let completion = &parts.interaction.completion;
@@ -117,7 +124,7 @@ fn cancellation(
         model.schemas.identity(&schema).ok()
     };
 
-    let carries = |name: &Option<String>, sends: bool, schema: &str| {
+    let carries = |name: &Option<String>, direction: Direction, schema: &str| {
         let of: Option<OperationRef<'_, '_>> =
             name.as_ref().and_then(|name| parts.contract.own(name));
         of.is_some_and(|of| {
@@ -126,7 +133,7 @@ fn cancellation(
             };
             let identity =
                 payload(message).and_then(|payload| model.schemas.identity(&payload).ok());
-            of.operation.sends == sends
+            of.operation.sends == (direction == Direction::Send)
                 && of.channel.parameters.len() == 1
                 && identity.is_some()
                 && identity == fixed(schema)
@@ -134,14 +141,14 @@ fn cancellation(
     };
 
     let mut found = Vec::new();
-    if !carries(&completion.cancel_operation, true, "CancelRequest") {
+    if !carries(&completion.cancel_operation, Direction::Send, "CancelRequest") {
         found.push(
             "cancelOperation must send CancelRequest from profile/cancellation.schema.json to a \
              subject whose only parameter is the peer.",
         );
     }
 
-    if !carries(&completion.cancel_result_operation, false, "CancelResult") {
+    if !carries(&completion.cancel_result_operation, Direction::Receive, "CancelResult") {
         found.push(
             "cancelResultOperation must receive CancelResult from \
              profile/cancellation.schema.json on a subject whose only parameter is the peer.",

@@ -85,14 +85,38 @@ fn violations<const N: usize>(
     mistakes.map(|(_, reason)| (member, reason.to_owned())).collect()
 }
 
+/// One of an interaction's operations, and the other application's operation that it pairs with.
+struct End<O> {
+    /// The JSON pointer of our operation.
+    member: &'static str,
+    /// The name of the member that holds theirs.
+    counterpart: &'static str,
+    ours: O,
+    theirs: O,
+    /// Whether ours is the one that sends.
+    sends: bool,
+}
+
 fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     let ends = [
-        ("/requestOperation", "receiverOperation", &parts.request, &parts.receiver, true),
-        ("/resultOperation", "senderOperation", &parts.result, &parts.sender, false),
+        End {
+            member: "/requestOperation",
+            counterpart: "receiverOperation",
+            ours: &parts.request,
+            theirs: &parts.receiver,
+            sends: true,
+        },
+        End {
+            member: "/resultOperation",
+            counterpart: "senderOperation",
+            ours: &parts.result,
+            theirs: &parts.sender,
+            sends: false,
+        },
     ];
 
-    for (member, counterpart, ours, theirs, sends) in ends {
+    for End { member, counterpart, ours, theirs, sends } in ends {
         let (Some(ours), Some(theirs)) = (ours, theirs) else {
             if ours.is_some() || theirs.is_some() {
                 let reason = format!("{} and {counterpart} must be set together.", &member[1..]);

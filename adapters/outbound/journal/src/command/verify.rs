@@ -33,17 +33,10 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
     let mut reader = match journal.try_open() {
         Ok(reader) => reader,
         Err(error) => {
-            if let (true, Some(rejection)) = (journal.json, file::rejection(&error)) {
-                let report = json!({
-                    "valid": false,
-                    "layer": rejection.layer().name(),
-                    "sequence": rejection.sequence,
-                    "offset": rejection.offset,
-                    "position": rejection.position(),
-                    "truncatedTail": rejection.is_truncated_tail(),
-                    "cause": chain(&rejection.fault),
-                });
-                writeln!(out, "{report}")?;
+            if journal.json
+                && let Some(rejection) = file::rejection(&error)
+            {
+                writeln!(out, "{}", rejection_json(rejection))?;
             }
             return Err(file::open_error(journal, &error));
         }
@@ -101,6 +94,18 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         ))),
         _ => Ok(()),
     }
+}
+
+fn rejection_json(rejection: &crate::Rejection) -> serde_json::Value {
+    json!({
+        "valid": false,
+        "layer": rejection.layer().name(),
+        "sequence": rejection.sequence,
+        "offset": rejection.offset,
+        "position": rejection.position(),
+        "truncatedTail": rejection.is_truncated_tail(),
+        "cause": chain(&rejection.fault),
+    })
 }
 
 pub(super) fn head(arguments: &Head, out: &mut impl Write) -> Result<(), Error> {

@@ -76,8 +76,13 @@ pub struct Object<'a> {
 }
 
 impl Integer {
-    fn from_parts(negative: bool, body: u64) -> Integer {
-        Integer { negative, body }
+    fn non_negative(body: u64) -> Integer {
+        Integer { negative: false, body }
+    }
+
+    /// The integer `-1 - body`.
+    fn negative(body: u64) -> Integer {
+        Integer { negative: true, body }
     }
 
     /// The value when a signed 64-bit integer holds it.
@@ -94,16 +99,16 @@ impl Integer {
 
 impl From<u64> for Integer {
     fn from(value: u64) -> Integer {
-        Integer::from_parts(false, value)
+        Integer::non_negative(value)
     }
 }
 
 impl From<i64> for Integer {
     fn from(value: i64) -> Integer {
         match u64::try_from(value) {
-            Ok(body) => Integer::from_parts(false, body),
+            Ok(body) => Integer::non_negative(body),
             // Two's complement negation less one never overflows: !(−1) = 0.
-            Err(_) => Integer::from_parts(true, (!value).unsigned_abs()),
+            Err(_) => Integer::negative((!value).unsigned_abs()),
         }
     }
 }

@@ -109,11 +109,11 @@ impl<'a> Reader<'a> {
             code::INT_NULL => Value::Int(None),
             code::INT_POSITIVE..code::INT_NEGATIVE => {
                 let body = self.number(tag - code::INT_POSITIVE)?;
-                Value::Int(Some(Integer::from_parts(false, body)))
+                Value::Int(Some(Integer::non_negative(body)))
             }
             code::INT_NEGATIVE..code::FLOAT_NULL => {
                 let body = self.number(tag - code::INT_NEGATIVE)?;
-                Value::Int(Some(Integer::from_parts(true, body)))
+                Value::Int(Some(Integer::negative(body)))
             }
             code::FLOAT_NULL => Value::Float(None),
             code::FLOAT_4 => Value::Float(Some(Float::Four(f32::from_le_bytes(self.array()?)))),

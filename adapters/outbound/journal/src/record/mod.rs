@@ -30,7 +30,7 @@ pub use read::{FramingError, IntegrityError};
 #[cfg(test)]
 pub(crate) use encode::fit;
 pub(crate) use encode::{NotWritten, worst_encoded_len, write};
-pub(crate) use read::{HEADER_BYTES, framed_len, framing_fault, parse};
+pub(crate) use read::{HEADER_BYTES, Input, framed_len, framing_fault, parse};
 
 /// The maximum size of a record, including its header.
 pub const MAX_RECORD_BYTES: usize = 1_024;

@@ -67,11 +67,18 @@ pub(crate) struct Parsed<'a> {
     pub(crate) payload: &'a [u8],
 }
 
+/// Whether more bytes can follow those that are available.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Input {
+    Continues,
+    Ended,
+}
+
 /// The size of the record that starts with `available`.
-/// `at_end` means that the source has no more bytes.
 ///
 /// Returns `Ok(None)` if more bytes are needed.
-pub(crate) fn framed_len(available: &[u8], at_end: bool) -> Result<Option<usize>, FramingError> {
+pub(crate) fn framed_len(available: &[u8], input: Input) -> Result<Option<usize>, FramingError> {
+    let at_end = input == Input::Ended;
     let truncated = |needed| {
         let present = available.len();
         if present >= needed {

@@ -86,39 +86,39 @@ fn the_worst_case_is_that_of_the_last_sequence() {
 
 #[test]
 fn framing_needs_more_bytes_until_eof_then_reports_truncation() {
-    assert_eq!(framed_len(&[], false), Ok(None));
-    assert_eq!(framed_len(&[0x91, 10], false), Ok(None));
+    assert_eq!(framed_len(&[], Input::Continues), Ok(None));
+    assert_eq!(framed_len(&[0x91, 10], Input::Continues), Ok(None));
     assert_eq!(
-        framed_len(&[0x91, 10], true),
+        framed_len(&[0x91, 10], Input::Ended),
         Err(FramingError::TruncatedTail { needed: 3, present: 2 })
     );
 
     let mut record = vec![0x91, 0x10, 0x00];
     record.resize(18, 0);
-    assert_eq!(framed_len(&record, false), Ok(None));
+    assert_eq!(framed_len(&record, Input::Continues), Ok(None));
     assert_eq!(
-        framed_len(&record, true),
+        framed_len(&record, Input::Ended),
         Err(FramingError::TruncatedTail { needed: 19, present: 18 })
     );
 
     record.push(0);
-    assert_eq!(framed_len(&record, false), Ok(Some(19)));
+    assert_eq!(framed_len(&record, Input::Continues), Ok(Some(19)));
 }
 
 #[test]
 fn framing_rejects_invalid_codes_and_lengths_early() {
     for code in (0..=255).filter(|code| *code != 0x91) {
-        assert_eq!(framed_len(&[code], false), Err(FramingError::NotARecord(code)));
+        assert_eq!(framed_len(&[code], Input::Continues), Err(FramingError::NotARecord(code)));
     }
 
     // The largest body has 1,021 bytes. Any bytes after it are ignored.
-    assert_eq!(framed_len(&[0x91, 0xfd, 0x03], false), Ok(None));
+    assert_eq!(framed_len(&[0x91, 0xfd, 0x03], Input::Continues), Ok(None));
     assert_eq!(
-        framed_len(&[0x91, 0xfe, 0x03], false),
+        framed_len(&[0x91, 0xfe, 0x03], Input::Continues),
         Err(FramingError::TooLong { declared: 1_025 })
     );
     assert_eq!(
-        framed_len(&[0x91, 0xff, 0xff], false),
+        framed_len(&[0x91, 0xff, 0xff], Input::Continues),
         Err(FramingError::TooLong { declared: 65_538 })
     );
 }

@@ -28,7 +28,7 @@ impl Batch {
             if rest.is_empty() {
                 return None;
             }
-            let Ok(Some(length)) = record::framed_len(rest, true) else {
+            let Ok(Some(length)) = record::framed_len(rest, record::Input::Ended) else {
                 rest = &[];
                 return Some(None);
             };

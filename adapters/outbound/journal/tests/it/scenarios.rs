@@ -77,17 +77,23 @@ fn corrupt_history() {
     let intact = fs::read(&path).expect("readable");
     let each = intact.len() / 3;
 
+    struct Damage {
+        at: usize,
+        value: u8,
+        layer: Layer,
+    }
+
     // Damages the second record: its first byte, a checksum's length, its sequence, and bytes of
     // its name and payload that only the checksum covers.
     let damages = [
-        (0, 0x92, Layer::Framing),
-        (3, 0x00, Layer::Pde),
-        (72, 0x07, Layer::Integrity),
-        (76, 0x41, Layer::Integrity),
-        (each - 1, 0xff, Layer::Integrity),
+        Damage { at: 0, value: 0x92, layer: Layer::Framing },
+        Damage { at: 3, value: 0x00, layer: Layer::Pde },
+        Damage { at: 72, value: 0x07, layer: Layer::Integrity },
+        Damage { at: 76, value: 0x41, layer: Layer::Integrity },
+        Damage { at: each - 1, value: 0xff, layer: Layer::Integrity },
     ];
 
-    for (at, value, layer) in damages {
+    for Damage { at, value, layer } in damages {
         let mut damaged = intact.clone();
         assert_ne!(damaged[each + at], value, "byte {at} changes");
         damaged[each + at] = value;

@@ -18,6 +18,8 @@ use shared_contract::header;
 pub(super) const ORDERING_KEY: &str = "ordering-key";
 /// The version line and the final empty line of the header block.
 const HEADER_FRAMING: usize = "NATS/1.0\r\n\r\n".len();
+/// How many hexadecimal digits of the envelope's hash a message id has.
+const MESSAGE_ID_DIGITS: usize = 32;
 
 /// The event's headers, unless its message would exceed `max_bytes`.
 pub(super) fn headers(
@@ -84,7 +86,7 @@ pub(super) fn headers(
 /// outboxes can choose one id.
 fn message_id(event: &OutboxEvent, generation: Option<&DeliveryGeneration>) -> String {
     let mut id = Sha256Digest::from_bytes(event.envelope_sha256).to_hex();
-    id.truncate(32);
+    id.truncate(MESSAGE_ID_DIGITS);
     match generation {
         Some(DeliveryGeneration { number, resent_at }) => format!("{id}.{number}.{resent_at}"),
         None => id,

@@ -4,11 +4,10 @@
 //! search path and an isolation level, on which row security and the handler's table names depend.
 
 use super::Hosts;
+use crate::columns::from_row;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Executor as _, FromRow as _, PgConnection, PgPool};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-const SETTINGS: [&str; 3] = ["role", "search path", "isolation level"];
 
 pub(crate) struct Application {
     /// The pool, if handlers run on it.
@@ -50,7 +49,11 @@ impl Application {
         // The pool may be busy or closed, which must not delay the handler.
         tokio::spawn(async move {
             let expected = settings(&mut *pool.acquire().await?).await?;
-            for ((setting, pool), handlers) in SETTINGS.into_iter().zip(expected).zip(actual) {
+            for (setting, pool, handlers) in [
+                ("role", expected.role, actual.role),
+                ("search path", expected.search_path, actual.search_path),
+                ("isolation level", expected.isolation, actual.isolation),
+            ] {
                 if pool != handlers {
                     tracing::warn!(
                         setting,
@@ -69,13 +72,22 @@ impl Application {
 
 /// Whether the pool's transactions read from one snapshot, as at REPEATABLE READ and SERIALIZABLE.
 pub(super) async fn has_snapshot_isolation(pool: &PgPool) -> sqlx::Result<bool> {
-    let [.., isolation] = settings(&mut *pool.acquire().await?).await?;
-    Ok(!isolation.starts_with("read "))
+    let settings = settings(&mut *pool.acquire().await?).await?;
+    Ok(!settings.isolation.starts_with("read "))
 }
 
-async fn settings(connection: &mut PgConnection) -> sqlx::Result<[String; 3]> {
-    let read = "SELECT current_user::text, current_setting('search_path'), current_setting('transaction_isolation')";
-    <(String, String, String)>::from_row(&connection.fetch_one(read).await?).map(Into::into)
+/// The settings of a connection that change what a handler's statements do.
+struct Settings {
+    role: String,
+    search_path: String,
+    isolation: String,
+}
+from_row!(Settings: role, search_path, isolation);
+
+async fn settings(connection: &mut PgConnection) -> sqlx::Result<Settings> {
+    let read = "SELECT current_user::text AS role, current_setting('search_path') AS search_path, \
+                       current_setting('transaction_isolation') AS isolation";
+    Settings::from_row(&connection.fetch_one(read).await?)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -64,26 +64,7 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
 
         let mut tls = Tls::from_options(&options);
         tls.crl.clone_from(&crl);
-        tls.mode = match mode {
-            _ if address.is_socket() => PgSslMode::Disable,
-            None if protected || tls.system_roots => PgSslMode::VerifyFull,
-            None => tls.mode,
-            Some(PgSslMode::Require | PgSslMode::VerifyCa) if tls.system_roots => {
-                parameters
-                    .warn("sslmode", "is raised to verify-full, which sslrootcert=system requires");
-                PgSslMode::VerifyFull
-            }
-            // `require` would accept any certificate if the file is missing.
-            Some(PgSslMode::Require) if protected && tls.root.is_some() => PgSslMode::VerifyCa,
-            // A public CA signs for anyone, so only the host name identifies the server.
-            Some(PgSslMode::Require | PgSslMode::VerifyCa)
-                if policy == TlsPolicy::Verified && tls.root.is_none() =>
-            {
-                PgSslMode::VerifyFull
-            }
-            Some(mode) => mode,
-        };
-
+        tls.mode = effective_mode(mode, policy, &address, &tls, &mut parameters);
         if protected && !tls.is_required() && !address.is_local() {
             return Err(UrlError::Unprotected);
         }
@@ -96,6 +77,41 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
         endpoints.push(Endpoint::new(options, address.hostaddr, tls));
     }
 
+    Ok(hosts_of(endpoints, parameters))
+}
+
+/// The TLS mode for one host: the URL's `mode`, raised as far as the policy and the CA demand.
+fn effective_mode(
+    mode: Option<PgSslMode>,
+    policy: TlsPolicy,
+    address: &Address,
+    tls: &Tls,
+    parameters: &mut Parameters,
+) -> PgSslMode {
+    let protected = policy != TlsPolicy::Optional;
+    match mode {
+        _ if address.is_socket() => PgSslMode::Disable,
+        None if protected || tls.system_roots => PgSslMode::VerifyFull,
+        None => tls.mode,
+        Some(PgSslMode::Require | PgSslMode::VerifyCa) if tls.system_roots => {
+            parameters
+                .warn("sslmode", "is raised to verify-full, which sslrootcert=system requires");
+            PgSslMode::VerifyFull
+        }
+        // `require` would accept any certificate if the file is missing.
+        Some(PgSslMode::Require) if protected && tls.root.is_some() => PgSslMode::VerifyCa,
+        // A public CA signs for anyone, so only the host name identifies the server.
+        Some(PgSslMode::Require | PgSslMode::VerifyCa)
+            if policy == TlsPolicy::Verified && tls.root.is_none() =>
+        {
+            PgSslMode::VerifyFull
+        }
+        Some(mode) => mode,
+    }
+}
+
+/// Applies the parameters that concern all hosts, and warns of those that remain unused.
+fn hosts_of(endpoints: Vec<Endpoint>, mut parameters: Parameters) -> Hosts {
     let several = endpoints.len() > 1;
     let mut hosts = Hosts::new(endpoints);
     hosts.rejects_read_only = match parameters.take("target_session_attrs").as_deref() {
@@ -123,7 +139,7 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
     }
 
     hosts.warnings = parameters.into_warnings();
-    Ok(hosts)
+    hosts
 }
 
 /// Replaces the host list, which is not valid in a standard URL, with `localhost` and returns it

@@ -1,8 +1,9 @@
 //! Stores a consumer's checkpoints (the next offset of each partition), where it starts, and its
 //! moves between topics. Here an *epoch* changes with each database restart, failover or restore.
-//! The rules are in `R__05_inbox_checkpoints.sql`.
+//! The rules are in `R__05_inbox_checkpoints*.sql`.
 
 use super::handle::PostgresInbox;
+use super::topics::Checkpoints;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{
@@ -173,7 +174,7 @@ impl CheckpointStore for PostgresInbox {
         group: &str,
         report: &MemberReport,
     ) -> Result<TopicState, StoreError> {
-        self.save_report(topic, group, report, true).await
+        self.save_report(topic, group, report, Checkpoints::Keep).await
     }
 
     async fn save_delivery_counts(

@@ -63,7 +63,7 @@ impl TopicStore for PostgresInbox {
         group: &str,
         report: &MemberReport,
     ) -> Result<TopicState, StoreError> {
-        self.save_report(topic, group, report, false).await
+        self.save_report(topic, group, report, Checkpoints::Save).await
     }
 
     async fn adopt_offset(
@@ -150,13 +150,22 @@ impl TopicStore for PostgresInbox {
     }
 }
 
+/// What a member's report does to the stored checkpoints.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Checkpoints {
+    /// Its offsets replace them.
+    Save,
+    /// Existing ones stay, because the member saves them separately.
+    Keep,
+}
+
 impl PostgresInbox {
     pub(super) async fn save_report(
         &self,
         topic: &str,
         group: &str,
         report: &MemberReport,
-        keep_checkpoints: bool,
+        checkpoints: Checkpoints,
     ) -> Result<TopicState, StoreError> {
         let subscription = Subscription { inbox: self, topic };
         let (partitions, truncated): (Vec<_>, Vec<_>) = report
@@ -179,7 +188,7 @@ impl PostgresInbox {
                     .bind(&next)
                     .bind(&end)
                     .bind(&truncated)
-                    .bind(keep_checkpoints);
+                    .bind(checkpoints == Checkpoints::Keep);
                 tx.execute(save).await?;
 
                 let state = subscription.state(&mut tx, group).await?;

@@ -9,6 +9,7 @@
 use super::handle::PostgresInbox;
 use super::workers::Offers;
 use super::{erased, forgotten, holds};
+use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::{Statement, Tx};
 use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Receiver, Webhook};
@@ -22,9 +23,16 @@ use tokio::sync::{Notify, mpsc, oneshot};
 /// The most requests that share a transaction.
 pub(super) const GROUP: usize = 256;
 
-/// An event's tenant, id, content hash and twin hash (which covers its key and type). The content
-/// hash alone is not enough: outside an envelope, different events can have equal values.
-type Identity = (Option<TenantId>, EventId, [u8; 32], Option<Vec<u8>>);
+/// Identifies an event and its content. The content hash alone is not enough: outside an envelope,
+/// different events can have equal values.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Identity {
+    tenant: Option<TenantId>,
+    event_id: EventId,
+    content_sha256: [u8; 32],
+    /// Covers the record's key and type.
+    twin_hash: Option<Vec<u8>>,
+}
 
 pub(super) struct WebhookDelivery {
     pub(super) receiver: Receiver,
@@ -118,12 +126,12 @@ impl WebhookDelivery {
         webhook: &dyn Webhook,
         event: &Arc<Received>,
     ) -> Result<Answer, FailedAttempt> {
-        let identity = (
-            event.tenant_id.clone(),
-            event.event_id.clone(),
-            event.envelope_sha256,
-            event.record.twin_hash().map(<[u8]>::to_vec),
-        );
+        let identity = Identity {
+            tenant: event.tenant_id.clone(),
+            event_id: event.event_id.clone(),
+            content_sha256: event.envelope_sha256,
+            twin_hash: event.record.twin_hash().map(<[u8]>::to_vec),
+        };
 
         // An event that the webhook has accepted is not sent again if only recording that failed.
         let accepted_in = lock(&self.unrecorded).get(&identity).cloned();
@@ -229,6 +237,18 @@ async fn commit_group(
     tx.commit().await.map(|()| screenings)
 }
 
+/// What the inbox knows about an event before it is sent.
+struct Known {
+    /// Whether the applied event with this id has the same content. `None` if there is none.
+    same_document: Option<bool>,
+    /// Whether it is its key's first stored record, and may be sent. `None` if the key has none.
+    is_next: Option<bool>,
+    /// The inbox no longer remembers events before this time, in milliseconds since 1970.
+    forgotten_before: Option<i64>,
+    may_be_erased: bool,
+}
+from_row!(Known: same_document, is_next, forgotten_before, may_be_erased);
+
 /// Screens and records a group of events, and returns a result for each.
 pub(super) async fn screen_and_record(
     tx: &mut Tx,
@@ -251,49 +271,78 @@ pub(super) async fn screen_and_record(
         let rows = tx.fetch(screen).await?.0;
 
         for (index, row) in screened.into_iter().zip(rows) {
-            let event = &*group[index].event;
-            let (same_document, is_next, cutoff, may_be_erased): (
-                Option<bool>,
-                Option<bool>,
-                _,
-                bool,
-            ) = sqlx::FromRow::from_row(&row)?;
-
-            // An erased event is recorded without a request.
-            let suspect =
-                Vec::from_iter((may_be_erased && same_document.is_none()).then_some(event));
-            if !erased::among(tx, &inbox.consumer, suspect).await?.is_empty() {
+            let known = sqlx::FromRow::from_row(&row)?;
+            let Screened { result, needs_recording } =
+                screen_one(tx, inbox, &group[index].event, known).await?;
+            results[index] = result;
+            if needs_recording {
                 delivered.push(index);
-                results[index] = Screening::Answered(Answer::Duplicate);
-                continue;
             }
-
-            let mut is_forgotten = same_document.is_none() && forgotten::is_old(event, cutoff);
-            if is_forgotten && let Some(proof) = forgotten::never_read(&inbox.consumer, event) {
-                is_forgotten = !tx.exists(proof).await?;
-            }
-
-            results[index] = match (same_document, is_next) {
-                (Some(true), _) => {
-                    delivered.extend(is_next.and(Some(index)));
-                    Screening::Answered(Answer::Duplicate)
-                }
-                (Some(false), _) => Screening::Rejected(event.collision()),
-                _ if is_forgotten => Screening::Rejected(forgotten::failure()),
-                (None, Some(false)) => {
-                    match tx.execute(holds::store(inbox.owner(), &event.record, None)).await? {
-                        0 => Screening::Full,
-                        _ => Screening::Answered(Answer::Stored),
-                    }
-                }
-                (None, _) => Screening::Deliverable,
-            };
         }
     }
 
+    record_delivered(tx, inbox, group, delivered, &mut results).await?;
+    Ok(results)
+}
+
+/// The result of screening one event.
+struct Screened {
+    result: Screening,
+    /// Whether the event must be recorded as delivered although it is not sent.
+    needs_recording: bool,
+}
+
+/// Decides whether an event may be sent. It stores one that must wait behind its key's records.
+async fn screen_one(
+    tx: &mut Tx,
+    inbox: &PostgresInbox,
+    event: &Received,
+    known: Known,
+) -> Result<Screened, Fault> {
+    let Known { same_document, is_next, forgotten_before, may_be_erased } = known;
+    let duplicate = Screening::Answered(Answer::Duplicate);
+
+    // An erased event is recorded without a request.
+    let suspect = Vec::from_iter((may_be_erased && same_document.is_none()).then_some(event));
+    if !erased::among(tx, &inbox.consumer, suspect).await?.is_empty() {
+        return Ok(Screened { result: duplicate, needs_recording: true });
+    }
+
+    let mut is_forgotten = same_document.is_none() && forgotten::is_old(event, forgotten_before);
+    if is_forgotten && let Some(proof) = forgotten::never_read(&inbox.consumer, event) {
+        is_forgotten = !tx.exists(proof).await?;
+    }
+
+    let result = match (same_document, is_next) {
+        // Recording a duplicate deletes its stored record, if it has one.
+        (Some(true), _) => {
+            return Ok(Screened { result: duplicate, needs_recording: is_next.is_some() });
+        }
+        (Some(false), _) => Screening::Rejected(event.collision()),
+        _ if is_forgotten => Screening::Rejected(forgotten::failure()),
+        (None, Some(false)) => {
+            match tx.execute(holds::store(inbox.owner(), &event.record, None)).await? {
+                0 => Screening::Full,
+                _ => Screening::Answered(Answer::Stored),
+            }
+        }
+        (None, _) => Screening::Deliverable,
+    };
+    Ok(Screened { result, needs_recording: false })
+}
+
+/// Records the events of `group` at the indexes `delivered`, and changes the results of those that
+/// cannot be recorded.
+async fn record_delivered(
+    tx: &mut Tx,
+    inbox: &PostgresInbox,
+    group: &[&Item],
+    mut delivered: Vec<usize>,
+    results: &mut [Screening],
+) -> Result<(), Fault> {
     // Retry conflicting rows once: only a second statement sees the transactions that the first one
     // waited for.
-    for _ in 0..2 {
+    for _attempt in 0..2 {
         if !delivered.is_empty() {
             let record = inbox.query(include_str!("sql/delivered.sql"));
             let mut contested = Vec::new();
@@ -314,7 +363,7 @@ pub(super) async fn screen_and_record(
         results[index] = Screening::Rejected(group[index].event.collision());
     }
 
-    Ok(results)
+    Ok(())
 }
 
 /// Binds the selected events as one array per column.

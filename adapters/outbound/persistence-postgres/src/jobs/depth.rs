@@ -4,7 +4,7 @@
 //! the backlog.
 
 use crate::PostgresStore;
-use application_core::jobs::ports::{Depth, Waiting};
+use application_core::jobs::ports::{Depth, FailedCount, Waiting};
 use application_core::operator::ports::rows::Row as _;
 use application_core::store::StoreError;
 use std::time::Duration;
@@ -30,9 +30,12 @@ impl PostgresStore {
 
             let failed = sqlx::query(include_str!("sql/failed_events.sql")).bind(COUNTED);
             let failed = tx.fetch(failed).await?.each(|row| {
-                let destination = row.get("destination")?;
-                let state = row.get("state")?;
-                Ok((destination, state, row.get("class")?, row.count("events")?))
+                Ok(FailedCount {
+                    destination: row.get("destination")?,
+                    state: row.get("state")?,
+                    class: row.get("class")?,
+                    events: row.count("events")?,
+                })
             })?;
             let parked = sqlx::query(include_str!("sql/kept_back.sql")).bind(COUNTED);
             let parked = tx.fetch(parked).await?;

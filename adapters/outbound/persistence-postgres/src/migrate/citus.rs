@@ -35,7 +35,7 @@ impl PostgresStore {
     /// The finding for a database that has Citus without the whole guard.
     #[doc(hidden)]
     pub async fn citus_finding(&self) -> Result<Option<Finding>, StoreError> {
-        Ok(self.inspect_schema().await?.1)
+        Ok(self.inspect_schema().await?.citus_finding)
     }
 }
 

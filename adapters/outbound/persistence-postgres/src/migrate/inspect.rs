@@ -4,7 +4,7 @@ use super::citus::{HAS_CITUS, UNGUARDED, unguarded};
 use super::connection::Connection;
 use super::source::{CATALOG_DIGEST, LATEST_VERSION, repeatable_digest};
 use crate::PostgresStore;
-use crate::columns::Rows;
+use crate::columns::{Rows, from_row};
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::health::Finding;
@@ -44,6 +44,15 @@ pub enum SchemaPresence {
     Absent,
 }
 
+/// The conditions of the schema that a running process watches.
+#[derive(Debug)]
+pub struct SchemaInspection {
+    /// Whether the outbox's tables exist.
+    pub presence: SchemaPresence,
+    /// The finding for a missing Citus guard.
+    pub citus_finding: Option<Finding>,
+}
+
 impl PostgresStore {
     /// Checks the server version, database encoding and commit mode.
     pub async fn platform(&self) -> Result<Platform, StoreError> {
@@ -78,13 +87,12 @@ impl PostgresStore {
     /// Whether the outbox's tables exist.
     #[doc(hidden)]
     pub async fn schema_presence(&self) -> Result<SchemaPresence, StoreError> {
-        Ok(self.inspect_schema().await?.0)
+        Ok(self.inspect_schema().await?.presence)
     }
 
-    /// Whether the outbox's tables exist, and the finding for a missing Citus guard.
-    /// Without Citus, that is one query.
+    /// Inspects the schema. Without Citus, that is one query.
     #[doc(hidden)]
-    pub async fn inspect_schema(&self) -> Result<(SchemaPresence, Option<Finding>), StoreError> {
+    pub async fn inspect_schema(&self) -> Result<SchemaInspection, StoreError> {
         let query = format!(
             "SELECT 2 = (SELECT count(*) FROM pg_class WHERE relnamespace = to_regnamespace('countersign') \
                             AND relname IN ('outbox_event', 'outbox_waiting')), \
@@ -104,7 +112,7 @@ impl PostgresStore {
             (false, false) => SchemaPresence::Absent,
         };
         let is_unguarded = has_citus && self.holds_true(&format!("EXISTS ({UNGUARDED})")).await?;
-        Ok((presence, is_unguarded.then(unguarded)))
+        Ok(SchemaInspection { presence, citus_finding: is_unguarded.then(unguarded) })
     }
 
     /// Whether functions or privileges have changed since this release installed them.
@@ -146,16 +154,27 @@ pub(crate) fn current_version_condition() -> String {
     )
 }
 
+struct Server {
+    /// PostgreSQL's major version.
+    version: i32,
+    encoding: String,
+    asynchronous_commit: bool,
+    /// The lowest of the server's, the user's and the database's limit.
+    connections: i32,
+}
+from_row!(Server: version, encoding, asynchronous_commit, connections);
+
 async fn read_platform(connection: &mut Connection) -> sqlx::Result<Platform> {
-    let settings = "SELECT current_setting('server_version_num')::integer / 10000, \
-                           current_setting('server_encoding'), current_setting('synchronous_commit') = 'off', \
+    let settings = "SELECT current_setting('server_version_num')::integer / 10000 AS version, \
+                           current_setting('server_encoding') AS encoding, \
+                           current_setting('synchronous_commit') = 'off' AS asynchronous_commit, \
                            least(current_setting('max_connections')::integer \
-                                   - current_setting('superuser_reserved_connections')::integer, \
+                                     - current_setting('superuser_reserved_connections')::integer, \
                                  (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user), \
-                                 (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
-    let settings: Option<(i32, String, bool, i32)> = connection.all(settings).await?.pop();
-    let (version, encoding, asynchronous_commit, connections) =
-        settings.ok_or(sqlx::Error::RowNotFound)?;
+                                 (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database())) \
+                               AS connections";
+    let Server { version, encoding, asynchronous_commit, connections } =
+        connection.all(settings).await?.pop().ok_or(sqlx::Error::RowNotFound)?;
 
     let missing_roles = format!("{} AND EXISTS ({EVENT_TABLE})", super::roles::MISSING);
     let mut platform = Platform {

@@ -16,7 +16,7 @@ mod script;
 mod source;
 
 pub(crate) use inspect::current_version_condition;
-pub use inspect::{Platform, SchemaPresence};
+pub use inspect::{Platform, SchemaInspection, SchemaPresence};
 pub use layout1::{Layout1, Layout1Import};
 pub use receipts::receipts_script;
 pub use script::{SCHEMA_VERSION, migration_script};
@@ -116,7 +116,7 @@ impl PostgresStore {
         let mut connection = Connection::open(self).await?;
         let query = format!("SET LOCAL jit = off; {}", row_security::RESTRICTED);
         let rows = connection.all(&query).await.map_err(Fault::from)?;
-        let restrictions = rows.into_iter().filter_map(Restriction::of);
+        let restrictions = rows.into_iter().filter(Restriction::is_ours);
 
         match row_security::refusal(restrictions.filter(|one| one.affects_owner)) {
             Some(fault) => Err(fault.into()),

@@ -8,8 +8,8 @@ use application_core::operator::RepublishApproval;
 use application_core::operator::actions::Rejection;
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
-    ActionContext, BulkItem, BulkProgress, BulkTransaction, RunningBulk, Selection, StoredBulk,
-    StoredEvent, rows,
+    ActionContext, BulkItem, BulkProgress, BulkTransaction, PreviewCounts, RunningBulk, Selection,
+    StoredBulk, StoredEvent, rows,
 };
 use domain_core::bulk::{BulkState, BulkStep, SAVED_UP};
 use domain_core::delivery::Disposition;
@@ -24,7 +24,7 @@ impl BulkTransaction for Tx {
         &mut self,
         id: &CommandId,
         selection: &Selection,
-    ) -> Result<Option<[i64; 3]>> {
+    ) -> Result<Option<PreviewCounts>> {
         let create = sqlx::query(CREATE)
             .bind(id.as_str())
             .bind(selection.disposition.as_str())

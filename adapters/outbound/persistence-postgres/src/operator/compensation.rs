@@ -136,6 +136,17 @@ pub(super) async fn preview(
     }
 }
 
+/// What a selection of expired events does not include.
+struct Expired {
+    /// The events that may have been sent.
+    left_out: i64,
+    /// Some of their ids.
+    examples: Vec<String>,
+    /// Whether the selection stopped at its limit.
+    more: bool,
+}
+from_row!(Expired: left_out, examples, more);
+
 /// Selects the expired events that were never sent.
 async fn select_expired(
     tx: &mut Tx,
@@ -144,7 +155,7 @@ async fn select_expired(
     contract: &str,
 ) -> Result<Result<Value, Rejection>> {
     let select = sqlx::query("SELECT * FROM countersign.select_expired($1, $2, $3)");
-    let (left_out, examples, more): (i64, Vec<String>, bool) =
+    let Expired { left_out, examples, more } =
         tx.one(select.bind(id.as_str()).bind(contract).bind(MAX_EXPIRED)).await?;
     let excluded = (left_out > 0).then(|| {
         format!(
@@ -296,9 +307,7 @@ async fn save_items(tx: &mut Tx, id: &CommandId, items: &[&Candidate]) -> Result
 async fn add_counts(tx: &mut Tx, id: &CommandId, outcome: &mut Value) -> Result<()> {
     let counts = sqlx::query(include_str!("sql/bulk_effect.sql")).bind(id.as_str());
     let counts = rows::bulk_counts(tx.fetch(counts).await?.row()?)?;
-    for (member, count) in ["matched", "scopes", "waiting"].into_iter().zip(counts) {
-        outcome[member] = count.into();
-    }
+    counts.add_to(outcome);
     outcome["bulkId"] = id.as_str().into();
     Ok(())
 }
@@ -349,10 +358,13 @@ impl Versions {
         checked.map_err(|findings| findings.to_string())
     }
 
-    /// The settings that determine an event's ordering key and record.
-    fn route(&self, version: i32) -> Option<(&str, &str, bool)> {
-        let (version, _) = self.0.get(&version)?;
-        Some((&version.destination, &version.aggregate_type, version.tombstone))
+    /// Whether two versions give an event the same ordering key and the same kind of record.
+    fn have_same_route(&self, one: i32, other: i32) -> bool {
+        let route = |version| {
+            let (version, _) = self.0.get(&version)?;
+            Some((&version.destination, &version.aggregate_type, version.tombstone))
+        };
+        route(one) == route(other)
     }
 }
 
@@ -365,7 +377,7 @@ impl<'c> Selected<'c> {
             // no replacement.
             Some(payload) if !candidate.failed && versions.check(own, payload).is_ok() => return,
             Some(_) if candidate.maybe_sent => MAYBE_SENT,
-            Some(_) if versions.route(own) != versions.route(target) => OTHER_ROUTE,
+            Some(_) if !versions.have_same_route(own, target) => OTHER_ROUTE,
             Some(payload) => {
                 match versions.check(target, payload) {
                     Ok(()) => self.items.push(candidate),

@@ -44,13 +44,12 @@ impl ControlTransaction for Tx {
     async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool> {
         // A relay that fetches after this sees either the pause or the new revision.
         self.execute(sqlx::query(ALL_LANES)).await?;
-        let (kind, name) = pause.parts();
         let change = sqlx::query(if paused {
             "INSERT INTO countersign.outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING"
         } else {
             "DELETE FROM countersign.outbox_fence WHERE kind = $1 AND name = $2"
         });
-        if self.execute(change.bind(kind).bind(name)).await? == 0 {
+        if self.execute(change.bind(pause.kind()).bind(pause.name())).await? == 0 {
             return Ok(false);
         }
 

@@ -7,9 +7,9 @@ use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::Rejection;
 use application_core::operator::execute::Effect;
-use application_core::operator::ports::listed::{ListedItems, ListedSelection};
+use application_core::operator::ports::listed::{ListedEvent, ListedItems, ListedSelection};
 use application_core::operator::ports::{ActionContext, Applied, HoldSelection, rows};
-use domain_core::identity::{CommandId, EventId};
+use domain_core::identity::CommandId;
 use domain_core::inbox::Resume;
 use serde_json::Value;
 
@@ -61,27 +61,25 @@ async fn select_events(
     tx: &mut Tx,
     id: &CommandId,
     selection: &ListedSelection,
-    events: &[(EventId, i64, i64)],
+    events: &[ListedEvent],
 ) -> Result<Applied> {
     let filter = &selection.filter;
+    let (no_canary, no_rate_limit) = (0_i64, 0_i64);
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())
         .bind(selection.disposition.as_str())
         .bind(filter.facts().to_string())
-        .bind(0_i64)
-        .bind(0_i64);
+        .bind(no_canary)
+        .bind(no_rate_limit);
     if tx.execute(create).await? == 0 {
         return Ok(Ok(None));
     }
 
-    let ids: Vec<_> = events.iter().map(|(id, ..)| id.as_str()).collect();
-    let (generations, versions): (Vec<i64>, Vec<i64>) =
-        events.iter().map(|&(_, generation, version)| (generation, version)).unzip();
     let items = sqlx::query(include_str!("sql/select_listed.sql"))
         .bind(id.as_str())
-        .bind(ids)
-        .bind(generations)
-        .bind(versions)
+        .bind(Vec::from_iter(events.iter().map(|event| event.id.as_str())))
+        .bind(Vec::from_iter(events.iter().map(|event| event.generation)))
+        .bind(Vec::from_iter(events.iter().map(|event| event.row_version)))
         .bind(filter.state_names())
         .bind(texts(filter.destinations.as_deref()))
         .bind(texts(filter.tenants.as_deref()));
@@ -91,8 +89,6 @@ async fn select_events(
     let counts = rows::bulk_counts(tx.fetch(counts).await?.row()?)?;
     let mut outcome = selection.arguments();
     outcome["bulkId"] = id.as_str().into();
-    for (member, count) in ["matched", "scopes", "waiting"].into_iter().zip(counts) {
-        outcome[member] = count.into();
-    }
+    counts.add_to(&mut outcome);
     Ok(Ok(Some(outcome)))
 }

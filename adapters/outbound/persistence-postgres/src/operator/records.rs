@@ -3,7 +3,9 @@
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
-use application_core::operator::ports::records::{RecordPage, RecordSearch, VersionedRetry};
+use application_core::operator::ports::records::{
+    RecordCursor, RecordPage, RecordSearch, VersionedRetry,
+};
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{Hold, PendingRetry, rows};
 
@@ -13,11 +15,12 @@ const COUNTS: &str =
     concat!(include_str!("sql/matching_records.sql"), include_str!("sql/record_counts.sql"));
 
 pub(super) async fn held(tx: Tx, search: &RecordSearch) -> Result<RecordPage<Hold>> {
-    page(tx, search, true, |row| rows::hold(row)).await
+    page(tx, search, Listed::Held, |row| rows::hold(row)).await
 }
 
 pub(super) async fn retrying(tx: Tx, search: &RecordSearch) -> Result<RecordPage<VersionedRetry>> {
-    page(tx, search, false, |row| Ok((pending_retry(row)?, row.get("row_version")?))).await
+    page(tx, search, Listed::Retrying, |row| Ok((pending_retry(row)?, row.get("row_version")?)))
+        .await
 }
 
 pub(super) fn pending_retry(row: Columns<'_>) -> Decoded<PendingRetry> {
@@ -29,15 +32,22 @@ pub(super) fn pending_retry(row: Columns<'_>) -> Decoded<PendingRetry> {
     })
 }
 
+/// Which stored records a page lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listed {
+    Held,
+    Retrying,
+}
+
 async fn page<T>(
     mut tx: Tx,
     search: &RecordSearch,
-    is_held: bool,
+    listed: Listed,
     decode: fn(Columns<'_>) -> Decoded<T>,
 ) -> Result<RecordPage<T>> {
     let matching = |sql: &'static str| {
         sqlx::query(sql)
-            .bind(is_held)
+            .bind(listed == Listed::Held)
             .bind(&search.subscription)
             .bind(&search.contract)
             .bind(&search.failure)
@@ -46,8 +56,10 @@ async fn page<T>(
     let counts = tx.fetch(matching(COUNTS)).await?.json()?;
 
     // One row beyond the page shows that another page exists.
-    let read =
-        matching(PAGE).bind(search.after.0).bind(search.after.1).bind(i64::from(search.limit) + 1);
+    let read = matching(PAGE)
+        .bind(search.after.since)
+        .bind(search.after.serial)
+        .bind(i64::from(search.limit) + 1);
     let found = tx.fetch_and_commit(read).await?;
     let mut page = RecordPage::default();
     let limit = search.limit as usize;
@@ -57,7 +69,7 @@ async fn page<T>(
     for row in found.iter().take(limit) {
         page.records.push(decode(row)?);
         if found.0.len() > limit {
-            page.next = Some((row.get("since")?, row.get("came")?));
+            page.next = Some(RecordCursor { since: row.get("since")?, serial: row.get("came")? });
         }
     }
     Ok(page)

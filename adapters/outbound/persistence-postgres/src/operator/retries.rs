@@ -2,11 +2,23 @@
 //! Each key keeps its order.
 
 use super::holds::{named, note_pause};
+use crate::columns::from_row;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::ports::HeldRecord;
 use serde_json::{Value, json};
+
+/// The result of ending a subscription's backoffs.
+struct Retried {
+    /// The records that are due now.
+    records: i64,
+    /// Whether the subscription exists.
+    is_known: bool,
+    /// Whether its receiver has asked for fewer requests within the last minute.
+    is_throttled: bool,
+}
+from_row!(Retried: records, is_known, is_throttled);
 
 fn no_record() -> Rejection {
     let text = "No such record is waiting for a retry. Check `countersign inbox list`, also with `--retrying`.";
@@ -41,7 +53,7 @@ pub(super) async fn retry_now(
         .bind(record.map(|record| record.partition))
         .bind(record.map(|record| record.offset));
 
-    let (records, is_known, is_throttled): (i64, bool, bool) = tx.one(retry).await?;
+    let Retried { records, is_known, is_throttled } = tx.one(retry).await?;
     Ok(match records {
         0 if record.is_some() => Err(no_record()),
         0 if is_known => Err(Rejection::Unchanged(

@@ -12,9 +12,9 @@ use application_core::operator::ports::InvalidData;
 use application_core::operator::ports::records::{RecordPage, RecordSearch, VersionedRetry};
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{
-    ActionContext, ActionOutcome, ControlTransaction as _, DeliveryHistory, HeldRecord, Hold,
-    LatestReceipt, PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin,
-    SubscriptionStatus,
+    ActionContext, ActionOutcome, ControlTransaction as _, DeliveryCounts, DeliveryHistory,
+    HeldRecord, Hold, LatestReceipt, PendingRetry, Refusal, RetryDetails, SubscriptionAction,
+    SubscriptionAdmin, SubscriptionStatus,
 };
 use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
@@ -54,12 +54,21 @@ impl SubscriptionAdmin for PostgresStore {
 
     async fn delivery_history(&self) -> Result<BTreeMap<String, DeliveryHistory>, StoreError> {
         let read = || sqlx::query(include_str!("sql/delivery_history.sql"));
-        let rows: Vec<(String, i32, i64, i64)> = self.run_query(read).await?.all()?;
+        let rows = self.run_query(read).await?;
+        let minutes = rows.each(|row| {
+            let counts =
+                DeliveryCounts { applied: row.count("applied")?, failed: row.count("failed")? };
+            Ok(SubscriptionMinute {
+                subscription: row.get("consumer_id")?,
+                minute: row.get("minute")?,
+                counts,
+            })
+        })?;
+
         let mut all = BTreeMap::new();
-        for (name, minute, applied, failed) in rows {
-            let history = all.entry(name).or_insert([(0, 0); 60]);
-            history[minute.unsigned_abs() as usize] =
-                (applied.unsigned_abs(), failed.unsigned_abs());
+        for SubscriptionMinute { subscription, minute, counts } in minutes {
+            let history = all.entry(subscription).or_insert([DeliveryCounts::default(); _]);
+            history[minute.unsigned_abs() as usize] = counts;
         }
         Ok(all)
     }
@@ -107,7 +116,7 @@ impl SubscriptionAdmin for PostgresStore {
                 .bind(Vec::from_iter(records.iter().map(|record| record.partition)))
                 .bind(Vec::from_iter(records.iter().map(|record| record.offset)));
             let rows = tx.fetch_and_commit(query).await?;
-            rows.all()?.into_iter().map(retry_details).collect()
+            rows.iter().map(retry_details).collect()
         })
         .await
     }
@@ -205,16 +214,21 @@ async fn retries(tx: &mut Tx, limit: u32, per_subscription: u32) -> Result<Vec<P
     tx.fetch(query).await?.each(records::pending_retry)
 }
 
-fn retry_details(row: (Option<String>, bool, &str, Option<String>)) -> Result<RetryDetails> {
-    let (aggregate, in_outbox, failures, contract) = row;
-    let details = RetryDetails {
-        aggregate,
-        contract,
-        in_outbox,
-        failures: serde_json::from_str(failures)
+struct SubscriptionMinute {
+    subscription: String,
+    /// The index in a [`DeliveryHistory`].
+    minute: i32,
+    counts: DeliveryCounts,
+}
+
+fn retry_details(row: Columns<'_>) -> Result<RetryDetails> {
+    Ok(RetryDetails {
+        aggregate: row.get("aggregate")?,
+        contract: row.get("contract")?,
+        in_outbox: row.get("in_outbox")?,
+        failures: serde_json::from_str(row.text("failures")?)
             .map_err(|error| Fault::Refused(format!("stored JSON is invalid: {error}")))?,
-    };
-    Ok(details)
+    })
 }
 
 fn status(row: Columns<'_>, retries: &[PendingRetry]) -> Decoded<SubscriptionStatus> {

@@ -11,7 +11,7 @@ use application_core::inbox::ports::ReplayStatus;
 use application_core::operator::ports::AuditCriteria;
 use application_core::operator::ports::PageRequest;
 use application_core::operator::ports::failures::{FailingContract, FailingField};
-use application_core::operator::ports::notes::EventNotes;
+use application_core::operator::ports::notes::{EventNotes, PastFailure};
 use application_core::operator::ports::rows;
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
@@ -293,7 +293,11 @@ async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     for row in tx.fetch_and_commit(failures).await?.iter() {
         let at = row.instant("failed_at")?;
         let state = row.variant("state", State::from_name)?;
-        notes.failures.extend(rows::failure(row)?.map(|failure| (at, state, failure)));
+        notes.failures.extend(rows::failure(row)?.map(|failure| PastFailure {
+            at,
+            state,
+            failure,
+        }));
     }
     Ok(notes)
 }

@@ -14,6 +14,7 @@ pub(crate) mod row_security;
 pub use change::TableChange;
 
 use crate::PostgresStore;
+use crate::columns::from_row;
 use crate::migrate::current_version_condition;
 use application_core::health::{About, Finding, Role};
 use application_core::store::StoreError;
@@ -25,6 +26,17 @@ const SETTINGS: &str = include_str!("settings.sql");
 
 /// The newest PostgreSQL that is known to print definitions as `expected.tsv` has them.
 const NEWEST_COMPARED_VERSION: i32 = 18;
+
+/// A danger to a table, view or sequence that its definition does not show.
+struct Hazard<'r> {
+    relation: &'r str,
+    /// The relation or its part, as a message names it.
+    object: String,
+    problem: &'r str,
+    /// The SQL that removes the problem.
+    statement: String,
+}
+from_row!(Hazard<'r>: relation, object, problem, statement);
 
 impl PostgresStore {
     /// The harmful changes to the schema's tables, in the order in which to undo them.
@@ -70,7 +82,7 @@ impl PostgresStore {
         let mut changes = compare::compare(&actual, server_version <= NEWEST_COMPARED_VERSION);
 
         let hazards = self.look_up(&format!("{SETTINGS}{}", include_str!("hazards.sql"))).await?;
-        for (relation, object, problem, statement) in hazards.all::<(&str, _, &str, _)>()? {
+        for Hazard { relation, object, problem, statement } in hazards.all()? {
             if is_ours(relation) {
                 changes.push(TableChange::new(object, problem, Some(statement)));
             }

@@ -7,6 +7,7 @@
 use super::change::{TableChange, summarize};
 use super::object::is_ours;
 use crate::PostgresStore;
+use crate::columns::from_row;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::store::StoreError;
@@ -19,10 +20,7 @@ pub(crate) const RESTRICTED: &str = include_str!("row_security.sql");
 /// How many of a table's users a message names.
 const NAMED: usize = 5;
 
-/// A row of [`RESTRICTED`].
-pub(crate) type Row = (String, Vec<String>, bool, bool);
-
-/// One of the schema's tables, and the users from whom it can hide rows.
+/// A row of [`RESTRICTED`]: a table in the schema, and the users from whom it can hide rows.
 pub(crate) struct Restriction {
     table: String,
     users: Vec<String>,
@@ -30,10 +28,12 @@ pub(crate) struct Restriction {
     affects_session: bool,
 }
 
+from_row!(Restriction: table, users, affects_owner, affects_session);
+
 impl Restriction {
-    /// `None` for a user's own table.
-    pub(crate) fn of((table, users, affects_owner, affects_session): Row) -> Option<Self> {
-        is_ours(&table).then_some(Self { table, users, affects_owner, affects_session })
+    /// Whether the table is Countersign's, and not one that a user has added to the schema.
+    pub(crate) fn is_ours(&self) -> bool {
+        is_ours(&self.table)
     }
 
     /// Whether it applies to this store, whose queries call functions that run as the owner.
@@ -80,8 +80,8 @@ impl Tx {
             return Ok(Vec::new());
         }
 
-        let rows: Vec<Row> = self.all(sqlx::query(RESTRICTED)).await?;
-        Ok(rows.into_iter().filter_map(Restriction::of).collect())
+        let rows: Vec<Restriction> = self.all(sqlx::query(RESTRICTED)).await?;
+        Ok(rows.into_iter().filter(Restriction::is_ours).collect())
     }
 }
 

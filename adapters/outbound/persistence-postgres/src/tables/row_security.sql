@@ -52,7 +52,8 @@ WITH secured AS MATERIALIZED (
              WHERE (p.polrelid, p.command, p.is_check) = (t.oid, c.command, c.is_check)
                AND polroles && (k.roles || 0::oid)) IS NOT TRUE
 )
-SELECT relname::text, array_agg(quote_ident(name) ORDER BY name), bool_or(is_owner), bool_or(name = current_user)
+SELECT relname::text AS "table", array_agg(quote_ident(name) ORDER BY name) AS users,
+       bool_or(is_owner) AS affects_owner, bool_or(name = current_user) AS affects_session
   FROM restricted, unnest(users) AS name
  GROUP BY relname
  ORDER BY relname

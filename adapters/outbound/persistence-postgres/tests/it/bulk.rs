@@ -40,7 +40,16 @@ fn rebind_moves_pending_events_to_the_current_partitions_in_order() {
 fn reports_when_the_list_of_causes_is_incomplete() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        for (first, last, more) in [(1, 9_999, false), (10_000, 10_001, true)] {
+        struct Step {
+            first: u32,
+            last: u32,
+            more: bool,
+        }
+
+        for Step { first, last, more } in [
+            Step { first: 1, last: 9_999, more: false },
+            Step { first: 10_000, last: 10_001, more: true },
+        ] {
             let seed = format!(
                 "INSERT INTO countersign.outbox_delivery (position, state, failure_class, contract_id, destination,
                                                           tenant_scope, aggregate_id)

@@ -278,7 +278,7 @@ fn a_freeze_with_zero_wait_still_waits_for_the_relay() {
             test_db.await_lock_wait().await;
             relay.execute("COMMIT").await.expect("committed");
         };
-        let freezing = freeze(&operator, true, Duration::ZERO);
+        let freezing = freeze(&operator, Duration::ZERO);
         let (frozen, ()) = tokio::join!(freezing, writing);
         assert_eq!(frozen, Ok(()));
     });

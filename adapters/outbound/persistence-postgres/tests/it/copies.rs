@@ -6,7 +6,7 @@ use application_core::copies::CopySign;
 use application_core::inbox::ports::{EventLog, GroupStore as _, LeaseOutcome};
 use application_core::relay::ports::{LeaseRequest, RelayStore};
 use domain_core::identity::ClaimToken;
-use outbound_persistence_postgres::PostgresStore;
+use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn process(test_db: &TestDatabase, hosts: &[&str]) -> PostgresStore {
     let server = testkit::postgres::server();
     let (login, _) = server.split_once('@').expect("a login");
     let url = format!("{login}@{}/{}", hosts.join(","), options.get_database().expect("a name"));
-    PostgresStore::at(&url, false, 1).expect("a valid URL")
+    PostgresStore::at(&url, TlsPolicy::Optional, 1).expect("a valid URL")
 }
 
 async fn sign(store: &PostgresStore) -> &'static str {
@@ -53,17 +53,85 @@ fn a_new_process_is_judged_by_object_ids_instance_and_address() {
     let detached = format!("{RESTORE}; SELECT detach_outbox()");
 
     run(async |test_db| {
-        for (situation, served_at, statements, hosts, expected) in [
-            ("it was never served", FIRST, "DELETE FROM outbox_served_instance", SECOND, "served"),
-            ("a restart behind a known address", FIRST, RESTART, FIRST, "served"),
-            ("a failover to a listed host", BOTH, RESTART, SECOND, "served"),
-            ("another address for the running server", FIRST, "", SECOND, "served"),
-            ("other object ids at a known address", FIRST, RESTORE, FIRST, "objects"),
-            ("another instance at an unknown address", FIRST, RESTART, SECOND, "address"),
-            ("an upgraded database", FIRST, &upgraded, SECOND, "served"),
-            ("a claimed copy", FIRST, &claimed, SECOND, "served"),
-            ("a detached copy", FIRST, &detached, SECOND, "served"),
-            ("a development database", FIRST, &development, SECOND, "served"),
+        struct Case<'a> {
+            situation: &'static str,
+            served_at: &'static [&'static str],
+            statements: &'a str,
+            hosts: &'static [&'static str],
+            expected: &'static str,
+        }
+
+        for Case { situation, served_at, statements, hosts, expected } in [
+            Case {
+                situation: "it was never served",
+                served_at: FIRST,
+                statements: "DELETE FROM outbox_served_instance",
+                hosts: SECOND,
+                expected: "served",
+            },
+            Case {
+                situation: "a restart behind a known address",
+                served_at: FIRST,
+                statements: RESTART,
+                hosts: FIRST,
+                expected: "served",
+            },
+            Case {
+                situation: "a failover to a listed host",
+                served_at: BOTH,
+                statements: RESTART,
+                hosts: SECOND,
+                expected: "served",
+            },
+            Case {
+                situation: "another address for the running server",
+                served_at: FIRST,
+                statements: "",
+                hosts: SECOND,
+                expected: "served",
+            },
+            Case {
+                situation: "other object ids at a known address",
+                served_at: FIRST,
+                statements: RESTORE,
+                hosts: FIRST,
+                expected: "objects",
+            },
+            Case {
+                situation: "another instance at an unknown address",
+                served_at: FIRST,
+                statements: RESTART,
+                hosts: SECOND,
+                expected: "address",
+            },
+            Case {
+                situation: "an upgraded database",
+                served_at: FIRST,
+                statements: &upgraded,
+                hosts: SECOND,
+                expected: "served",
+            },
+            Case {
+                situation: "a claimed copy",
+                served_at: FIRST,
+                statements: &claimed,
+                hosts: SECOND,
+                expected: "served",
+            },
+            Case {
+                situation: "a detached copy",
+                served_at: FIRST,
+                statements: &detached,
+                hosts: SECOND,
+                expected: "served",
+            },
+            Case {
+                situation: "a development database",
+                served_at: FIRST,
+                statements: &development,
+                hosts: SECOND,
+                expected: "served",
+            },
         ] {
             execute(test_db, "DELETE FROM outbox_served_instance").await;
             assert_eq!(sign(&process(test_db, served_at)).await, "served");

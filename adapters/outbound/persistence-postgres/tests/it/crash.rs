@@ -30,11 +30,11 @@ async fn a_prepared_append_outlives_a_crash() {
     }
 
     let store = PostgresStore::new(server.options(), 4);
-    assert_eq!(freeze(&store, true, SHORT).await, Err(Refusal::Busy));
+    assert_eq!(freeze(&store, SHORT).await, Err(Refusal::Busy));
     server.crash().await;
 
     let store = PostgresStore::new(server.options(), 4);
-    let frozen = freeze(&store, true, SHORT).await;
+    let frozen = freeze(&store, SHORT).await;
     assert_eq!(frozen, Err(Refusal::Busy), "the prepared append still blocks a freeze");
 
     let mut worker = Worker::new(store.clone());
@@ -46,7 +46,7 @@ async fn a_prepared_append_outlives_a_crash() {
         [1],
         "the earlier position is delivered after its late commit"
     );
-    assert_eq!(freeze(&store, true, Duration::from_secs(20)).await, Ok(()));
+    assert_eq!(freeze(&store, Duration::from_secs(20)).await, Ok(()));
 }
 
 /// A promoted standby can have the same events and lane revision, yet lack a failure or operator

@@ -3,6 +3,7 @@
 
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, run};
+use application_core::jobs::ports::FailedCount;
 use application_core::relay::ports::LaneWrite;
 use domain_core::delivery::State;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -85,8 +86,11 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
         let mut depth = worker.store.depth().await.expect("a database response");
         depth.failures.sort();
 
-        let count = |class: &str, events| {
-            ("shop-events".to_owned(), "EXHAUSTED".to_owned(), class.to_owned(), events)
+        let count = |class: &str, events| FailedCount {
+            destination: "shop-events".to_owned(),
+            state: "EXHAUSTED".to_owned(),
+            class: class.to_owned(),
+            events,
         };
         assert_eq!(depth.failures, [count("RECORD_REFUSED", 1), count("RECORD_TOO_LARGE", 2)]);
         assert_eq!((depth.parked, depth.requeued), (2, 0));

@@ -39,12 +39,12 @@ pub(crate) async fn perform(store: &PostgresStore, action: OperatorAction) -> Re
     done.expect("a database response").map(|_| ())
 }
 
-pub(crate) async fn freeze(
-    store: &PostgresStore,
-    frozen: bool,
-    wait: Duration,
-) -> Result<(), Refusal> {
-    perform(store, OperatorAction::Admission { frozen, wait }).await
+pub(crate) async fn freeze(store: &PostgresStore, wait: Duration) -> Result<(), Refusal> {
+    perform(store, OperatorAction::Admission { frozen: true, wait }).await
+}
+
+async fn unfreeze(store: &PostgresStore, wait: Duration) -> Result<(), Refusal> {
+    perform(store, OperatorAction::Admission { frozen: false, wait }).await
 }
 
 /// A transaction whose snapshot is older than anything that follows.
@@ -67,9 +67,9 @@ fn a_snapshot_older_than_the_freeze_appends_nothing() {
         let operator = test_db.store(Login::Operator);
         for (level, expected) in LEVELS.into_iter().zip(["CS002", "40001", "40001"]) {
             let mut session = begin(test_db, level).await;
-            assert_eq!(freeze(&operator, true, LONG).await, Ok(()));
+            assert_eq!(freeze(&operator, LONG).await, Ok(()));
             assert_eq!(refusal(&mut session).await, expected, "{level}");
-            assert_eq!(freeze(&operator, false, LONG).await, Ok(()));
+            assert_eq!(unfreeze(&operator, LONG).await, Ok(()));
         }
     });
 }
@@ -103,11 +103,11 @@ fn a_freeze_waits_for_writers_of_every_level() {
         for level in LEVELS {
             let mut session = begin(test_db, level).await;
             session.execute(APPEND).await.expect("appended");
-            let timed_out = freeze(&operator, true, Duration::from_millis(50)).await;
+            let timed_out = freeze(&operator, Duration::from_millis(50)).await;
             assert_eq!(timed_out, Err(Refusal::Busy), "{level}");
             session.execute("COMMIT").await.expect("committed");
-            assert_eq!(freeze(&operator, true, LONG).await, Ok(()), "{level}");
-            assert_eq!(freeze(&operator, false, LONG).await, Ok(()), "{level}");
+            assert_eq!(freeze(&operator, LONG).await, Ok(()), "{level}");
+            assert_eq!(unfreeze(&operator, LONG).await, Ok(()), "{level}");
         }
     });
 }
@@ -178,10 +178,10 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
                     _ => Authority::Cdc,
                 };
                 let switch = OperatorAction::Epoch { expected, authority, wait: LONG };
-                assert_eq!(freeze(&operator, true, LONG).await, Ok(()));
+                assert_eq!(freeze(&operator, LONG).await, Ok(()));
                 owner.execute(DRAIN).await.expect("drained");
                 assert_eq!(perform(&operator, switch).await, Ok(()));
-                assert_eq!(freeze(&operator, false, LONG).await, Ok(()));
+                assert_eq!(unfreeze(&operator, LONG).await, Ok(()));
             }
         };
 

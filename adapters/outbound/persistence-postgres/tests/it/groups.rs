@@ -41,25 +41,99 @@ fn only_a_copy_under_another_name_leaves_the_stored_group() {
             "{RESTORE}; SELECT claim_groups(), check_group('old.a', 'cluster', NULL, NULL, NULL, false)"
         );
 
-        for (situation, statements, database, topic, expected) in [
-            ("a rename", "", "new", "t", "old.a"),
-            ("a rename and a restart", RESTART, "new", "t", "old.a"),
-            ("a rename and another topic", "", "new", "u", "old.a"),
-            ("a restore under the same name", RESTORE, "shop", "t", "old.a"),
-            ("a restore under another name", RESTORE, "new", "t", "new.a"),
-            ("a copy that has inspected the group", &inspected, "new", "t", "new.a"),
-            ("a copy that has claimed the group", &claimed, "new", "t", "new.a"),
-            (
-                "a removed prefix",
-                "INSERT INTO inbox_group_prefix VALUES ('a', 'old')",
-                "new",
-                "t",
-                "new.a",
-            ),
-            ("a removed explicit group", &join("mine"), "new", "t", "new.a"),
-            ("another topic's explicit group", &join("team.a"), "new", "u", "new.a"),
-            ("a move by an earlier release", &join("other.a"), "new", "t", "other.a"),
-            ("a retirement", "SELECT retire_subscription('a', NULL)", "new", "t", "new.a"),
+        struct Case<'a> {
+            situation: &'static str,
+            statements: &'a str,
+            database: &'static str,
+            topic: &'static str,
+            expected: &'static str,
+        }
+
+        for Case { situation, statements, database, topic, expected } in [
+            Case {
+                situation: "a rename",
+                statements: "",
+                database: "new",
+                topic: "t",
+                expected: "old.a",
+            },
+            Case {
+                situation: "a rename and a restart",
+                statements: RESTART,
+                database: "new",
+                topic: "t",
+                expected: "old.a",
+            },
+            Case {
+                situation: "a rename and another topic",
+                statements: "",
+                database: "new",
+                topic: "u",
+                expected: "old.a",
+            },
+            Case {
+                situation: "a restore under the same name",
+                statements: RESTORE,
+                database: "shop",
+                topic: "t",
+                expected: "old.a",
+            },
+            Case {
+                situation: "a restore under another name",
+                statements: RESTORE,
+                database: "new",
+                topic: "t",
+                expected: "new.a",
+            },
+            Case {
+                situation: "a copy that has inspected the group",
+                statements: &inspected,
+                database: "new",
+                topic: "t",
+                expected: "new.a",
+            },
+            Case {
+                situation: "a copy that has claimed the group",
+                statements: &claimed,
+                database: "new",
+                topic: "t",
+                expected: "new.a",
+            },
+            Case {
+                situation: "a removed prefix",
+                statements: "INSERT INTO inbox_group_prefix VALUES ('a', 'old')",
+                database: "new",
+                topic: "t",
+                expected: "new.a",
+            },
+            Case {
+                situation: "a removed explicit group",
+                statements: &join("mine"),
+                database: "new",
+                topic: "t",
+                expected: "new.a",
+            },
+            Case {
+                situation: "another topic's explicit group",
+                statements: &join("team.a"),
+                database: "new",
+                topic: "u",
+                expected: "new.a",
+            },
+            Case {
+                situation: "a move by an earlier release",
+                statements: &join("other.a"),
+                database: "new",
+                topic: "t",
+                expected: "other.a",
+            },
+            Case {
+                situation: "a retirement",
+                statements: "SELECT retire_subscription('a', NULL)",
+                database: "new",
+                topic: "t",
+                expected: "new.a",
+            },
         ] {
             let reset = "TRUNCATE countersign.inbox_group, countersign.inbox_group_prefix";
             owner.execute(AssertSqlSafe(format!("{reset}; {}", join("old.a")))).await.unwrap();

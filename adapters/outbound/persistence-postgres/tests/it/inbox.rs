@@ -238,7 +238,7 @@ fn a_handler_failure_during_a_freeze_counts_as_an_outage() {
         assert!(reason.contains("22P02") && !reason.contains("hunter2"), "{reason}");
 
         let operator = test_db.store(Login::Operator);
-        let frozen = crate::gate::freeze(&operator, true, Duration::from_secs(5)).await;
+        let frozen = crate::gate::freeze(&operator, Duration::from_secs(5)).await;
         assert_eq!(frozen, Ok(()));
 
         let error = inbox.apply(&one).await.expect_err("refused");

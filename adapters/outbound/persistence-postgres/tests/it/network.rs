@@ -165,9 +165,20 @@ async fn counted_worker(test_db: &TestDatabase) -> (Proxy, Worker) {
 fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
     run(async |test_db| {
         let (proxy, mut worker) = counted_worker(test_db).await;
+        struct Case {
+            events: u32,
+            in_flight: i64,
+            round_trips: usize,
+        }
+
         // The last two cases have a long queue.
         // Many events in flight let the store predict that and save a round trip.
-        for (events, in_flight, round_trips) in [(3, 0, 3), (3, 1, 3), (300, 100, 5), (300, 0, 6)] {
+        for Case { events, in_flight, round_trips } in [
+            Case { events: 3, in_flight: 0, round_trips: 3 },
+            Case { events: 3, in_flight: 1, round_trips: 3 },
+            Case { events: 300, in_flight: 100, round_trips: 5 },
+            Case { events: 300, in_flight: 0, round_trips: 6 },
+        ] {
             append(test_db, events).await;
             let request = |lane| FetchRequest {
                 lane,

@@ -172,9 +172,19 @@ fn counts_lists_and_health_match_the_simulation() {
 fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
     run(async |test_db| {
         let mut database = SampleDatabase::new(test_db).await;
-        for (keys, minutes_apart, hours_later, failing) in
-            [(10, 1, 2, 10), (9, 1, 2, 0), (30, 2, 2, 0), (10, 1, 25, 0)]
-        {
+        struct Case {
+            keys: usize,
+            minutes_apart: u32,
+            hours_later: u32,
+            failing: u64,
+        }
+
+        for Case { keys, minutes_apart, hours_later, failing } in [
+            Case { keys: 10, minutes_apart: 1, hours_later: 2, failing: 10 },
+            Case { keys: 9, minutes_apart: 1, hours_later: 2, failing: 0 },
+            Case { keys: 30, minutes_apart: 2, hours_later: 2, failing: 0 },
+            Case { keys: 10, minutes_apart: 1, hours_later: 25, failing: 0 },
+        ] {
             let found =
                 database.load(&held(keys, MINUTE * minutes_apart), HOUR * hours_later).await;
             assert_eq!(found["keys_failing_15m"], failing, "{found}");

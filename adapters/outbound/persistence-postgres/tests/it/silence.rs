@@ -93,7 +93,7 @@ fn a_parked_search_for_the_primary_does_not_block_other_calls_for_ever() {
     run(async |test_db| {
         let (mut proxy, options) = behind_proxy(test_db).await;
         let store = PostgresStore::with_deadline(options, 1, Duration::from_millis(1_500));
-        proxy.silence(true);
+        proxy.start_silence();
 
         // The pool's own attempt opens the first connection, and the search opens the second.
         let mut parked = Box::pin(store.store_id());

@@ -9,8 +9,8 @@ use application_core::operator::actions::Rejection;
 use application_core::operator::ports::Refusal;
 use application_core::operator::ports::StoredEvent;
 use application_core::operator::ports::{
-    ActionContext, BulkItem, BulkProgress, BulkTransaction, RunningBulk, Selection, StoredBulk,
-    rows,
+    ActionContext, BulkItem, BulkProgress, BulkTransaction, PreviewCounts, RunningBulk, Selection,
+    StoredBulk, rows,
 };
 use domain_core::bulk::{BulkState, BulkStep, SAVED_UP};
 use domain_core::identity::CommandId;
@@ -22,7 +22,7 @@ impl BulkTransaction for Tx<'_> {
         &mut self,
         id: &CommandId,
         selection: &Selection,
-    ) -> Result<Option<[i64; 3]>> {
+    ) -> Result<Option<PreviewCounts>> {
         let create = "INSERT INTO outbox_bulk (bulk_id, selected_at, disposition, filter, canary, rate) \
                       VALUES ($1, (SELECT now FROM outbox_clock), $2, $3, $4, $5)";
         let create = sqlx::query(create)

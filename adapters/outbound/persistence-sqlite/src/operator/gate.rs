@@ -28,14 +28,13 @@ impl ControlTransaction for Tx<'_> {
     }
 
     async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool> {
-        let (kind, name) = pause.parts();
         let change = sqlx::query(if paused {
             "INSERT INTO outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING"
         } else {
             "DELETE FROM outbox_fence WHERE kind = $1 AND name = $2"
         });
 
-        let changed = self.change(change.bind(kind).bind(name)).await? > 0;
+        let changed = self.change(change.bind(pause.kind()).bind(pause.name())).await? > 0;
         if changed && let PauseTarget::Aggregate(key) = pause {
             // A marker at position 0 parks all events of the aggregate.
             let park = sqlx::query(if paused {

@@ -14,7 +14,16 @@ fn reports_when_failure_groups_are_truncated() {
         let free = business.execute("PRAGMA foreign_keys = OFF").await;
         free.expect("allowed");
 
-        for (first, last, more) in [(1, 9_999, false), (10_000, 10_001, true)] {
+        struct Step {
+            first: u64,
+            last: u64,
+            more: bool,
+        }
+
+        for Step { first, last, more } in [
+            Step { first: 1, last: 9_999, more: false },
+            Step { first: 10_000, last: 10_001, more: true },
+        ] {
             let failure = format!(
                 "WITH RECURSIVE number (n) AS (SELECT {first} UNION ALL SELECT n + 1 FROM number WHERE n < {last})
                  INSERT INTO outbox_delivery (position, state, failure_class, contract_id, destination, tenant_scope,

@@ -16,6 +16,13 @@ use serde_json::value::{RawValue, to_raw_value};
 use shared_contract::json::MAXIMUM_DEPTH;
 use std::collections::BTreeMap;
 
+/// Whether the JSON has the fields whose value is their default.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Defaults {
+    Fill,
+    Omit,
+}
+
 struct Writer<'a> {
     body: &'a [u8],
     options: SerializeOptions,
@@ -26,11 +33,11 @@ type Written = Result<(), BodyError>;
 
 pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<String, BodyError> {
     let may_have_any = descriptor.parent_pool().get_message_by_name(ANY).is_some();
-    let write = |skips_defaults| {
+    let write = |defaults: Defaults| {
         let message = DynamicMessage::decode(descriptor.clone(), body)?;
         let mut writer = Writer {
             body,
-            options: SerializeOptions::new().skip_default_fields(skips_defaults),
+            options: SerializeOptions::new().skip_default_fields(defaults == Defaults::Omit),
             output: Output::for_body(body),
         };
         if !may_have_any || !has_any(&message) {
@@ -44,7 +51,7 @@ pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<Strin
 
     // Filled-in defaults can be many times larger than the record, and the standard mapping lets us
     // omit them.
-    write(false).or_else(|_| write(true))
+    write(Defaults::Fill).or_else(|_| write(Defaults::Omit))
 }
 
 impl Writer<'_> {

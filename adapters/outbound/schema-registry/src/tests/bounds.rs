@@ -61,8 +61,20 @@ fn avro_encodes_what_its_contract_accepts() {
         json!({"type": if is_int { "int" } else { "long" }, "logicalType": name})
     });
 
-    let decimals = [(1, 4, 2), (1, 4, 4), (2, 4, 2), (2, 3, -2), (8, 19, 0)];
-    let decimals = decimals.map(|(size, precision, scale)| {
+    struct Decimal {
+        size: u32,
+        precision: u32,
+        scale: i32,
+    }
+
+    let decimals = [
+        Decimal { size: 1, precision: 4, scale: 2 },
+        Decimal { size: 1, precision: 4, scale: 4 },
+        Decimal { size: 2, precision: 4, scale: 2 },
+        Decimal { size: 2, precision: 3, scale: -2 },
+        Decimal { size: 8, precision: 19, scale: 0 },
+    ];
+    let decimals = decimals.map(|Decimal { size, precision, scale }| {
         json!({"type": "fixed", "name": "D", "size": size, "logicalType": "decimal", "precision": precision, "scale": scale})
     });
     let fixed = [0, 1, 2, 3].map(|size| json!({"type": "fixed", "name": "F", "size": size}));

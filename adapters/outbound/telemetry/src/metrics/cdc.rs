@@ -35,7 +35,7 @@ impl Metrics {
         for (index, metric) in CDC_GAUGES.into_iter().enumerate() {
             match sample {
                 Some(sample) => _ = self.gauge(metric, labels).set(sample.0[index]),
-                None => _ = self.gauges[metric.0].remove(&owned_labels(labels)),
+                None => _ = self.gauges[metric.name].remove(&owned_labels(labels)),
             }
         }
     }

@@ -55,7 +55,7 @@ impl Metrics {
         self.set(LAG, labels, lag);
         match held {
             Some(held) => self.set(HELD, labels, held),
-            None => self.gauges[HELD.0].clear(),
+            None => self.gauges[HELD.name].clear(),
         }
     }
 }

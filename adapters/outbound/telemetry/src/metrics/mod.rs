@@ -20,7 +20,7 @@ pub use producer::ProducerUsage;
 
 use application_core::health::HealthMonitor;
 use application_core::jobs;
-use application_core::jobs::ports::Depth;
+use application_core::jobs::ports::{Depth, FailedCount};
 use application_core::relay::{Observation, RelayObserver};
 use domain_core::failure::Certainty;
 use names::{
@@ -75,14 +75,14 @@ impl Metrics {
         let failures = Counters::default();
         let lease_expiries = Counter::default();
         let [consumed, retries, rebalances] = <[Counters; 3]>::default();
-        registry.register(SENT.0, SENT.1, sent.clone());
+        registry.register(SENT.name, SENT.help, sent.clone());
 
-        registry.register(DURATION.0, DURATION.1, durations.clone());
-        registry.register(FAILURES.0, FAILURES.1, failures.clone());
-        registry.register(LEASE_EXPIRIES.0, LEASE_EXPIRIES.1, lease_expiries.clone());
-        registry.register(CONSUMED.0, CONSUMED.1, consumed.clone());
-        registry.register(RETRIES.0, RETRIES.1, retries.clone());
-        registry.register(REBALANCES.0, REBALANCES.1, rebalances.clone());
+        registry.register(DURATION.name, DURATION.help, durations.clone());
+        registry.register(FAILURES.name, FAILURES.help, failures.clone());
+        registry.register(LEASE_EXPIRIES.name, LEASE_EXPIRIES.help, lease_expiries.clone());
+        registry.register(CONSUMED.name, CONSUMED.help, consumed.clone());
+        registry.register(RETRIES.name, RETRIES.help, retries.clone());
+        registry.register(REBALANCES.name, REBALANCES.help, rebalances.clone());
 
         let process_gauges = [LANES, STALLED_LANES, READY, REASON, LAG, HELD];
         let gauges = process_gauges
@@ -92,7 +92,7 @@ impl Metrics {
             .chain(cdc::CDC_GAUGES)
             .chain(names::CERTIFICATE_GAUGES)
             .chain(names::RECONCILIATION_GAUGES);
-        let gauges = gauges.map(|(name, help)| {
+        let gauges = gauges.map(|Metric { name, help }| {
             let gauge = Gauges::default();
             registry.register(name, help, gauge.clone());
             (name, gauge)
@@ -144,7 +144,7 @@ impl Metrics {
             self.gauge(OLDEST, to).set(waiting.age.as_secs_f64());
         }
 
-        for (destination, state, class, events) in &depth.failures {
+        for FailedCount { destination, state, class, events } in &depth.failures {
             let labels = [(DESTINATION, destination.as_str()), (STATE, state), (ERROR, class)];
             self.set(FAILED, labels, *events);
         }
@@ -171,7 +171,7 @@ impl Metrics {
     }
 
     fn clear(&self, metrics: &[Metric]) {
-        for (name, _) in metrics {
+        for Metric { name, .. } in metrics {
             self.gauges[name].clear();
         }
     }
@@ -181,7 +181,7 @@ impl Metrics {
         metric: Metric,
         labels: [(&'static str, &str); N],
     ) -> Gauge<f64, AtomicU64> {
-        self.gauges[metric.0].get_or_create_owned(&owned_labels(labels))
+        self.gauges[metric.name].get_or_create_owned(&owned_labels(labels))
     }
 
     fn set<const N: usize>(&self, metric: Metric, labels: [(&'static str, &str); N], value: u64) {

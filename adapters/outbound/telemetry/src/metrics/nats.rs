@@ -1,7 +1,8 @@
 //! The decisions, ignored results and failures of the NATS executor.
 
 use super::names::{
-    CODE, NAME, NATS_ERRORS, NATS_IGNORED, NATS_OPERATIONS, NATS_READY, OUTCOME, REASON_LABEL,
+    CODE, Metric, NAME, NATS_ERRORS, NATS_IGNORED, NATS_OPERATIONS, NATS_READY, OUTCOME,
+    REASON_LABEL,
 };
 use super::{Counters, Metrics, lock, owned_labels};
 use application_core::nats::{Event, Observer};
@@ -45,8 +46,8 @@ impl NatsMetrics {
     }
 
     fn register(&self, registry: &mut Registry) {
-        registry.register(NATS_READY.0, NATS_READY.1, self.ready.clone());
-        for ((name, help), counters) in [
+        registry.register(NATS_READY.name, NATS_READY.help, self.ready.clone());
+        for (Metric { name, help }, counters) in [
             (NATS_OPERATIONS, &self.operations),
             (NATS_IGNORED, &self.ignored),
             (NATS_ERRORS, &self.errors),

@@ -32,7 +32,7 @@ impl Metrics {
         ] {
             match value {
                 Some(value) => _ = self.gauge(metric, []).set(value),
-                None => self.gauges[metric.0].clear(),
+                None => self.gauges[metric.name].clear(),
             }
         }
     }

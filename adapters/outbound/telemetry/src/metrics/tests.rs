@@ -4,7 +4,7 @@ use application_core::health::HealthMonitor;
 use application_core::history::ports::reconciliation::Account;
 use application_core::inbox::consume;
 use application_core::inbox::consume::Observation as Consumed;
-use application_core::jobs::ports::{Depth, Waiting};
+use application_core::jobs::ports::{Depth, FailedCount, Waiting};
 use application_core::nats;
 use application_core::relay::{Observation, RelayObserver as _, Times};
 use domain_core::delivery::State;
@@ -76,12 +76,12 @@ fn populated_metrics() -> Arc<Metrics> {
             uncounted: 1,
             age: Duration::from_millis(1_500),
         }],
-        failures: vec![(
-            "shop-events".to_owned(),
-            "HOLD".to_owned(),
-            "INVALID_PAYLOAD".to_owned(),
-            4,
-        )],
+        failures: vec![FailedCount {
+            destination: "shop-events".to_owned(),
+            state: "HOLD".to_owned(),
+            class: "INVALID_PAYLOAD".to_owned(),
+            events: 4,
+        }],
         parked: 9,
         requeued: 5,
         appends: Some(123_456),

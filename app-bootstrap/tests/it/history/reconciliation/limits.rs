@@ -133,7 +133,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     verifier.attempt(None).await.unwrap();
     reconcile(&app).await;
 
-    let (exit, shown) = status(&app);
+    let super::Status { exit, json: shown } = status(&app);
     let account = &shown["accounts"][0];
     assert_eq!((exit, account["state"].as_str()), (Some(0), Some("NOT_CHECKED")));
     assert!(account["notChecked"][0].to_string().contains(&app.topic), "{shown}");

@@ -85,15 +85,21 @@ async fn await_discrepancies(app: &TestApp, kind: &str, wanted: &BTreeSet<String
     .await;
 }
 
-fn status(app: &TestApp) -> (Option<i32>, Value) {
+/// The result of `countersign reconciliation status`.
+struct Status {
+    exit: Option<i32>,
+    json: Value,
+}
+
+fn status(app: &TestApp) -> Status {
     let output = app.output(&["--json", "reconciliation", "status"]);
-    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap())
+    Status { exit: output.status.code(), json: serde_json::from_slice(&output.stdout).unwrap() }
 }
 
 /// Waits until this many accounts have a verdict for every event, and nothing is missing.
 async fn await_reconciled(app: &TestApp, accounts: usize) {
     eventually("the accounts balance", async || {
-        let (exit, status) = status(app);
+        let Status { exit, json: status } = status(app);
         let all = status["accounts"].as_array()?;
         let settled = |one: &Value| one["state"] == "CHECKED" && one["inTransit"] == 0;
         (exit == Some(0) && all.len() == accounts && all.iter().all(settled)).then_some(())
@@ -130,7 +136,7 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     let serving = app.serve_fast();
     await_discrepancies(&app, "NOT_PUBLISHED", &ids([3])).await;
     await_finding(&app, Some("EVENTS_MISSING")).await;
-    assert_eq!(status(&app).0, Some(EXIT_UNHEALTHY));
+    assert_eq!(status(&app).exit, Some(EXIT_UNHEALTHY));
     assert_eq!(discrepancies(&app, &[]).len(), 1);
 
     let gauge = "countersign_reconciliation_missing_events{messaging_destination_name=\"shop-events\",messaging_consumer_group_name=\"\"} 1.0";
@@ -168,12 +174,12 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
 
     let retention = "SELECT countersign.remove_old('0 s', 100)::text";
     assert_eq!(query_column(&app, retention).await, ["3"]);
-    let account = status(&app).1["accounts"][0].clone();
+    let account = status(&app).json["accounts"][0].clone();
     assert_eq!(account["missing"], 1);
     assert_eq!(account["notChecked"][0], "events that retention deleted first: 3");
 
     run_audited(&app, "reconciliation acknowledge --event e-1");
-    assert_eq!(status(&app).0, Some(0));
+    assert_eq!(status(&app).exit, Some(0));
     assert_eq!(discrepancies(&app, &["--acknowledged"])[0]["eventId"], "e-1");
     assert_eq!(audit_details(&app, "acknowledge_discrepancies").await[0]["eventIds"][0], "e-1");
     assert_eq!(query_column(&app, retention).await, ["1"]);

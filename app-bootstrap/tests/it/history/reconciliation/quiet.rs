@@ -44,7 +44,7 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
 
     // Wait until reconciliation has noticed the open transaction.
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')").await;
-    assert_eq!(status(&app).1["accounts"][0]["state"], "CHECKING");
+    assert_eq!(status(&app).json["accounts"][0]["state"], "CHECKING");
 
     writer.execute("COMMIT").await.unwrap();
     billing.receives(4).await;
@@ -185,7 +185,7 @@ async fn shows_subscriptions_that_cannot_be_checked() {
 
     let _serving = app.serve_fast();
     eventually("the publication is checked", async || {
-        (status(&app).1["accounts"][0]["state"] == "CHECKED").then_some(())
+        (status(&app).json["accounts"][0]["state"] == "CHECKED").then_some(())
     })
     .await;
 

@@ -38,7 +38,7 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
 
     // The primary's restart starts a verification too, which finds nothing.
     await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
-    assert_eq!(status(&app).0, Some(0));
+    assert_eq!(status(&app).exit, Some(0));
     assert_eq!(serving.stop().await, Some(0));
 
     primary.kill().await;

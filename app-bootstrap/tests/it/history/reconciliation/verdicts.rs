@@ -215,7 +215,7 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     let lose = "UPDATE countersign.outbox_event SET event_id = 'e-5', envelope_sha256 = sha256('') WHERE event_id = 'e-4'";
     sql(&app, lose).await;
     let verify = || String::from_utf8(app.output(&VERIFY).stdout).unwrap();
-    let unchecked = || super::status(&app).1["accounts"][0]["notChecked"].to_string();
+    let unchecked = || super::status(&app).json["accounts"][0]["notChecked"].to_string();
 
     backdate_deliveries(&app, "2 days").await;
     let report = verify();

@@ -26,18 +26,18 @@ async fn delivers_in_order_while_processes_freeze_and_die() {
     .await;
 
     // The first freezes with requests in flight and records in memory.
-    billing.stall(true);
+    billing.withhold_responses();
     append(&app, "order", 50, 10).await;
     billing.receives(60).await;
     testkit::server::stop(frozen.id()).await;
-    billing.stall(false);
+    billing.release_responses();
     billing.receives(100).await;
 
-    billing.stall(true);
+    billing.withhold_responses();
     append(&app, "order", 50, 10).await;
     billing.receives(110).await;
     killed.kill();
-    billing.stall(false);
+    billing.release_responses();
 
     let _restarted = app.serve_fast();
     testkit::server::resume(frozen.id());

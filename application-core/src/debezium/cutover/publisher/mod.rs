@@ -259,7 +259,11 @@ fn require(holds: bool, otherwise: impl Into<String>) -> Result<(), StepError> {
 }
 
 fn wait_for(done: bool, what: &str) -> Outcome {
-    if done { Outcome::Done } else { Outcome::Waiting(format!("waiting for {what}")) }
+    if done { Outcome::Done } else { waiting_for(what) }
+}
+
+fn waiting_for(what: &str) -> Outcome {
+    Outcome::Waiting(format!("waiting for {what}"))
 }
 
 /// Reports that a step is waiting, with the codes of the connector's findings, which may explain

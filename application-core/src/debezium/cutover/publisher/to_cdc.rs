@@ -7,7 +7,7 @@
 
 use super::{
     BLOCKED, CATCH_UP, PRODUCTION, StepResult, Switch, TO_CDC, acl, first_sentinel, require,
-    unknown, wait_for,
+    unknown, waiting_for,
 };
 use crate::debezium::cutover::{Context, Outcome, Procedure, Step, StepError};
 use domain_core::authority::Authority;
@@ -121,7 +121,7 @@ impl ToCdc {
     async fn catch_up(&self, cx: &Context<'_>) -> StepResult {
         let id = self.0.append_sentinel(cx, "catch-up").await?;
         if self.0.sentinel(&id).await?.earlier_pending {
-            return Ok(wait_for(false, "the relay to deliver its backlog"));
+            return Ok(waiting_for("the relay to deliver its backlog"));
         }
         self.0.await_relay(&id).await
     }
@@ -130,7 +130,7 @@ impl ToCdc {
         let facts = self.0.store.outbox_facts().await?;
         require(!facts.blocked, BLOCKED)?;
         if facts.pending {
-            return Ok(wait_for(false, "the relay to drain"));
+            return Ok(waiting_for("the relay to drain"));
         }
 
         // Check the connector again while an abort is still possible: a resumed run may come long

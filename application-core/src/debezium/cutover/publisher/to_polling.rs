@@ -8,7 +8,7 @@
 
 use super::{
     CATCH_UP, PRODUCTION, StepResult, Switch, TO_CDC, TO_POLLING, acl, first_sentinel, require,
-    unknown, wait_for,
+    unknown, wait_for, waiting_for,
 };
 use crate::debezium::cdc::{Backfill, CdcError};
 use crate::debezium::cutover::{Context, Outcome, Procedure, Step, StepError};
@@ -181,7 +181,7 @@ impl ToPolling {
             // One sentinel says nothing about other partitions.
             Outcome::Done => Ok(match self.0.intact_connector().await?.unconfirmed {
                 0 => Outcome::Done,
-                count => wait_for(false, &format!("{count} events to reach their topics")),
+                count => waiting_for(&format!("{count} events to reach their topics")),
             }),
             waiting => Ok(waiting),
         }

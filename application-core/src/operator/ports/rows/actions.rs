@@ -3,8 +3,8 @@
 use super::{Decoded, Row, unknown};
 use crate::inbox::ports::Consumer;
 use crate::operator::ports::{
-    BulkItem, BulkStatus, Dispatched, DispositionRequest, Filter, HeldRecord, Hold, Receipt,
-    RunningBulk, StoredBulk,
+    BulkItem, BulkStatus, Dispatched, DispositionRequest, Filter, HeldRecord, Hold, PreviewCounts,
+    Receipt, RunningBulk, StoredBulk,
 };
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::bulk::{BulkState, Pace};
@@ -102,8 +102,12 @@ pub fn bulk_status<'r, R: Row<'r>>(
 }
 
 /// The counts in the preview of a bulk action.
-pub fn bulk_counts<'r>(row: impl Row<'r>) -> Decoded<[i64; 3]> {
-    Ok([row.get("matched")?, row.get("scopes")?, row.get("waiting")?])
+pub fn bulk_counts<'r>(row: impl Row<'r>) -> Decoded<PreviewCounts> {
+    Ok(PreviewCounts {
+        matched: row.count("matched")?,
+        aggregates: row.count("scopes")?,
+        parked: row.count("waiting")?,
+    })
 }
 
 /// A bulk action in progress.

@@ -20,6 +20,13 @@ use domain_core::permission::Permission;
 use std::sync::Arc;
 use testkit::snapshot::Snapshot;
 
+/// What a replay does with the events that were applied before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Applied {
+    Ignore,
+    Reprocess,
+}
+
 /// A replay of the consumer `notes`.
 struct TestReplay<'s> {
     fixture: &'s ConsumerFixture,
@@ -32,13 +39,13 @@ impl<'s> TestReplay<'s> {
         id: &str,
         topic: &str,
         selection: ReplaySelection,
-        reprocess: bool,
+        applied: Applied,
     ) -> Self {
         let request = ReplayRequest {
             consumer: ConsumerId::parse("notes").unwrap(),
             topic: topic.to_owned(),
             selection,
-            reprocess,
+            reprocess: applied == Applied::Reprocess,
             rate: 500,
         };
         let done = fixture.perform("ada", id, &OperatorAction::Replay(request)).await;
@@ -98,14 +105,26 @@ async fn replay_applies_only_missing_events() {
     fixture.clear_bad().await;
     let lag = fixture.committed_and_end_offsets().await;
 
-    let all =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), false).await;
+    let all = TestReplay::new(
+        &fixture,
+        "r-1",
+        &fixture.topic,
+        ReplaySelection::default(),
+        Applied::Ignore,
+    )
+    .await;
     let counted = all.await_count().await;
     assert_eq!(counted.0, 30);
     assert_eq!(fixture.count().await, 29, "counting has no effect");
 
-    let same =
-        TestReplay::new(&fixture, "r-2", &fixture.topic, ReplaySelection::default(), false).await;
+    let same = TestReplay::new(
+        &fixture,
+        "r-2",
+        &fixture.topic,
+        ReplaySelection::default(),
+        Applied::Ignore,
+    )
+    .await;
     assert_eq!(same.await_count().await, counted);
     assert_eq!(same.step("ada", BulkStep::Cancel).await, Ok(()));
 
@@ -113,7 +132,7 @@ async fn replay_applies_only_missing_events() {
         events: vec![EventId::parse("a-2").unwrap()],
         ..ReplaySelection::default()
     };
-    let one = TestReplay::new(&fixture, "r-3", &fixture.topic, one, false).await;
+    let one = TestReplay::new(&fixture, "r-3", &fixture.topic, one, Applied::Ignore).await;
     assert_eq!(one.await_count().await.0, 1);
 
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
@@ -139,8 +158,14 @@ async fn reprocessing_needs_a_second_approver() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(20).await;
     sqlx::query("TRUNCATE effect").execute(&fixture.pool).await.unwrap();
-    let again =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), true).await;
+    let again = TestReplay::new(
+        &fixture,
+        "r-1",
+        &fixture.topic,
+        ReplaySelection::default(),
+        Applied::Reprocess,
+    )
+    .await;
     assert_eq!(again.await_count().await.0, 20);
 
     for (operator, step, answer) in [
@@ -167,8 +192,14 @@ async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(10).await;
 
-    let replay =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), false).await;
+    let replay = TestReplay::new(
+        &fixture,
+        "r-1",
+        &fixture.topic,
+        ReplaySelection::default(),
+        Applied::Ignore,
+    )
+    .await;
     replay.await_count().await;
     consumer.stop().await;
     let forget = sqlx::query("TRUNCATE effect, countersign.inbox_consumption");
@@ -208,7 +239,8 @@ async fn replays_dead_letters() {
     fixture.await_caught_up().await;
     fixture.clear_bad().await;
     let replay =
-        TestReplay::new(&fixture, "r-1", &letters, ReplaySelection::default(), false).await;
+        TestReplay::new(&fixture, "r-1", &letters, ReplaySelection::default(), Applied::Ignore)
+            .await;
     assert_eq!(replay.await_count().await.0, 1);
     assert_eq!(replay.step("ada", BulkStep::Apply).await, Ok(()));
 
@@ -222,8 +254,14 @@ async fn replays_dead_letters() {
 async fn concurrent_replays_get_distinct_generations() {
     let fixture = ConsumerFixture::new().await;
     let ask = async |id| {
-        let replay =
-            TestReplay::new(&fixture, id, &fixture.topic, ReplaySelection::default(), true).await;
+        let replay = TestReplay::new(
+            &fixture,
+            id,
+            &fixture.topic,
+            ReplaySelection::default(),
+            Applied::Reprocess,
+        )
+        .await;
         replay.status().await.consumer.effect_generation
     };
     let (a, b, c, d, e, f) =
@@ -240,8 +278,14 @@ async fn reprocessing_needs_the_destroy_permission() {
     let fixture = ConsumerFixture::new().await;
     let store = Arc::new(fixture.store.clone());
     let operators = Operators::new(&store);
-    let replay =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), true).await;
+    let replay = TestReplay::new(
+        &fixture,
+        "r-1",
+        &fixture.topic,
+        ReplaySelection::default(),
+        Applied::Reprocess,
+    )
+    .await;
 
     let plain = Role {
         permissions: [Permission::Read, Permission::Dispose].into(),
@@ -285,7 +329,8 @@ async fn failed_count_blocks_neither_replays_nor_consumption() {
     fixture.flush();
     let missing = format!("{}.missing", fixture.topic);
     let impossible =
-        TestReplay::new(&fixture, "r-1", &missing, ReplaySelection::default(), false).await;
+        TestReplay::new(&fixture, "r-1", &missing, ReplaySelection::default(), Applied::Ignore)
+            .await;
 
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(missing.clone());
@@ -298,7 +343,7 @@ async fn failed_count_blocks_neither_replays_nor_consumption() {
         since: Some(DatabaseInstant::from_epoch_micros(-62_135_596_800_000_000)),
         ..ReplaySelection::default()
     };
-    let ever = TestReplay::new(&fixture, "r-2", &fixture.topic, ever, false).await;
+    let ever = TestReplay::new(&fixture, "r-2", &fixture.topic, ever, Applied::Ignore).await;
     assert_eq!(ever.await_count().await.0, 1);
     assert_eq!(ever.step("ada", BulkStep::Apply).await, Ok(()));
 
@@ -321,8 +366,14 @@ async fn held_record_does_not_block_other_replays() {
     fixture.await_holds(1).await;
     fixture.await_applied(1).await;
 
-    let all =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), false).await;
+    let all = TestReplay::new(
+        &fixture,
+        "r-1",
+        &fixture.topic,
+        ReplaySelection::default(),
+        Applied::Ignore,
+    )
+    .await;
     assert_eq!(all.await_count().await.0, 2);
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
     eventually("everything was read", async || (all.status().await.left == Some(0)).then_some(()))
@@ -332,7 +383,7 @@ async fn held_record_does_not_block_other_replays() {
         events: vec![EventId::parse("b-1").unwrap()],
         ..ReplaySelection::default()
     };
-    let other = TestReplay::new(&fixture, "r-2", &fixture.topic, other, false).await;
+    let other = TestReplay::new(&fixture, "r-2", &fixture.topic, other, Applied::Ignore).await;
     assert_eq!(other.await_count().await.0, 1);
     assert_eq!(other.step("ada", BulkStep::Apply).await, Ok(()));
     other.wait_for_state(BulkState::Done).await;
@@ -361,8 +412,14 @@ async fn cancelling_a_replay_discards_its_holds() {
     fixture.await_applied(2).await;
     fixture.mark_bad("a-1").await;
 
-    let again =
-        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplaySelection::default(), true).await;
+    let again = TestReplay::new(
+        &fixture,
+        "r-1",
+        &fixture.topic,
+        ReplaySelection::default(),
+        Applied::Reprocess,
+    )
+    .await;
     again.await_count().await;
     assert_eq!(again.step("grace", BulkStep::Approve).await, Ok(()));
     assert_eq!(again.step("ada", BulkStep::Apply).await, Ok(()));
@@ -401,14 +458,20 @@ async fn deleted_offsets_cancel_a_replay() {
         .into_iter()
         .find(|(_, (_, end))| *end > 0)
         .unwrap();
-    let counted =
-        TestReplay::new(&fixture, "r-0", &fixture.topic, ReplaySelection::default(), false).await;
+    let counted = TestReplay::new(
+        &fixture,
+        "r-0",
+        &fixture.topic,
+        ReplaySelection::default(),
+        Applied::Ignore,
+    )
+    .await;
     assert_eq!(counted.await_count().await.0, 5);
 
     fixture.kafka().delete_before(partition, end - 2).await;
     let part = OffsetRange { partition, begin: 0, end };
     let selection = ReplaySelection { part: Some(part), ..ReplaySelection::default() };
-    let replay = TestReplay::new(&fixture, "r-1", &fixture.topic, selection, false).await;
+    let replay = TestReplay::new(&fixture, "r-1", &fixture.topic, selection, Applied::Ignore).await;
     let ended = replay.wait_for_state(BulkState::Cancelled).await;
     assert!(ended.problem.unwrap().contains("lost"));
     assert_eq!(counted.step("ada", BulkStep::Apply).await, Ok(()));
@@ -420,7 +483,7 @@ async fn deleted_offsets_cancel_a_replay() {
         since: Some(DatabaseInstant::from_epoch_micros(0)),
         ..ReplaySelection::default()
     };
-    let since = TestReplay::new(&fixture, "r-2", &fixture.topic, since, false).await;
+    let since = TestReplay::new(&fixture, "r-2", &fixture.topic, since, Applied::Ignore).await;
     assert_eq!(since.await_count().await.0, 2);
 
     let reason = since.status().await.problem.unwrap();

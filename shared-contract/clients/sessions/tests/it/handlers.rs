@@ -48,22 +48,29 @@ async fn errors_keep_their_meanings_through_anyhow() {
     let actor = actor().handle("place", handler).handle_external("charge", handler);
     let (shop, mut client) = start(Service::with_pool(&service_pool(&database.name)), actor).await;
 
+    struct Case {
+        name: &'static str,
+        fault: &'static str,
+        status: &'static str,
+        code: Value,
+    }
+
     let cases = [
-        ("charge", "later", "completed", Value::Null),
-        ("charge", "declined", "failed", json!("out_of_stock")),
-        ("charge", "cancelled", "cancelled", Value::Null),
-        ("place", "fraction", "failed", json!("invalid_output")),
-        ("place", "frozen", "completed", Value::Null),
+        Case { name: "charge", fault: "later", status: "completed", code: Value::Null },
+        Case { name: "charge", fault: "declined", status: "failed", code: json!("out_of_stock") },
+        Case { name: "charge", fault: "cancelled", status: "cancelled", code: Value::Null },
+        Case { name: "place", fault: "fraction", status: "failed", code: json!("invalid_output") },
+        Case { name: "place", fault: "frozen", status: "completed", code: Value::Null },
     ];
 
     for form in ["plain", "context"] {
-        for (name, fault, ..) in &cases {
+        for Case { name, fault, .. } in &cases {
             client.start(&format!("{fault}-{form}"), name, fault).await;
         }
     }
 
     for form in ["plain", "context"] {
-        for (_, fault, status, code) in &cases {
+        for Case { fault, status, code, .. } in &cases {
             let outcome = client.outcome(&format!("{fault}-{form}")).await;
             let found = (&outcome["status"], &outcome["error"]["code"]);
             assert_eq!(found, (&json!(status), code), "{fault}-{form}");

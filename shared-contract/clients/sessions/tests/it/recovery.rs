@@ -58,16 +58,37 @@ async fn run_restart() {
     before.start("done", "place", "").await;
     before.outcome("done").await;
 
-    // The command's id, name and fault, and then its expected status and number of charges.
+    /// A command, and its expected status and number of charges.
+    #[derive(Clone, Copy)]
+    struct Case {
+        id: &'static str,
+        name: &'static str,
+        fault: &'static str,
+        status: &'static str,
+        charges: i64,
+    }
+
     let cases = [
-        ("rolled-back", "place", "hang", "completed", 0),
-        ("effect-found", "charge", "hang", "completed", 1),
-        ("no-effect", "charge", "hang_before", "completed", 1),
-        ("no-evidence", "charge", "unknown", "uncertain", 1),
-        ("no-hook", "ship", "hang", "uncertain", 1),
+        Case { id: "rolled-back", name: "place", fault: "hang", status: "completed", charges: 0 },
+        Case { id: "effect-found", name: "charge", fault: "hang", status: "completed", charges: 1 },
+        Case {
+            id: "no-effect",
+            name: "charge",
+            fault: "hang_before",
+            status: "completed",
+            charges: 1,
+        },
+        Case {
+            id: "no-evidence",
+            name: "charge",
+            fault: "unknown",
+            status: "uncertain",
+            charges: 1,
+        },
+        Case { id: "no-hook", name: "ship", fault: "hang", status: "uncertain", charges: 1 },
     ];
 
-    for (id, name, fault, ..) in cases {
+    for Case { id, name, fault, .. } in cases {
         before.start(id, name, fault).await;
         database.wait_for(&format!("external WHERE kind = 'hanging' AND command = '{id}'")).await;
     }
@@ -89,14 +110,14 @@ async fn run_restart() {
     assert_eq!(after.open("done").await["cursor"], 3);
     assert_eq!(after.updates("done", 0).await, saved);
 
-    for (id, name, fault, ..) in cases {
+    for Case { id, name, fault, .. } in cases {
         after.open(id).await;
         assert_eq!(after.submit(id, id, name, order(100, fault)).await, "duplicate");
     }
 
     after.open("cancelled-late").await;
     database.expire_leases().await;
-    for (id, _, _, status, charges) in cases {
+    for Case { id, status, charges, .. } in cases {
         assert_eq!(after.outcome(id).await["status"], status, "{id}");
         let charged = format!("external WHERE kind = 'charged' AND command = '{id}'");
         assert_eq!(database.count(&charged).await, charges, "{id}");
@@ -116,10 +137,17 @@ async fn run_uncertain() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
-    for (id, name, fault, status) in [
-        ("c1", "charge", "error", "completed"),
-        ("c2", "charge", "provider_down", "completed"),
-        ("c3", "ship", "error", "uncertain"),
+    struct Case {
+        id: &'static str,
+        name: &'static str,
+        fault: &'static str,
+        status: &'static str,
+    }
+
+    for Case { id, name, fault, status } in [
+        Case { id: "c1", name: "charge", fault: "error", status: "completed" },
+        Case { id: "c2", name: "charge", fault: "provider_down", status: "completed" },
+        Case { id: "c3", name: "ship", fault: "error", status: "uncertain" },
     ] {
         client.start(id, name, fault).await;
         assert_eq!(client.outcome(id).await["status"], status, "{id}");

@@ -87,7 +87,7 @@ impl AdoptFiles {
             {
                 let file = self.contracts.join(format!("{contract}.v1.{extension}"));
                 if !file.exists() {
-                    write(&file, text, false)?;
+                    overwrite(&file, text)?;
                     written.push(file);
                 }
             }
@@ -111,12 +111,12 @@ impl AdoptFiles {
             sections.insert_str(0, &new.text());
         }
         if !sections.is_empty() {
-            write(&self.profile, &sections, true)?;
+            append_to(&self.profile, &sections)?;
             written.push(self.profile.clone());
         }
 
         let file = self.plan_file(&plan.table);
-        write(&file, &(serde_json::to_string_pretty(plan)? + "\n"), false)?;
+        overwrite(&file, &(serde_json::to_string_pretty(plan)? + "\n"))?;
         written.push(file);
         Ok(written)
     }
@@ -131,7 +131,7 @@ impl AdoptFiles {
 
     pub(super) fn write_lists(&self, table: &str, lists: &TableLists) -> anyhow::Result<PathBuf> {
         let file = self.lists_file(table);
-        write(&file, &(serde_json::to_string_pretty(lists)? + "\n"), false)?;
+        overwrite(&file, &(serde_json::to_string_pretty(lists)? + "\n"))?;
         Ok(file)
     }
 
@@ -173,12 +173,19 @@ fn read<T: serde::de::DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>
     Ok(Some(value))
 }
 
-fn write(file: &Path, text: &str, append: bool) -> anyhow::Result<()> {
-    let write = || {
+fn overwrite(file: &Path, text: &str) -> anyhow::Result<()> {
+    write_with(fs::OpenOptions::new().write(true).truncate(true), file, text)
+}
+
+fn append_to(file: &Path, text: &str) -> anyhow::Result<()> {
+    write_with(fs::OpenOptions::new().append(true), file, text)
+}
+
+/// Creates the file and its folder if they are missing.
+fn write_with(options: &mut fs::OpenOptions, file: &Path, text: &str) -> anyhow::Result<()> {
+    let mut write = || {
         fs::create_dir_all(file.parent().unwrap_or(Path::new("")))?;
-        let mut options = fs::OpenOptions::new();
-        options.create(true).write(true).append(append).truncate(!append);
-        options.open(file)?.write_all(text.as_bytes())
+        options.create(true).open(file)?.write_all(text.as_bytes())
     };
     write().with_context(|| format!("cannot write {}", file.display()))
 }

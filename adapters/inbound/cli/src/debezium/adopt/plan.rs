@@ -87,35 +87,15 @@ impl AdoptPlan {
         let mut syntax = Syntax::Connect;
         match self.connector {
             Some(address) if address.contains("://") => {
-                let connector = parse_address(&address)?;
-                let client = connect(&connector.url)?;
-                let name = &connector.name;
-                let config = fetch_config(client.as_ref(), name, timer).await?;
-                request.config = config
-                    .with_context(|| format!("Kafka Connect has no connector named {name}"))?;
-
-                match client.topics(name).await {
-                    Ok(topics) => request.active_topics = topics,
-                    Err(error) => print_stderr(format_args!(
-                        "the connector's topics are unknown, so check the list below: {error}"
-                    )),
-                }
-                request.connector = Some(connector);
+                read_from_connect(&address, connect, timer, &mut request).await?;
             }
             Some(file) => (request.config, syntax) = connector_file::read(&file)?,
             None => {}
         }
 
-        for (key, _) in &self.set {
-            let is_routers = ["route.", "table.field", "table.expand.", "table.json."]
-                .iter()
-                .any(|start| key.starts_with(start));
-            ensure!(
-                !is_routers || request.config.0.is_empty(),
-                "--set {key}: with --connector, write the router's prefix too, as in transforms.outbox.{key}"
-            );
+        if !request.config.0.is_empty() {
+            require_router_prefix(&self.set)?;
         }
-
         request.config.0.extend(self.set);
         let resolved = providers::resolve(&mut request.config, &syntax)?;
         let adopted_as = follow_rename(tables, &mut request).await?;
@@ -276,6 +256,44 @@ async fn fetch_config(
 fn parse_property(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) = text.split_once('=').ok_or("must have the form KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
+}
+
+/// Adds the address, settings and topics of a running connector to `request`.
+async fn read_from_connect(
+    address: &str,
+    connect: impl FnOnce(&str) -> anyhow::Result<Arc<dyn KafkaConnect>>,
+    timer: &dyn Timer,
+    request: &mut Request,
+) -> anyhow::Result<()> {
+    let connector = parse_address(address)?;
+    let client = connect(&connector.url)?;
+    let name = &connector.name;
+    let config = fetch_config(client.as_ref(), name, timer).await?;
+    request.config =
+        config.with_context(|| format!("Kafka Connect has no connector named {name}"))?;
+
+    match client.topics(name).await {
+        Ok(topics) => request.active_topics = topics,
+        Err(error) => print_stderr(format_args!(
+            "the connector's topics are unknown, so check the list below: {error}"
+        )),
+    }
+    request.connector = Some(connector);
+    Ok(())
+}
+
+/// Rejects a setting of Debezium's event router that lacks the prefix which it has in a connector.
+fn require_router_prefix(settings: &[(String, String)]) -> anyhow::Result<()> {
+    for (key, _) in settings {
+        let is_routers = ["route.", "table.field", "table.expand.", "table.json."]
+            .iter()
+            .any(|start| key.starts_with(start));
+        ensure!(
+            !is_routers,
+            "--set {key}: with --connector, write the router's prefix too, as in transforms.outbox.{key}"
+        );
+    }
+    Ok(())
 }
 
 fn parse_address(address: &str) -> anyhow::Result<Connector> {

@@ -59,6 +59,22 @@ pub(crate) struct Action {
     pub(crate) command: String,
 }
 
+/// The wording of the button for one decision about several events or records.
+pub(crate) struct Button<D> {
+    pub(crate) decision: D,
+    /// The last segment of its form's URL, and the CLI's subcommand.
+    pub(crate) word: &'static str,
+    /// Its label.
+    pub(crate) name: &'static str,
+    pub(crate) effect: &'static str,
+}
+
+/// An action whose button links to a form.
+pub(crate) struct LinkedAction {
+    pub(crate) form_url: String,
+    pub(crate) action: Action,
+}
+
 /// A form field.
 #[derive(Debug, Clone)]
 pub(crate) struct Field {

@@ -24,8 +24,8 @@ pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
 
     let record = query.record.map(|id| id.parse()).transpose();
     let after = query.cursor.and_then(|cursor| {
-        let (first, second) = cursor.split_once('-')?;
-        first.parse().ok().zip(second.parse().ok())
+        let (since, serial) = cursor.split_once('-')?;
+        Some(RecordCursor { since: since.parse().ok()?, serial: serial.parse().ok()? })
     });
 
     Ok(RecordSearch {
@@ -39,6 +39,6 @@ pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
     })
 }
 
-pub(super) fn cursor((first, second): RecordCursor) -> String {
-    format!("{first}-{second}")
+pub(super) fn cursor(RecordCursor { since, serial }: RecordCursor) -> String {
+    format!("{since}-{serial}")
 }

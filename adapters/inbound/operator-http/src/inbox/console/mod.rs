@@ -4,6 +4,7 @@ pub(crate) mod filters;
 pub(crate) mod record_actions;
 pub(crate) mod records;
 pub(crate) mod replay_actions;
+mod replay_markup;
 pub(crate) mod replays;
 pub(crate) mod responses;
 pub(crate) mod retries;

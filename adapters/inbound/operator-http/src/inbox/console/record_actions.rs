@@ -1,10 +1,12 @@
 //! Describes the console's actions on a failed record: a consumed event that a subscription has
 //! stored because it could not apply it. Later records with the same key wait behind it.
+//!
+//! A record's id is `record`, and `who` is the signed-in operator. An action that `who` may not
+//! take is still described, with the reason why it is `unavailable`.
 
-use crate::console::action::missing_or_limited;
-use crate::console::action::{Action, missing};
+use super::responses;
+use crate::console::action::{Action, LinkedAction, missing};
 use crate::console::context::segment;
-use crate::console::reads::RESPONSES;
 use crate::operator::console::described::prefilled;
 use application_core::operator::Principal;
 use application_core::operator::actions::ActionKind;
@@ -24,11 +26,8 @@ pub(crate) enum RecordState {
     Retrying,
 }
 
-/// The URL of an action's form, and the action.
-pub(crate) type LinkedAction = (String, Action);
-
 /// The permissions to retry or skip a record.
-pub(crate) fn needed(decision: Resume) -> &'static [Permission] {
+pub(crate) fn required_permissions(decision: Resume) -> &'static [Permission] {
     match decision {
         Resume::Retry => &[Permission::Dispose],
         Resume::Skip => &[Permission::Dispose, Permission::Destroy],
@@ -43,22 +42,23 @@ pub(crate) fn confirmation(decision: Resume) -> &'static str {
     }
 }
 
-/// The buttons that suit the state of the record with the id `record`.
-pub(crate) fn remedies(
+/// The buttons that suit a record's state.
+pub(crate) fn record_buttons(
     who: &Principal,
     record: &str,
     state: RecordState,
     details: Option<&RecordDetails>,
 ) -> Vec<LinkedAction> {
     let mut buttons = Vec::new();
-    if let Some(read) = details.and_then(|details| offered_responses(who, record, details)) {
-        buttons.push(linked(record, read));
+    if let Some(read) = details.and_then(|details| responses::offered_action(who, record, details))
+    {
+        buttons.push(link_to_form(record, read));
     }
     match state {
-        RecordState::Held => buttons.push(linked(record, button(who, Resume::Retry))),
+        RecordState::Held => buttons.push(link_to_form(record, retry(who))),
         RecordState::Retrying => buttons.extend(backoff_buttons(who, record)),
     }
-    buttons.push(linked(record, button(who, Resume::Skip)));
+    buttons.push(link_to_form(record, skip(who)));
     buttons
 }
 
@@ -70,50 +70,48 @@ pub(crate) fn actions_on_record(
     state: RecordState,
     row_version: i64,
 ) -> Vec<Action> {
-    let form = |decision: Resume| {
-        let button = button(who, decision);
-        Action {
-            confirmation: confirmation(decision),
-            approval: button.destructive,
-            seen: row_version.to_string(),
-            path: format!("/inbox/{}/dispositions", segment(record)),
-            body: json!({ "disposition": decision.as_str(), "rowVersion": row_version }),
-            command: shell::command(
-                &format!("inbox {}", button.word),
-                format!("{record}@{row_version}"),
-            ),
-            ..button
-        }
+    let with_request = |action: Action, decision: Resume| Action {
+        confirmation: confirmation(decision),
+        seen: row_version.to_string(),
+        path: format!("/inbox/{}/dispositions", segment(record)),
+        body: json!({ "disposition": decision.as_str(), "rowVersion": row_version }),
+        command: shell::command(
+            &format!("inbox {}", action.word),
+            format!("{record}@{row_version}"),
+        ),
+        ..action
     };
 
-    let mut retry = form(Resume::Retry);
+    let mut retry = with_request(retry(who), Resume::Retry);
     if state == RecordState::Retrying {
         retry.unavailable = Some("the record is already being retried".to_owned());
     }
-    vec![retry, form(Resume::Skip)]
+    vec![retry, with_request(skip(who), Resume::Skip)]
 }
 
-/// The part of a decision's action that its button shows.
-fn button(who: &Principal, decision: Resume) -> Action {
-    let unavailable = missing(who, needed(decision));
-    match decision {
-        Resume::Retry => Action {
-            word: "retry",
-            name: "Retry",
-            effect: "Retries this record, then the later records with the same key.".to_owned(),
-            unavailable,
-            ..Action::default()
-        },
-        Resume::Skip => Action {
-            word: "skip",
-            name: "Skip",
-            effect:
-                "Abandons this record permanently and releases the later records with the same key."
-                    .to_owned(),
-            unavailable,
-            destructive: true,
-            ..Action::default()
-        },
+/// The retry of a record, without its API request.
+fn retry(who: &Principal) -> Action {
+    Action {
+        word: "retry",
+        name: "Retry",
+        effect: "Retries this record, then the later records with the same key.".to_owned(),
+        unavailable: missing(who, required_permissions(Resume::Retry)),
+        ..Action::default()
+    }
+}
+
+/// The skip of a record, without its API request. Its form asks for an approval ticket.
+fn skip(who: &Principal) -> Action {
+    Action {
+        word: "skip",
+        name: "Skip",
+        effect:
+            "Abandons this record permanently and releases the later records with the same key."
+                .to_owned(),
+        unavailable: missing(who, required_permissions(Resume::Skip)),
+        destructive: true,
+        approval: true,
+        ..Action::default()
     }
 }
 
@@ -125,8 +123,9 @@ fn backoff_buttons(who: &Principal, record: &str) -> Vec<LinkedAction> {
     };
     let fields = [("name", parsed.consumer.id.as_str()), ("record", record)];
     let button = |kind, effect: &str| {
-        let (form, action) = prefilled(who, kind, &fields);
-        (form, Action { effect: effect.to_owned(), ..action })
+        let mut button = prefilled(who, kind, &fields);
+        effect.clone_into(&mut button.action.effect);
+        button
     };
     vec![
         button(
@@ -140,37 +139,7 @@ fn backoff_buttons(who: &Principal, record: &str) -> Vec<LinkedAction> {
     ]
 }
 
-fn linked(record: &str, action: Action) -> LinkedAction {
-    (format!("/console/inbox/{}/{}", segment(record), action.word), action)
-}
-
-/// The action that reads a record's failed attempts, if a webhook or a worker has answered one.
-pub(super) fn offered_responses(
-    who: &Principal,
-    record: &str,
-    details: &RecordDetails,
-) -> Option<Action> {
-    let answered = details.failures.iter().rfind(|failure| failure.status.is_some())?;
-    let mut action = read_responses(who, record);
-    if answered.is_from_worker() {
-        action.name = "Read errors";
-        action.effect = "Shows the error of the worker's handler in each failed attempt, which can quote the payload. \
-                         The read is recorded in the audit log."
-            .to_owned();
-    }
-    Some(action)
-}
-
-pub(super) fn read_responses(who: &Principal, record: &str) -> Action {
-    Action {
-        word: RESPONSES,
-        name: "Read responses",
-        effect: "Shows the start of each failed attempt's response, which can quote the payload. \
-                 The read is recorded in the audit log."
-            .to_owned(),
-        unavailable: missing_or_limited(who, &[Permission::Payload]),
-        path: format!("/inbox/{}/attempts", segment(record)),
-        command: shell::command("inbox attempts", record),
-        ..Action::default()
-    }
+/// A form's URL ends with its action's `word`, which is also the CLI's subcommand.
+fn link_to_form(record: &str, action: Action) -> LinkedAction {
+    LinkedAction { form_url: format!("/console/inbox/{}/{}", segment(record), action.word), action }
 }

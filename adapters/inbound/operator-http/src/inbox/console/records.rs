@@ -1,7 +1,7 @@
 //! The Consumers page, held records, and actions on those records.
 
 use super::filters::{HELD, RECORD_FILTER, RETRYING, chosen};
-use super::record_actions::{RecordState, remedies};
+use super::record_actions::{RecordState, record_buttons};
 use super::{retries, subscriptions};
 use crate::console::action::{
     actions_on_matching_records, actions_on_record, actions_on_selected_records, options,
@@ -139,7 +139,7 @@ pub(crate) async fn record(
         }
         found => found?,
     };
-    let actions = remedies(&context.who, &id, state, Some(&details));
+    let actions = record_buttons(&context.who, &id, state, Some(&details));
 
     let body = html! {
         (summary)
@@ -154,7 +154,7 @@ pub(crate) async fn record(
         } }
         section aria-labelledby="acts" {
             h2 #acts { "Actions" }
-            (linked_buttons(actions.iter().map(|(form, action)| (form.clone(), action))))
+            (linked_buttons(&actions))
         }
         (command(&shell::command("inbox show", &id)))
     };

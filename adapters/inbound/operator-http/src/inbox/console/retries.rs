@@ -1,7 +1,8 @@
 //! Records in backoff, and why their attempts failed.
 
 use super::filters::{RECORD_FILTER, RETRYING};
-use super::record_actions::{RecordState, remedies};
+use super::record_actions::{RecordState, record_buttons};
+use crate::console::action::LinkedAction;
 use crate::console::action::options;
 use crate::console::context::{Params, segment};
 use crate::console::page::{command, timestamp};
@@ -62,7 +63,7 @@ pub(crate) fn identity(
 
 fn row(who: &Principal, retry: &RetryLine) -> Markup {
     let details = retry.details.clone().unwrap_or_default();
-    let actions = remedies(who, &retry.record, RecordState::Retrying, Some(&details));
+    let actions = record_buttons(who, &retry.record, RecordState::Retrying, Some(&details));
     html! { tr {
         (identity(&retry.record, retry.event_id.as_deref(), Some(&details)))
         td.line { details {
@@ -72,6 +73,6 @@ fn row(who: &Principal, retry: &RetryLine) -> Markup {
             p.fine { @if let Some(contract) = &details.contract { (contract) ", " } "record " code { (retry.record) } }
         } }
         td.wide { (next_attempt(&retry.retry_at, time)) }
-        td.actions { @for (form, action) in &actions { @if action.unavailable.is_none() { a href=(form) { (action.name) } } } }
+        td.actions { @for LinkedAction { form_url, action } in &actions { @if action.unavailable.is_none() { a href=(form_url) { (action.name) } } } }
     } }
 }

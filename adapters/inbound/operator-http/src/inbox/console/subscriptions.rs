@@ -2,6 +2,7 @@
 //! deduplicate here.
 
 use super::filters::{HELD, RETRYING};
+use crate::console::action::LinkedAction;
 use crate::console::context::url;
 use crate::console::page::{badge, command, count, duration};
 use crate::console::runbooks;
@@ -77,8 +78,8 @@ fn actions(who: &Principal, one: &SubscriptionLine) -> Markup {
         ("Unpause subscription", ActionKind::UnpauseSubscription, is_paused),
     ];
     html! { p.links { @for (label, kind, suits) in offers {
-        @let (form, action) = prefilled(who, kind, &[("name", &one.name)]);
-        @if suits && action.unavailable.is_none() { a href=(form) { (label) } }
+        @let LinkedAction { form_url, action } = prefilled(who, kind, &[("name", &one.name)]);
+        @if suits && action.unavailable.is_none() { a href=(form_url) { (label) } }
     } } }
 }
 

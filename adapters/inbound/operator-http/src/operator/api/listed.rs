@@ -5,12 +5,11 @@ use super::actions::{rejected, respond};
 use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{Body, Key, Reasoned as _, Who, variant};
-use application_core::operator::ports::listed::{ListedItems, ListedSelection};
+use application_core::operator::ports::listed::{ListedEvent, ListedItems, ListedSelection};
 use application_core::operator::ports::{Filter, HeldRecord};
 use axum::extract::State;
 use axum::response::Response;
 use domain_core::delivery::Disposition;
-use domain_core::identity::EventId;
 use library_operator_api::listed::ListedRequest;
 
 /// Preview a destructive bulk action on up to 100 listed events or held records
@@ -61,10 +60,14 @@ fn parse_all<T>(
     parsed.collect()
 }
 
-fn event(target: &str) -> Option<(EventId, i64, i64)> {
+fn event(target: &str) -> Option<ListedEvent> {
     let (id, version) = target.rsplit_once('@')?;
     let (generation, version) = version.split_once('.')?;
-    Some((id.parse().ok()?, generation.parse().ok()?, version.parse().ok()?))
+    Some(ListedEvent {
+        id: id.parse().ok()?,
+        generation: generation.parse().ok()?,
+        row_version: version.parse().ok()?,
+    })
 }
 
 fn record(target: &str) -> Option<(HeldRecord, i64)> {

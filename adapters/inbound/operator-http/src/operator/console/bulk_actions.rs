@@ -2,10 +2,11 @@
 
 use super::bulk::verb;
 use crate::console::action::steps::Steps;
-use crate::console::action::{Action, Field, PREVIEWED, missing, number};
+use crate::console::action::{Action, Button, Field, PREVIEWED, missing, number};
 use crate::console::context::Params;
 use crate::console::page::{count, quantity};
 use crate::inbox::console::filters::RECORD_FILTER;
+use crate::inbox::console::record_actions::required_permissions;
 use application_core::operator::Principal;
 use application_core::shell;
 use domain_core::delivery::Disposition;
@@ -60,45 +61,46 @@ pub(crate) fn actions_on_matching_events(
         })
         .collect();
 
-    let action = |(word, name, effect, disposition): (_, _, &str, Disposition)| Action {
-        word,
-        name,
-        effect: format!("{effect} You see a preview before anything changes."),
-        unavailable: if is_futile(disposition, params.get("failure")) {
-            Some("a requeue sends the same bytes, which would fail again".to_owned())
-        } else {
-            missing(who, Permission::of(disposition))
-        },
-        destructive: disposition.is_destructive(),
-        confirmation: PREVIEWED,
-        path: "/bulk".to_owned(),
-        body: json!({ "disposition": disposition.as_str(), "events": events }),
-        fields: pacing(),
-        command: format!("countersign events {word} --all{}", options(params, &FILTER)),
-        ..Action::default()
-    };
+    let action =
+        |Button { word, name, effect, decision: disposition }: Button<Disposition>| Action {
+            word,
+            name,
+            effect: format!("{effect} You see a preview before anything changes."),
+            unavailable: if is_futile(disposition, params.get("failure")) {
+                Some("a requeue sends the same bytes, which would fail again".to_owned())
+            } else {
+                missing(who, Permission::of(disposition))
+            },
+            destructive: disposition.is_destructive(),
+            confirmation: PREVIEWED,
+            path: "/bulk".to_owned(),
+            body: json!({ "disposition": disposition.as_str(), "events": events }),
+            fields: pacing(),
+            command: format!("countersign events {word} --all{}", options(params, &FILTER)),
+            ..Action::default()
+        };
 
     let all = [
-        (
-            "requeue",
-            "Requeue all",
-            "Sends the matching events again, unchanged.",
-            Disposition::Requeue,
-        ),
-        (
-            "hold",
-            "Hold all",
-            "Puts the matching events on hold until an operator resolves them.",
-            Disposition::Hold,
-        ),
-        (
-            "skip",
-            "Skip all",
-            "Abandons the matching events permanently. One operator must approve, and a different one start it.",
-            Disposition::Skip,
-        ),
+        Button {
+            word: "requeue",
+            name: "Requeue all",
+            effect: "Sends the matching events again, unchanged.",
+            decision: Disposition::Requeue,
+        },
+        Button {
+            word: "hold",
+            name: "Hold all",
+            effect: "Puts the matching events on hold until an operator resolves them.",
+            decision: Disposition::Hold,
+        },
+        Button {
+            word: "skip",
+            name: "Skip all",
+            effect: "Abandons the matching events permanently. One operator must approve, and a different one start it.",
+            decision: Disposition::Skip,
+        },
     ];
-    let all = all.into_iter().filter(|(.., disposition)| offered(*disposition));
+    let all = all.into_iter().filter(|button| offered(button.decision));
     all.map(action).collect()
 }
 
@@ -108,11 +110,11 @@ pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> V
     let filter = params.only(&RECORD_FILTER).with("before", params.get("seen"));
     let records =
         Map::from_iter(filter.with_prefix("").map(|(name, text)| (name.to_owned(), text.into())));
-    let action = |(word, name, effect, how): (_, _, &str, Resume)| Action {
+    let action = |Button { word, name, effect, decision: how }: Button<Resume>| Action {
         word,
         name,
         effect: effect.to_owned(),
-        unavailable: missing(who, crate::inbox::console::record_actions::needed(how)),
+        unavailable: missing(who, required_permissions(how)),
         destructive: how == Resume::Skip,
         approval: false,
         seen: params.get("seen").unwrap_or_default().to_owned(),
@@ -124,18 +126,18 @@ pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> V
     };
 
     let all = [
-        (
-            "retry",
-            "Retry all",
-            "Retries the matching held records, then the later records with the same keys.",
-            Resume::Retry,
-        ),
-        (
-            "skip",
-            "Skip all",
-            "Abandons the matching held records permanently. One operator must approve, and a different one start it.",
-            Resume::Skip,
-        ),
+        Button {
+            word: "retry",
+            name: "Retry all",
+            effect: "Retries the matching held records, then the later records with the same keys.",
+            decision: Resume::Retry,
+        },
+        Button {
+            word: "skip",
+            name: "Skip all",
+            effect: "Abandons the matching held records permanently. One operator must approve, and a different one start it.",
+            decision: Resume::Skip,
+        },
     ];
     all.map(action).into()
 }

@@ -177,8 +177,11 @@ mod tests {
 
     #[test]
     fn draws_a_single_failure_among_thousands_of_deliveries() {
-        let mut history = [(0, 0); 60];
-        (history[0], history[59]) = ((0, 5_000), (9_999, 1));
+        use application_core::operator::ports::DeliveryCounts;
+
+        let mut history = [DeliveryCounts::default(); 60];
+        history[0] = DeliveryCounts { applied: 0, failed: 5_000 };
+        history[59] = DeliveryCounts { applied: 9_999, failed: 1 };
         let all = std::collections::BTreeMap::from([(String::new(), history)]);
         let minutes = &SubscriptionThroughput::from(all).subscriptions[""];
         let page = delivery_chart("billing", Some(minutes)).into_string();

@@ -1,11 +1,11 @@
 //! The part of an event's page that shows its state at the broker and at each subscription.
 
-use crate::console::action::Action;
+use crate::console::action::LinkedAction;
 use crate::console::banner;
 use crate::console::page::timestamp;
 use crate::console::table::table;
 use crate::history::console::search::{consumer, outcome};
-use crate::inbox::console::record_actions::{RecordState, remedies};
+use crate::inbox::console::record_actions::{RecordState, record_buttons};
 use crate::inbox::console::retries::next_attempt;
 use application_core::operator::Principal;
 use domain_core::consumption::Consumption;
@@ -14,15 +14,38 @@ use library_operator_api::history::SubscriptionDelivery;
 use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
 
-/// The singular and plural wording of each state. The states that need an operator come first.
-const PREDICATES: [(Consumption, &str, &str); 7] = [
-    (Consumption::Held, "holds it", "hold it"),
-    (Consumption::DeadLettered, "dead-lettered it", "dead-lettered it"),
-    (Consumption::Retrying, "is retrying it", "are retrying it"),
-    (Consumption::Blocked, "has it behind an earlier record", "have it behind an earlier record"),
-    (Consumption::Skipped, "skipped it", "skipped it"),
-    (Consumption::NotRecorded, "has recorded no outcome", "have recorded no outcome"),
-    (Consumption::Applied, "applied it", "applied it"),
+/// How a sentence continues after the names of the subscriptions that have an event in one state.
+struct Predicate {
+    state: Consumption,
+    singular: &'static str,
+    plural: &'static str,
+}
+
+/// The states that need an operator come first.
+const PREDICATES: [Predicate; 7] = [
+    Predicate { state: Consumption::Held, singular: "holds it", plural: "hold it" },
+    Predicate {
+        state: Consumption::DeadLettered,
+        singular: "dead-lettered it",
+        plural: "dead-lettered it",
+    },
+    Predicate {
+        state: Consumption::Retrying,
+        singular: "is retrying it",
+        plural: "are retrying it",
+    },
+    Predicate {
+        state: Consumption::Blocked,
+        singular: "has it behind an earlier record",
+        plural: "have it behind an earlier record",
+    },
+    Predicate { state: Consumption::Skipped, singular: "skipped it", plural: "skipped it" },
+    Predicate {
+        state: Consumption::NotRecorded,
+        singular: "has recorded no outcome",
+        plural: "have recorded no outcome",
+    },
+    Predicate { state: Consumption::Applied, singular: "applied it", plural: "applied it" },
 ];
 
 /// Where a published event is, in a sentence for the broker and for each outcome.
@@ -31,7 +54,7 @@ pub(crate) fn summary(event: &EventDetails) -> Markup {
     html! { @if event.state == State::DeliveryRecorded.as_str() {
         @let broker = if event.in_log { "The log in PostgreSQL" } else { banner::broker() };
         " " (broker) " has this event."
-        @for (state, singular, plural) in PREDICATES {
+        @for Predicate { state, singular, plural } in PREDICATES {
             @let own = event.subscriptions.iter().filter(|one| one.state == state.as_str() && !one.is_unsubscribed());
             @let names = Vec::from_iter(own.map(SubscriptionDelivery::name));
             @if !names.is_empty() {
@@ -75,11 +98,11 @@ fn row(one: &SubscriptionDelivery) -> Markup {
 
 /// The actions on the event's record at a subscription that holds or retries it, each with the URL
 /// of its form.
-pub(crate) fn actions(who: &Principal, one: &SubscriptionDelivery) -> Vec<(String, Action)> {
+pub(crate) fn actions(who: &Principal, one: &SubscriptionDelivery) -> Vec<LinkedAction> {
     let (record, state) = match (&one.record, Consumption::from_name(&one.state)) {
         (Some(record), Some(Consumption::Held)) => (record, RecordState::Held),
         (Some(record), Some(Consumption::Retrying)) => (record, RecordState::Retrying),
         _ => return Vec::new(),
     };
-    remedies(who, record, state, one.details.as_ref())
+    record_buttons(who, record, state, one.details.as_ref())
 }

@@ -1,7 +1,7 @@
 //! Generates the console's button and form from an operator action's *descriptor*, which declares
 //! its route, its *subject* (the object that it acts on), its options and its permissions.
 
-use crate::console::action::{Action, Field, Input, field, missing};
+use crate::console::action::{Action, Field, Input, LinkedAction, field, missing};
 use crate::console::confirmation;
 use crate::console::context::{Context, Form, Params, segment, url};
 use crate::console::form::{buttons, form_page, label_errors, sheet};
@@ -29,9 +29,9 @@ pub(crate) fn prefilled(
     who: &Principal,
     kind: ActionKind,
     fields: &[(&str, &str)],
-) -> (String, Action) {
+) -> LinkedAction {
     let action = action(kind.descriptor(), who, &Params::default());
-    (url(&format!("{URL}/{}", action.word), fields), action)
+    LinkedAction { form_url: url(&format!("{URL}/{}", action.word), fields), action }
 }
 
 /// Executes a submitted form and shows the result.

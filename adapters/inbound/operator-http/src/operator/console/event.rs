@@ -3,7 +3,7 @@
 use super::aggregates::{aggregate_pause_url, pause_url};
 use super::audit::approval;
 use super::{consumers, development};
-use crate::console::action::{Action, actions_on_event, missing_or_limited};
+use crate::console::action::{Action, LinkedAction, actions_on_event, missing_or_limited};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{Placement, linked_buttons, serve_form};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
@@ -115,21 +115,23 @@ fn action_sections(who: &Principal, event: &EventDetails, own: Vec<Action>) -> M
     let mut groups = Vec::from_iter(subscriptions.map(|subscription| {
         (format!("Actions at {}", subscription.name()), consumers::actions(who, subscription))
     }));
-    let own =
-        own.into_iter().map(|action| (format!("/console/events/{id}/{}", action.word), action));
+    let own = own.into_iter().map(|action| LinkedAction {
+        form_url: format!("/console/events/{id}/{}", action.word),
+        action,
+    });
     groups.push(("Actions on the event".to_owned(), own.collect()));
 
-    let helps = |action: &Action| {
+    let helps = |LinkedAction { action, .. }: &&LinkedAction| {
         action.unavailable.is_none() && !matches!(action.word, "keep" | "release")
     };
 
     html! { @for (title, actions) in &groups { @if !actions.is_empty() {
-        @let all = || actions.iter().map(|(form, action)| (form.clone(), action));
+        @let (helpful, others): (Vec<_>, Vec<_>) = actions.iter().partition(helps);
         section.remedies aria-label=(title) {
             h2 { (title) }
-            (linked_buttons(all().filter(|(_, action)| helps(action))))
-            @if !all().all(|(_, action)| helps(action)) {
-                details.filter { summary { "Other actions" } (linked_buttons(all().filter(|(_, action)| !helps(action)))) }
+            (linked_buttons(helpful))
+            @if !others.is_empty() {
+                details.filter { summary { "Other actions" } (linked_buttons(others)) }
             }
         }
     } } }

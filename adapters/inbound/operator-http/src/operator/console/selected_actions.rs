@@ -2,7 +2,7 @@
 //!
 //! `path` is the collection that the rows belong to, and `command` lacks their ids.
 
-use crate::console::action::{Action, missing};
+use crate::console::action::{Action, Button, missing};
 use crate::inbox::console::record_actions;
 use application_core::operator::Principal;
 use domain_core::delivery::Disposition;
@@ -16,35 +16,35 @@ pub(crate) fn actions_on_selected_events(
     offered: impl Fn(Disposition) -> bool,
 ) -> Vec<Action> {
     let all = [
-        (
-            Disposition::Requeue,
-            "requeue",
-            "Requeue selected",
-            "Sends the selected events again, unchanged. Consumers may receive duplicates.",
-        ),
-        (
-            Disposition::Hold,
-            "hold",
-            "Hold selected",
-            "Stops the selected events and the later events of their aggregates until an operator resolves them.",
-        ),
-        (
-            Disposition::Skip,
-            "skip",
-            "Skip selected",
-            "Abandons the selected events permanently and releases the events parked behind them.",
-        ),
-        (
-            Disposition::AcceptLegacy,
-            "accept",
-            "Accept selected",
-            "Marks the selected events as published, although no acknowledgement was recorded.",
-        ),
+        Button {
+            decision: Disposition::Requeue,
+            word: "requeue",
+            name: "Requeue selected",
+            effect: "Sends the selected events again, unchanged. Consumers may receive duplicates.",
+        },
+        Button {
+            decision: Disposition::Hold,
+            word: "hold",
+            name: "Hold selected",
+            effect: "Stops the selected events and the later events of their aggregates until an operator resolves them.",
+        },
+        Button {
+            decision: Disposition::Skip,
+            word: "skip",
+            name: "Skip selected",
+            effect: "Abandons the selected events permanently and releases the events parked behind them.",
+        },
+        Button {
+            decision: Disposition::AcceptLegacy,
+            word: "accept",
+            name: "Accept selected",
+            effect: "Marks the selected events as published, although no acknowledgement was recorded.",
+        },
     ];
 
     all.into_iter()
-        .filter(|(disposition, ..)| offered(*disposition))
-        .map(|(disposition, word, name, effect)| Action {
+        .filter(|button| offered(button.decision))
+        .map(|Button { decision: disposition, word, name, effect }| Action {
             word,
             name,
             effect: effect.to_owned(),
@@ -63,25 +63,25 @@ pub(crate) fn actions_on_selected_events(
 /// The actions on selected held records.
 pub(crate) fn actions_on_selected_records(who: &Principal) -> Vec<Action> {
     let all = [
-        (
-            Resume::Retry,
-            "retry",
-            "Retry selected",
-            "Retries the selected records, then the later records with the same keys.",
-        ),
-        (
-            Resume::Skip,
-            "skip",
-            "Skip selected",
-            "Abandons the selected records permanently and releases the later records with the same keys.",
-        ),
+        Button {
+            decision: Resume::Retry,
+            word: "retry",
+            name: "Retry selected",
+            effect: "Retries the selected records, then the later records with the same keys.",
+        },
+        Button {
+            decision: Resume::Skip,
+            word: "skip",
+            name: "Skip selected",
+            effect: "Abandons the selected records permanently and releases the later records with the same keys.",
+        },
     ];
 
-    let action = |(how, word, name, effect): (Resume, _, _, &str)| Action {
+    let action = |Button { decision: how, word, name, effect }: Button<Resume>| Action {
         word,
         name,
         effect: effect.to_owned(),
-        unavailable: missing(who, record_actions::needed(how)),
+        unavailable: missing(who, record_actions::required_permissions(how)),
         destructive: how == Resume::Skip,
         approval: how == Resume::Skip,
         path: "/inbox".to_owned(),

@@ -132,28 +132,51 @@ async fn rejects_stale_invalid_and_conflicting_dispositions() {
         body
     };
 
-    for (body, code, at, value) in [
-        (with("HOLD", "rowVersion", json!(7)), Code::CHANGED, "/current/rowVersion", json!(1)),
-        (
-            with("HOLD", "deliveryGeneration", json!(2)),
-            Code::CHANGED,
-            "/current/deliveryGeneration",
-            json!(1),
-        ),
-        (decision("ACCEPT_LEGACY"), Code::NO_SUCH_STEP, "/current/state", json!("EXHAUSTED")),
-        (
-            with("SKIP_WITH_GAP", "approval", Value::Null),
-            Code::NO_APPROVAL,
-            "/permission",
-            Value::Null,
-        ),
-        (decision("COMPENSATE"), Code::NO_COMPENSATION, "/permission", Value::Null),
-        (
-            with("COMPENSATE", "compensatingEventId", json!(harness.event)),
-            Code::NO_COMPENSATION,
-            "/permission",
-            Value::Null,
-        ),
+    struct Case {
+        body: Value,
+        code: Code,
+        /// A JSON pointer into the problem.
+        at: &'static str,
+        value: Value,
+    }
+
+    for Case { body, code, at, value } in [
+        Case {
+            body: with("HOLD", "rowVersion", json!(7)),
+            code: Code::CHANGED,
+            at: "/current/rowVersion",
+            value: json!(1),
+        },
+        Case {
+            body: with("HOLD", "deliveryGeneration", json!(2)),
+            code: Code::CHANGED,
+            at: "/current/deliveryGeneration",
+            value: json!(1),
+        },
+        Case {
+            body: decision("ACCEPT_LEGACY"),
+            code: Code::NO_SUCH_STEP,
+            at: "/current/state",
+            value: json!("EXHAUSTED"),
+        },
+        Case {
+            body: with("SKIP_WITH_GAP", "approval", Value::Null),
+            code: Code::NO_APPROVAL,
+            at: "/permission",
+            value: Value::Null,
+        },
+        Case {
+            body: decision("COMPENSATE"),
+            code: Code::NO_COMPENSATION,
+            at: "/permission",
+            value: Value::Null,
+        },
+        Case {
+            body: with("COMPENSATE", "compensatingEventId", json!(harness.event)),
+            code: Code::NO_COMPENSATION,
+            at: "/permission",
+            value: Value::Null,
+        },
     ] {
         let (status, problem) = call(&router, post(&dispositions, "k", &body)).await;
         assert_eq!((status, &problem["code"]), (code.status(), &json!(code.as_str())), "{problem}");

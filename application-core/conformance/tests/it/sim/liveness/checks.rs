@@ -6,7 +6,10 @@
 use super::plan::{Bug, Failure, Plan};
 use super::state::State;
 use super::store::RecordState;
-use super::{BUFFER, CHECK_INTERVAL, LOADED_PER_KEY, MINUTE, RETRY_AFTER, SECOND, Simulation};
+use super::{
+    BUFFER_BYTES, BUFFER_RECORDS, CHECK_INTERVAL, LOADED_PER_KEY, MINUTE, RETRY_AFTER, SECOND,
+    Simulation,
+};
 use application_core::health::SubscriptionHealth;
 use application_core::inbox::ports::Outstanding;
 use std::time::Duration;
@@ -148,7 +151,7 @@ impl Simulation {
 
         let processes = 0..state.processes.len();
         processes.clone().for_each(|process| state.note_limits(plan, process, now));
-        let room = self.stored_memory().min(BUFFER.0).min(BUFFER.1 / self.record_size);
+        let room = self.stored_memory().min(BUFFER_RECORDS).min(BUFFER_BYTES / self.record_size);
         let can_load = state.partitions.iter().enumerate().map(|(number, partition)| {
             let records = state.store.keys_of(number).map(|rows| rows.len().min(LOADED_PER_KEY));
             records.sum::<usize>().max(partition.loaded) < room

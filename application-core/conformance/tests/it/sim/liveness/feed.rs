@@ -3,7 +3,7 @@
 //! budget is divided as the Kafka adapter's is.
 
 use super::plan::Bug;
-use super::{BUFFER, Simulation};
+use super::{BUFFER_RECORDS, Simulation};
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::Feed;
 use application_core::inbox::ports::Record;
@@ -51,7 +51,7 @@ impl Feed for PartitionFeed {
         // Only the partition's own task frees its even part, so no waker is needed.
         poll_fn(|_| {
             let held = simulation.state().partitions[self.number].fetched;
-            simulation.state().require(held + limit <= BUFFER.0, || {
+            simulation.state().require(held + limit <= BUFFER_RECORDS, || {
                 "memory: fetched beyond the buffer".to_owned()
             });
             match self.even_part().saturating_sub(held) {

@@ -37,7 +37,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause that every 429 asks for.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// The records and bytes that the scheduler buffers for a partition (R7).
-const BUFFER: (usize, usize) = (1_024, 8 << 20);
+const BUFFER_RECORDS: usize = 1_024;
+const BUFFER_BYTES: usize = 8 << 20;
 /// As in `due.sql`.
 const LOADED_PER_KEY: usize = 50;
 

@@ -125,7 +125,7 @@ pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
         "{}  {}  {}  {:?}",
         attempt.at,
         status.as_deref().unwrap_or("-"),
-        attempt.reason.escape_debug(),
+        one_line(&attempt.reason),
         attempt.excerpt.as_deref().unwrap_or_default()
     )
 }
@@ -154,7 +154,7 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
     lines.extend(filtered.map(|count| format!("records filtered out: {count}")));
     lines.extend(one.oldest_retries.iter().map(|retry| {
         let latest = retry.details.as_ref().and_then(|details| details.failures.last());
-        let cause = latest.map(|failure| format!(" ({})", failure.reason.escape_debug()));
+        let cause = latest.map(|failure| format!(" ({})", one_line(&failure.reason)));
         format!(
             "retrying {}, next attempt {}{}",
             retry.record,

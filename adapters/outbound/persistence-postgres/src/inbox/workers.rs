@@ -6,6 +6,7 @@
 
 use super::handle::PostgresInbox;
 use super::webhook::{self, GROUP, Item, Screening, Step};
+use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{
@@ -118,10 +119,11 @@ impl Task {
     /// those that are deliverable. Returns the progress of each attempt.
     async fn advance(&self, mut tx: Tx, open: &[Attempt]) -> Result<Vec<Progress>, Fault> {
         let mut progress = Vec::from_iter(open.iter().map(|_| Progress::Unchanged));
-        let mut ended = collect(&mut tx, open).await?;
+        let mut collected = collect(&mut tx, open).await?;
         let mut unoffered = Vec::new();
         for (index, attempt) in open.iter().enumerate() {
-            match attempt.token.as_ref().map(|token| ended.remove(token)) {
+            let ended = |token| collected.remove(token).map(|row| ended(row, &attempt.event));
+            match attempt.token.as_ref().map(ended) {
                 None | Some(Some(Ended::Gone)) => unoffered.push(index),
                 Some(Some(Ended::Failed(failure))) => {
                     progress[index] = Progress::Ended(Err(failure))
@@ -190,23 +192,30 @@ enum Ended {
     Failed(FailedAttempt),
 }
 
+/// A row of `collect_requests`.
+struct Collected {
+    request: String,
+    outcome: String,
+    /// The handler's error. It may quote the payload, so only the excerpt has it.
+    detail: Option<String>,
+}
+from_row!(Collected: request, outcome, detail);
+
 /// The requests that have ended, by their tokens.
-async fn collect(tx: &mut Tx, open: &[Attempt]) -> Result<HashMap<String, Ended>, Fault> {
+async fn collect(tx: &mut Tx, open: &[Attempt]) -> Result<HashMap<String, Collected>, Fault> {
     let tokens = Vec::from_iter(open.iter().filter_map(|attempt| attempt.token.as_deref()));
     if tokens.is_empty() {
         return Ok(HashMap::new());
     }
 
     let collect = "SELECT request::text, outcome, detail FROM countersign.collect_requests($1::text[]::uuid[])";
-    let rows: Vec<(String, String, Option<String>)> =
-        tx.all(sqlx::query(collect).bind(tokens)).await?;
-    Ok(rows.into_iter().map(|(token, outcome, error)| (token, ended(&outcome, error))).collect())
+    let rows: Vec<Collected> = tx.all(sqlx::query(collect).bind(tokens)).await?;
+    Ok(rows.into_iter().map(|row| (row.request.clone(), row)).collect())
 }
 
-/// `error` is the handler's. It may quote the payload, so only the excerpt has it.
-fn ended(outcome: &str, error: Option<String>) -> Ended {
+fn ended(row: Collected, event: &Received) -> Ended {
     let later = |reason: &str| ApplyError::Later(Later(reason.to_owned()));
-    let (cause, kind) = match outcome {
+    let (cause, kind) = match row.outcome.as_str() {
         "REJECTED" => {
             let reason = "the worker's handler rejected the event";
             (
@@ -218,13 +227,16 @@ fn ended(outcome: &str, error: Option<String>) -> Ended {
         "TIMED_OUT" => {
             (later("the worker did not finish within `timeout`; it may have crashed or hung"), None)
         }
-        "NO_WORKER" => (later("no running worker has a handler for the event's contract"), None),
+        "NO_WORKER" => {
+            let contract = event.contract_id.as_str();
+            (later(&format!("no running worker has a handler for {contract}")), None)
+        }
         _ => return Ended::Gone,
     };
     let response = kind.map(|kind| Response {
         status: Response::WORKER,
         kind,
-        excerpt: error.unwrap_or_default(),
+        excerpt: row.detail.unwrap_or_default(),
     });
     Ended::Failed(FailedAttempt { error: cause, response })
 }

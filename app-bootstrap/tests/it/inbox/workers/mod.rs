@@ -68,6 +68,7 @@ async fn a_failing_handler_holds_only_its_key_and_its_error_is_an_audited_read()
     await_effects(&app, 5).await;
 
     let attempts = run_audited(&app, &format!("inbox attempts {record}"));
+    assert!(attempts.contains("the worker's handler failed"), "{attempts}");
     assert_eq!(attempts.matches(ERROR).count(), 3, "{attempts}");
     assert!(attempts.contains("  worker  "), "{attempts}");
     assert!(!(app.run(&["inbox", "show", &record]) + &serving.log()).contains(ERROR));
@@ -137,7 +138,7 @@ async fn events_without_a_handler_wait_for_a_worker_that_has_one() {
     assert!(status["problems"][0]["text"].as_str().unwrap().contains(PLACED), "{status}");
 
     append(&app, "order", 1, 1).await;
-    await_reason(&app, "no running worker has a handler").await;
+    await_reason(&app, &format!("no running worker has a handler for {PLACED}")).await;
     await_status_problems(&app, &["CONSUMER_WAITS"]).await;
 
     let _newer = Worker::start(&app, 1);

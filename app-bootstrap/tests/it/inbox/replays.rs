@@ -100,6 +100,29 @@ async fn shares_the_rate_limit_with_live_requests(app: TestApp) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_finished_replay_no_longer_says_that_it_is_stalled() {
+    let app = super::log::app().await;
+    let (_serving, receiver) = subscribe_late(&app, 3, "retry-schedule = ['10ms']").await;
+    count(&app).await;
+
+    // A report of progress would clear the stall, so this keeps it until the replay finishes.
+    let stall = "CREATE FUNCTION public.stall() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+                 NEW.trouble := 'a passing outage'; RETURN NEW; END $$; \
+                 CREATE TRIGGER stall BEFORE UPDATE ON countersign.inbox_replay FOR EACH ROW \
+                 WHEN (NEW.state = 'RUNNING') EXECUTE FUNCTION public.stall()";
+    sql(&app, stall).await;
+    receiver.answer(|_, _| "500 Broken");
+    run_audited(&app, "replay begin again");
+    await_subscription(&app, json!({"held": 3})).await;
+    assert!(app.run(&["replay", "show", "again"]).contains("a passing outage"));
+
+    receiver.answer(|_, _| "200 OK");
+    run_audited(&app, "inbox retry --all --no-input");
+    let finished = await_replay(&app, "state = 'DONE'").await;
+    assert!(!finished.to_string().contains("a passing outage"), "{finished}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_a_counted_selection_for_a_day_and_then_cancels_it() {
     let app = super::log::app().await;
     let (_serving, receiver) = subscribe_late(&app, 6, "").await;

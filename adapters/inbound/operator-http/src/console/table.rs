@@ -150,11 +150,11 @@ impl Filter {
 
 /// A collapsed filter form, whose summary shows the values that are set.
 pub(crate) fn filter(path: &str, params: &Params, fields: &[Filter]) -> Markup {
-    let names = fields.iter().map(|field| field.naming().0);
-    let set = names.filter_map(|name| Some((name, params.get(name)?)));
+    let names = fields.iter().map(|field| field.naming());
+    let set = names.filter_map(|(name, label)| Some((label, params.get(name)?)));
     html! {
         details.filter {
-            summary { "Filter" @for (name, text) in set { " · " (name) " " strong { (text) } } }
+            summary { "Filter" @for (label, text) in set { " · " (label) " " strong { (text) } } }
             form action=(path) {
                 @for field in fields { (field.input(params)) }
                 div.row { button { "Apply" } a href=(path) { "Clear filters" } }

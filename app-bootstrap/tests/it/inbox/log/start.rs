@@ -54,6 +54,10 @@ async fn the_profile_of_init_delivers_and_never_mentions_kafka() {
         shown.push(page);
     }
 
+    let recovery = http_get(&api, "/console/recovery");
+    assert!(recovery.contains("/console/recovery/republish"), "{recovery}");
+    assert!(!recovery.contains("Verify a topic"), "{recovery}");
+
     for text in shown.into_iter().chain([profile, serving.log()]) {
         assert!(!text.to_lowercase().contains("kafka"), "{text}");
     }

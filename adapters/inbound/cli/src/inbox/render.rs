@@ -40,7 +40,7 @@ pub(super) fn held_record(held: &HeldLine) -> String {
         held.since,
         prefixed("  ", details.and_then(|one| one.aggregate.as_deref()).map(one_line)),
         prefixed("  ", details.and_then(|one| one.contract.as_deref()).map(one_line)),
-        held.failure
+        one_line(&held.failure)
     )
 }
 
@@ -63,7 +63,7 @@ pub(super) fn held_details(held: &HeldLine) -> String {
          {retry}\n  \
          {skip}",
         held_record(held),
-        held.event_id.as_deref().unwrap_or("unknown")
+        one_line(held.event_id.as_deref().unwrap_or("unknown"))
     )
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod records;
 pub(crate) mod replay_actions;
 mod replay_markup;
 pub(crate) mod replays;
+mod response_action;
 pub(crate) mod responses;
 pub(crate) mod retries;
 pub(crate) mod subscriptions;

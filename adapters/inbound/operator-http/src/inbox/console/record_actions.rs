@@ -4,7 +4,7 @@
 //! A record's id is `record`, and `who` is the signed-in operator. An action that `who` may not
 //! take is still described, with the reason why it is `unavailable`.
 
-use super::responses;
+use super::response_action;
 use crate::console::action::{Action, LinkedAction, missing};
 use crate::console::context::segment;
 use crate::operator::console::described::prefilled;
@@ -50,7 +50,8 @@ pub(crate) fn record_buttons(
     details: Option<&RecordDetails>,
 ) -> Vec<LinkedAction> {
     let mut buttons = Vec::new();
-    if let Some(read) = details.and_then(|details| responses::offered_action(who, record, details))
+    if let Some(read) =
+        details.and_then(|details| response_action::offered_action(who, record, details))
     {
         buttons.push(link_to_form(record, read));
     }

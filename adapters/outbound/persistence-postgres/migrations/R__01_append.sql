@@ -7,25 +7,19 @@
 -- - `build_event`, `build_event_row` and `store_events`: the files for batches, scheduling and adopted tables.
 -- - `partition_of_event`: the functions that move a stored event to another lane.
 --
--- Terms:
--- - An envelope is the JSON document that holds an event's payload and metadata.
--- - A contract is a versioned event type with a schema. It belongs to a destination, which names a topic.
--- - An aggregate is the entity that an event is about. `sequence` and `event_index` number its events, and are
---   unique for its ordering key (the constraint `outbox_event_order`). The relay sends by position, not by sequence.
--- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version. It is not
---   `open` while appends are frozen, or once an operator has retired the version.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - The gate (`outbox_gate`) is the one row that says whether appends are frozen (rejected), and which system
---   publishes: the authority. Each change of authority starts an epoch.
--- - The sequence lock is the lock that `nextval('outbox_position')` holds until the transaction ends. A change to the
---   gate or to a destination waits for it.
--- - An event has a null lane if the authority is not the relay. It is then unverified (there is no evidence of its
---   delivery) unless a CDC connector that Countersign manages publishes it.
--- - An event is `vouched` if the caller has validated its payload. The relay validates the others.
--- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
--- - Our SQLSTATEs are CS001 (the event is rejected, with the reasons in DETAIL) and CS002 (appends are frozen).
--- - A rule number, such as L1, refers to docs/internals/protocol.md.
+-- An append goes through these steps:
+-- 1. It draws the event's position, which is its number in the outbox. Positions have gaps, and can commit out of
+--    order. `nextval` holds a lock until the transaction ends: the sequence lock. A change to the rules waits for it.
+-- 2. It reads the route (`outbox_route`): the one row with all the rules for a version of a contract, which is an event
+--    type with a schema. A route is not `open` while an operator has frozen appends, or has retired the version.
+-- 3. It validates the arguments, and builds the envelope: the JSON document that holds the payload and its metadata.
+-- 4. It hashes the aggregate (the entity that the event is about) into an ordering key, and that into a lane: the queue
+--    of one partition of the topic that the contract's destination names. The relay sends a lane's events by position.
+-- 5. It stores the event in `outbox_event`, and queues it in `outbox_waiting`. If another system, such as a CDC
+--    connector, publishes the outbox instead of the relay, the event has a null lane and is not queued.
+--
+-- Our SQLSTATEs are CS001 (the event is rejected, with the reasons in DETAIL) and CS002 (appends are frozen). A rule
+-- number, such as L1, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Computes Kafka's `positive(murmur2(key))` for a key of any length. The padding completes the last four-byte word.
@@ -37,19 +31,23 @@ DECLARE
     hash   bigint := 2538058380 # length; -- the seed 0x9747b28c
     word   bigint;
 BEGIN
-    -- 1540483477 is the multiplier 0x5bd1e995; 4294967295 keeps 32 bits.
+    -- `#` is XOR. 1540483477 is the multiplier 0x5bd1e995, and `& 4294967295` keeps 32 bits. They are literals because
+    -- a variable would cost time on every append.
     FOR start IN 0..length - 1 BY 4 LOOP
+        -- The next four bytes, little-endian.
         word := get_byte(bytes, start) + get_byte(bytes, start + 1) * 256 + get_byte(bytes, start + 2) * 65536
               + get_byte(bytes, start + 3) * 16777216::bigint;
         IF start + 4 <= length THEN
-            word := word * 1540483477 & 4294967295;
-            hash := (hash * 1540483477 # (word # (word >> 24)) * 1540483477) & 4294967295;
+            word := (word * 1540483477) & 4294967295;
+            hash := ((hash * 1540483477) # ((word # (word >> 24)) * 1540483477)) & 4294967295;
         ELSE
-            hash := (hash # word) * 1540483477 & 4294967295;
+            -- The last one to three bytes.
+            hash := ((hash # word) * 1540483477) & 4294967295;
         END IF;
     END LOOP;
 
-    hash := (hash # (hash >> 13)) * 1540483477 & 4294967295;
+    -- The final mix. Kafka then drops the sign bit.
+    hash := ((hash # (hash >> 13)) * 1540483477) & 4294967295;
     RETURN (hash # (hash >> 15)) & 2147483647;
 END $$;
 
@@ -71,6 +69,7 @@ DECLARE
     hash bigint;
 BEGIN
     IF partitioner = 'crc32' THEN
+        -- Start with all 32 bits set, take each byte in two steps of four bits, and invert the result.
         hash := 4294967295;
         FOR place IN 0..octet_length(key) - 1 LOOP
             hash := hash # get_byte(key, place);
@@ -86,7 +85,7 @@ BEGIN
         hash := (hash # get_byte(key, place)) * 16777619 & 4294967295;
     END LOOP;
 
-    -- Sarama takes the absolute value of the signed hash.
+    -- Sarama, the Go client with this partitioner, takes the absolute value of the signed hash. 4294967296 is 2^32.
     RETURN least(hash, 4294967296 - hash)::bit(32)::integer;
 END $$;
 
@@ -117,7 +116,8 @@ CREATE OR REPLACE FUNCTION is_token(value text, maximum integer) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN octet_length(value) <= maximum AND value ~ '^[A-Za-z0-9][A-Za-z0-9._:-]*$' COLLATE "C";
 
--- Returns a valid correlation or causation id unchanged, and any other as a readable prefix and a hash.
+-- Returns a valid correlation or causation id unchanged. Any other becomes PREFIX-HASH: its first 64 characters with
+-- the invalid ones replaced and leading punctuation removed, and 16 digits of its hash.
 CREATE OR REPLACE FUNCTION normalize_request_id(value text) RETURNS text LANGUAGE sql STABLE STRICT PARALLEL SAFE
     RETURN CASE WHEN is_token(value, 128) THEN value ELSE
         ltrim(regexp_replace(left(value, 64) COLLATE "C", '[^A-Za-z0-9._:-]', '_', 'g') || '-', '._:-')
@@ -128,6 +128,8 @@ CREATE OR REPLACE FUNCTION is_visible_text(value text) RETURNS boolean
     LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE
 AS $$
 BEGIN
+    -- The pattern finds a leading, double or trailing space. Its class has the control characters, the other kinds of
+    -- space, and the characters that have no glyph, such as joiners, direction marks and variation selectors.
     RETURN octet_length(value) BETWEEN 1 AND 256 AND value IS NFC NORMALIZED AND value !~ (
         E'^ |  | $|[\\x01-\\x1f\\x7f-\\xa0\\xad\\u034f\\u0600-\\u0605\\u061c\\u06dd\\u070f\\u0890\\u0891\\u08e2'
         '\\u115f\\u1160\\u1680\\u17b4\\u17b5\\u180b-\\u180f\\u2000-\\u200f\\u2028-\\u202f\\u205f-\\u206f\\u2800'
@@ -235,13 +237,17 @@ AS $$
 $$;
 
 -- Validates an event, draws its position and computes its row, for `append` and `append_many` to insert. It runs with
--- their privileges and search path. `known` is null, or the route as read under the sequence lock. An event without a
--- lane is also marked as unverified. Changing the results needs a numbered migration that drops the function.
--- - `place` is the position, and `now` the time of the append.
--- - `key` is the ordering key: the events that share it are delivered in order.
--- - `key_hash` is the hash of the Kafka record's key, or null if that key is the ordering key.
--- - `wire_format` is the format in which the relay sends the event, or null for a plain envelope.
--- - `sequence` and `event_id` get their defaults, and the two trace headers are normalized.
+-- their privileges and search path. Changing the results needs a numbered migration that drops the function. It is one
+-- long function because every further call, statement or variable would cost time on each append.
+--
+-- `known` is the route as the caller has read it under the sequence lock, or null. The results are:
+-- - `place`: the position. `now`: the time of the append.
+-- - `key`: the ordering key. The events that share it are delivered in order.
+-- - `key_hash`: the hash of the Kafka record's key, or null if that key is the ordering key.
+-- - `wire_format`: the format in which the relay sends the event, or null for a plain envelope.
+-- - `sequence`: the aggregate's version, by default the position. With `event_index`, it must be unique for the
+--   ordering key (the constraint `outbox_event_order`).
+-- - `event_id`, which is generated if it is null, and the two trace headers, which are normalized.
 CREATE OR REPLACE FUNCTION build_event(
     contract text, aggregate_id text, payload text, INOUT sequence bigint, event_index integer, version integer,
     INOUT event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
@@ -251,16 +257,17 @@ CREATE OR REPLACE FUNCTION build_event(
 ) LANGUAGE plpgsql
 AS $$
 DECLARE
-    invalid  boolean;
-    scope    bytea; -- the start of the ordering key's input, or null without a tenant
-    members  text;  -- the envelope's optional members
-    sent_key bytea;
-    reasons  text;
+    has_invalid_option boolean;
+    tenant_key_prefix  bytea; -- the start of the ordering key's input, or null without a tenant
+    optional_members   text;  -- the envelope's causation id and tenant id
+    sent_key           bytea; -- the Kafka record's key, if it is not the ordering key
+    reasons            text;
 BEGIN
-    -- Drawn first: the sequence lock orders this append against changes to the gate (see `hold_appends`).
+    -- Step 1: draw the position. It comes first, so that the sequence lock keeps the route from changing afterwards.
     place := nextval('countersign.outbox_position');
     now := clock_timestamp();
 
+    -- Step 2: read the route.
     -- READ COMMITTED sees the current route. An older snapshot may not, so it locks the row and gets a serialization
     -- failure if the route has changed.
     IF known.open THEN
@@ -271,6 +278,7 @@ BEGIN
         known := r FROM countersign.outbox_route r WHERE contract_id = contract AND payload_version = version FOR SHARE;
     END IF;
 
+    -- Step 3: validate, beginning with the optional arguments.
     -- Every operator of a statement that runs is initialized once per transaction, which costs more than evaluating it.
     -- Optional arguments therefore have their own branches. An absent argument or unknown contract yields null.
     IF num_nonnulls(correlation_id, causation_id, tenant_id, occurred_at, traceparent, tracestate) > 0 THEN
@@ -280,29 +288,30 @@ BEGIN
         END IF;
 
         IF correlation_id IS NOT NULL OR causation_id IS NOT NULL OR occurred_at IS NOT NULL THEN
-            invalid := NOT countersign.is_token(correlation_id, 128) OR NOT countersign.is_token(causation_id, 128)
+            has_invalid_option := NOT countersign.is_token(correlation_id, 128)
+                OR NOT countersign.is_token(causation_id, 128)
                 OR occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z';
-            IF invalid AND known.normalizes_request_ids THEN
+            IF has_invalid_option AND known.normalizes_request_ids THEN
                 correlation_id := countersign.normalize_request_id(correlation_id);
                 causation_id := countersign.normalize_request_id(causation_id);
-                invalid := occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z';
+                has_invalid_option := occurred_at < '0001-01-01Z' OR occurred_at >= '10000-01-01Z';
             END IF;
-            members := '","causationId":"' || causation_id;
+            optional_members := '","causationId":"' || causation_id;
         END IF;
 
         IF tenant_id IS NOT NULL THEN
             IF countersign.is_token(tenant_id, 96) AND lower(tenant_id) <> 'system' THEN
-                scope := E'ca-skeleton.messaging.partition-key.v1\\000'::bytea
+                tenant_key_prefix := E'ca-skeleton.messaging.partition-key.v1\\000'::bytea
                     || int4send(octet_length(tenant_id)) || convert_to(tenant_id, 'UTF8');
-                members := concat(members, '","tenantId":"', tenant_id);
+                optional_members := concat(optional_members, '","tenantId":"', tenant_id);
             ELSE
-                invalid := true;
+                has_invalid_option := true;
             END IF;
         END IF;
     END IF;
 
     -- One condition accepts a valid event. Only a rejected one pays for `findings`, which lists the reasons.
-    IF (known.open AND invalid IS NOT TRUE AND countersign.is_visible(aggregate_id)
+    IF (known.open AND has_invalid_option IS NOT TRUE AND countersign.is_visible(aggregate_id)
         AND known.tenants <> CASE WHEN tenant_id IS NULL THEN 'required' ELSE 'forbidden' END
         -- The size comes first. A short payload cannot exhaust the parser's stack, and saves the exception block.
         AND CASE WHEN octet_length(payload) <= least(known.maximum_payload_bytes, 4096)
@@ -337,7 +346,8 @@ BEGIN
         RAISE EXCEPTION 'the event was rejected' USING ERRCODE = 'CS001', DETAIL = reasons;
     END IF;
 
-    -- UUID version 7 (RFC 9562) keeps new ids adjacent in the index.
+    -- A generated id is a UUID of version 7 (RFC 9562), which keeps new ids adjacent in the index: twelve digits of
+    -- Unix milliseconds with a hyphen after the eighth, the version, and what follows the version in a random UUID.
     IF event_id IS NULL THEN
         event_id := format('%s-7%s',
             overlay(lpad(to_hex((date_part('epoch', now) * 1000)::bigint), 12, '0') PLACING '-' FROM 9 FOR 0),
@@ -353,21 +363,22 @@ BEGIN
 
     -- The ordering key is a hash of the tenant ('system' without one), destination, aggregate type and aggregate id,
     -- each preceded by its length. `key_part` holds the middle two. Changing the prefix would change every key.
-    key := encode(sha256(coalesce(scope, E'ca-skeleton.messaging.partition-key.v1\\000\\000\\000\\000\\006system')
+    key := encode(sha256(
+        coalesce(tenant_key_prefix, E'ca-skeleton.messaging.partition-key.v1\\000\\000\\000\\000\\006system')
         || known.key_part || int4send(octet_length(aggregate_id)) || convert_to(aggregate_id, 'UTF8')), 'hex');
 
-    -- `members` continues the correlation id's string, as in `","causationId":"c-1","tenantId":"acme`. `format` renders
-    -- null as an empty string, which omits those members.
+    -- Build the envelope. `optional_members` continues the correlation id's string, as in
+    -- `","causationId":"c-1","tenantId":"acme`. `format` renders null as an empty string, which omits those members.
     envelope := convert_to(format('{"envelopeVersion":1,"eventId":"%s","contractId":"%s","payloadVersion":%s,'
         '"logicalDestination":"%s","aggregate":{"type":"%s","id":"%s","sequence":%s,"eventIndex":%s},'
         '"occurredAt":"%s","correlationId":"%s%s","contentType":"application/json","payload":%s}',
         event_id, contract, version, known.destination, known.aggregate_type,
         replace(replace(aggregate_id, E'\\', E'\\\\'), '"', E'\\"'), coalesce(sequence, place), event_index,
         to_char(coalesce(occurred_at, now) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"'),
-        coalesce(correlation_id, event_id), members, payload), 'UTF8');
+        coalesce(correlation_id, event_id), optional_members, payload), 'UTF8');
 
-    -- Choose the lane. `first_lane` is null if the relay is not the publisher, and `key_source` is
-    -- null if records are keyed by the ordering key.
+    -- Step 4: choose the lane, which is `first_lane` plus the partition. `first_lane` is null if the relay is not the
+    -- publisher, and `key_source` is null if records are keyed by the ordering key.
     IF known.first_lane IS NOT NULL AND known.key_source IS NULL THEN
         -- `partition_of`, specialized for 64 characters to speed up appends. Reversing the key lets its little-endian
         -- words be read as bit strings. An array is cheaper than a range loop, whose three expressions would be
@@ -378,6 +389,8 @@ BEGIN
             start integer;
             word  bigint;
         BEGIN
+            -- The first bit of each of the sixteen 32-bit words, from the last word back. The constants are those of
+            -- `murmur2`.
             FOREACH start IN ARRAY '{481,449,417,385,353,321,289,257,225,193,161,129,97,65,33,1}'::integer[] LOOP
                 word := substring(words, start, 32)::bigint * 1540483477 & 4294967295;
                 hash := (hash * 1540483477 # (word # (word >> 24)) * 1540483477) & 4294967295;
@@ -401,6 +414,7 @@ BEGIN
             -- hash into the stored sequence keeps the constraint `outbox_event_order` unique per aggregate. The
             -- envelope has the real sequence.
             sequence := sequence # ('x' || left(key, 16))::bit(64)::bigint;
+            -- The same four parts as above, with an empty tenant and aggregate type, and the record key as the id.
             key := encode(sha256(E'ca-skeleton.messaging.partition-key.v1\\000'::bytea || int4send(0)
                 || int4send(octet_length(known.destination)) || convert_to(known.destination, 'UTF8') || int4send(0)
                 || int4send(octet_length(sent_key)) || sent_key), 'hex');
@@ -424,7 +438,8 @@ CREATE OR REPLACE FUNCTION build_event_row(
 AS $$
 DECLARE
     built record := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
-        NULL, NULL, NULL, NULL, NULL, tenant_id, schema_sha256, known);
+        occurred_at => NULL, correlation_id => NULL, causation_id => NULL, traceparent => NULL, tracestate => NULL,
+        tenant_id => tenant_id, schema_sha256 => schema_sha256, known => known);
 BEGIN
     -- Field by field, because a row constructor would fail once a later migration adds a column.
     event.position := built.place;
@@ -433,7 +448,7 @@ BEGIN
     event.aggregate_event_index := event_index;
     event.lane := built.lane;
     event.payload_version := version;
-    event.vouched := schema_sha256 IS NOT NULL;
+    event.vouched := schema_sha256 IS NOT NULL; -- The caller has validated the payload, so the relay need not.
 
     event.contract_id := contract;
     event.event_id := built.event_id;
@@ -445,7 +460,8 @@ BEGIN
     event.key_hash := built.key_hash;
 END $$;
 
--- Stores events in the outbox and queues them for the relay.
+-- Stores events in the outbox and queues them for the relay. The queue is a ring of eight table partitions, each of
+-- which takes 2^16 consecutive positions in turn. `position >> 16 & 7` is therefore a position's partition, `part`.
 CREATE OR REPLACE FUNCTION store_events(events countersign.outbox_event[]) RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
@@ -500,8 +516,8 @@ BEGIN
         occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256,
         CASE current_setting('transaction_isolation') WHEN 'read committed' THEN known END);
 
-    -- These INSERTs repeat those of `store_events`, whose call would slow down a single append. The test `routes`
-    -- checks that every way of appending stores the same rows.
+    -- Step 5. These INSERTs repeat those of `store_events`, whose call would slow down a single append. The test
+    -- `routes` checks that every way of appending stores the same rows.
     IF built.lane IS NOT NULL THEN
         INSERT INTO countersign.outbox_waiting -- (part, lane, bytes, position)
         VALUES (built.place >> 16 & 7, built.lane, octet_length(built.envelope), built.place);
@@ -531,8 +547,9 @@ AS $$
                               schema_sha256)
 $$;
 
--- Records an event without a lane as unverified, in `outbox_delivery`, so that operators can count, list and resolve
--- it. It skips an event that the trigger `cdc_production` will hand to the current epoch's managed connector.
+-- Records an event without a lane as unverified, which means that there is no evidence of its delivery, so that
+-- operators can count, list and resolve it. It skips an event that the trigger `cdc_production` will hand to a CDC
+-- connector that Countersign monitors. That connector is the publisher while its `epoch` is the one in `outbox_gate`.
 CREATE OR REPLACE FUNCTION mark_unverified(
     place bigint, at timestamptz, contract text, destination text, tenant text, aggregate text
 ) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
@@ -551,7 +568,7 @@ BEGIN
 END $$;
 
 -- Does the work of `mark_unverified` as an insert trigger, as earlier releases did. The trigger remains only in a
--- database that was upgraded under another authority. `head` returns the envelope without its payload.
+-- database that was upgraded under another publisher. `head` returns the envelope without its payload.
 CREATE OR REPLACE FUNCTION record_unverified() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN

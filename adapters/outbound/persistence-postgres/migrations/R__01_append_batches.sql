@@ -1,18 +1,10 @@
 -- Appends several events in one call, with the rules of `append`.
 --
--- Entry points, and their callers:
--- - `append_many`: applications, directly or through a client library.
+-- Entry point: `append_many`, which applications call directly or through a client library.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
--- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
--- - `build_event` (R__01_append.sql) validates one event and computes its row. The lane is null if the relay is not the
---   publisher. An event is `vouched` if the caller has validated its payload.
--- - The sequence lock, which `nextval` holds until the transaction ends, makes a change to the routes wait.
--- - An aggregate's lock (R__01_append_locks.sql) makes its other writers wait until the transaction ends.
--- - CS001 is the SQLSTATE of a rejected event. `refuse` raises it, with the reason in DETAIL.
+-- `build_event` (R__01_append.sql) validates each event and computes its row, from its route (`outbox_route`): the one
+-- row with all the rules for a version of a contract, or event type. CS001 is our SQLSTATE for a rejected event.
+-- `refuse` raises it, with the reason in DETAIL.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Stores the events of `append_many` and returns their ids. It uses one statement, because starting an INSERT costs
@@ -41,11 +33,12 @@ BEGIN
         PERFORM countersign.refuse(malformed);
     END IF;
 
-    -- Take the sequence lock before the next statement reads the routes, as `build_event` does. The position that this
-    -- draws stays unused.
+    -- `nextval` holds a lock until the transaction ends, which makes a change to the routes wait. Take it before the
+    -- next statement reads them. The position (an event's number in the outbox) that this draws stays unused.
     PERFORM nextval('countersign.outbox_position');
 
-    -- Lock the aggregates in sorted order, so that two batches cannot deadlock.
+    -- Lock the aggregates (the entities that the events are about), so that their other writers wait until this
+    -- transaction ends. The order is sorted, so that two batches cannot deadlock.
     SELECT array_agg(DISTINCT lock_id ORDER BY lock_id) FILTER (WHERE locks_aggregates), min(contract_id)
       INTO lock_ids, first_contract
       FROM (SELECT contract_id, locks_aggregates,
@@ -60,30 +53,35 @@ BEGIN
         SELECT contract_id, payload_version, known FROM countersign.outbox_route AS known
          WHERE current_setting('transaction_isolation') = 'read committed' AND contract_id = first_contract
     ), stored AS (
-        -- Build and insert the events, in the array's order.
+        -- Build and insert the events, in the array's order. `place` is the position, and `key` the ordering key. An
+        -- event is `vouched` if the caller has validated its payload.
         INSERT INTO countersign.outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane,
             payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate,
             envelope_sha256, envelope_bytes, wire_format, key_hash)
         SELECT (built).place, (built).sequence, (built).now, event_index, (built).lane, version, vouched, contract,
                (built).event_id, (built).key, (built).traceparent, (built).tracestate, (built).envelope_sha256,
                (built).envelope, (built).wire_format, (built).key_hash
-          FROM (SELECT contract, coalesce(event_index, 0), coalesce(version, 1), schema_sha256 IS NOT NULL,
+          FROM (SELECT contract,
+                       coalesce(event_index, 0) AS event_index,
+                       coalesce(version, 1) AS version,
+                       schema_sha256 IS NOT NULL AS vouched,
                        countersign.build_event(
                            contract, aggregate_id, payload, sequence, coalesce(event_index, 0),
                            coalesce(version, 1), event_id, occurred_at, correlation_id, causation_id, traceparent,
                            tracestate, tenant_id, schema_sha256,
                            -- Not a join, which the planner could reorder the events for.
                            (SELECT known FROM route
-                             WHERE contract_id = contract AND payload_version = coalesce(version, 1)))
+                             WHERE contract_id = contract AND payload_version = coalesce(version, 1))) AS built
                   FROM json_to_recordset(events) AS given (
                        contract text, aggregate_id text, payload text, sequence bigint, event_index integer,
                        version integer, event_id text, occurred_at timestamptz, correlation_id text, causation_id text,
                        traceparent text, tracestate text, tenant_id text, schema_sha256 text)
-               ) AS event (contract, event_index, version, vouched, built)
+               ) AS event
         RETURNING position, event_id, lane, octet_length(envelope_bytes) AS bytes
     ), queued AS (
-        -- Queue them for the relay. The columns are (part, lane, bytes, position).
-        INSERT INTO countersign.outbox_waiting
+        -- Queue each in its lane, the relay's queue for one topic partition. There is none if another system publishes.
+        -- The table is a ring of eight partitions (`part`), each of which takes 2^16 consecutive positions in turn.
+        INSERT INTO countersign.outbox_waiting (part, lane, bytes, position)
         SELECT position >> 16 & 7, lane, bytes, position FROM stored WHERE lane IS NOT NULL
     )
     SELECT coalesce(array_agg(event_id ORDER BY position), '{}') INTO ids FROM stored;
@@ -105,11 +103,13 @@ BEGIN
     IF json_typeof(events) IS DISTINCT FROM 'array' THEN
         PERFORM countersign.refuse('events: must be a JSON array of objects');
     END IF;
+
     BEGIN
         RETURN countersign.insert_events(events);
     EXCEPTION WHEN SQLSTATE 'CS001' THEN
         NULL; -- The error does not say which event it is about, so the batch is repeated one event at a time.
     END;
+
     BEGIN
         FOR event IN SELECT json_array_elements(events) LOOP
             ids := ids || countersign.insert_events(json_build_array(event));

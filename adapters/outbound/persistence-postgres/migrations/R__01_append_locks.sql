@@ -14,9 +14,8 @@
 -- - `trim_aggregate_locks`: the relay's maintenance job, every second.
 --
 -- Terms:
--- - An aggregate is the entity that an event is about. Several of them can share a record key, but not a lock.
+-- - An aggregate is the entity that an event is about.
 -- - A position is an event's number in the outbox. The relay sends by position.
--- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
 -- - `patience` is the caller's `lock_timeout`, which bounds a wait. If it is 0, the bound is 30 seconds.
 -- - A rule number, such as L4, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
@@ -26,18 +25,22 @@ CREATE OR REPLACE FUNCTION aggregate_lock_id(destination text, aggregate_type te
     RETURNS bigint LANGUAGE sql STABLE PARALLEL SAFE
     RETURN hashtextextended(format('%s %s %s %s', destination, aggregate_type, tenant_id, aggregate_id) COLLATE "C", 0);
 
--- Takes an aggregate's advisory lock, and returns false if another transaction has it. The setting counts the calls in
--- this transaction with a dot each, and the lock is skipped from the 17th on.
+-- Takes an aggregate's advisory lock, and returns false if another transaction has it. From a transaction's 17th call
+-- on, it returns true without locking, because advisory locks use shared memory.
+--
+-- The calls are counted in a transaction-local setting, as a string with one dot for each, up to 17. That needs no
+-- parsing, and works while the setting is unset or empty. `set_config` returns the new value.
 CREATE OR REPLACE FUNCTION try_advisory_lock(lock_id bigint) RETURNS boolean LANGUAGE sql
     RETURN set_config('countersign.appends', left(concat('.', current_setting('countersign.appends', true)), 17), true)
-           = repeat('.', 17) OR pg_try_advisory_xact_lock(lock_id);
+               = repeat('.', 17)
+        OR pg_try_advisory_xact_lock(lock_id);
 
 -- Waits for an aggregate's advisory lock, and returns true. Its errors keep PostgreSQL's SQLSTATEs, by which frameworks
 -- decide to retry. They omit the aggregate's id, which may name a person.
 CREATE OR REPLACE FUNCTION await_advisory_lock(lock_id bigint) RETURNS boolean LANGUAGE plpgsql
 AS $$
 DECLARE
-    cycle text;
+    deadlock_detail text;
 BEGIN
     PERFORM pg_advisory_xact_lock(lock_id);
     RETURN true;
@@ -49,16 +52,17 @@ EXCEPTION
             DETAIL = coalesce(
                 (SELECT min(coalesce('Session ' || pid, 'A prepared transaction')) || ' holds the aggregate''s lock.'
                    FROM pg_locks
+                  -- `pg_locks` shows a 64-bit key in two halves.
                   WHERE locktype = 'advisory' AND granted AND (classid::bigint << 32) | objid::bigint = lock_id
                     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())),
                 'That transaction has now ended.'),
             HINT = 'Retry the transaction. If it runs inside the other one, as with REQUIRES_NEW, append in only one '
                    'of them, or publish the contract with `aggregate-lock = "off"`.';
     WHEN deadlock_detected THEN
-        GET STACKED DIAGNOSTICS cycle = PG_EXCEPTION_DETAIL;
+        GET STACKED DIAGNOSTICS deadlock_detail = PG_EXCEPTION_DETAIL;
         RAISE deadlock_detected USING
             MESSAGE = 'deadlock detected: another open transaction has appended an event for this aggregate',
-            DETAIL = cycle,
+            DETAIL = deadlock_detail,
             HINT = 'Retry the transaction. To avoid deadlocks, write first and then append, and append for several '
                    'aggregates in one order or with `append_many`.';
 END $$;
@@ -91,7 +95,8 @@ BEGIN
 
     INSERT INTO countersign.outbox_aggregate_lock
     SELECT lock_id FROM unnest(lock_ids) WITH ORDINALITY AS given (lock_id, place)
-     -- The first test only saves time.
+     -- The condition is always true, and takes each id's advisory lock just before its row is inserted. Only the first
+     -- 16 ids can get one, so the first test saves the calls for the others.
      WHERE CASE WHEN place > 16 OR countersign.try_advisory_lock(lock_id) THEN true
                 ELSE countersign.await_advisory_lock(lock_id) END
         ON CONFLICT (id) DO UPDATE SET id = 0 WHERE false;
@@ -103,19 +108,26 @@ CREATE OR REPLACE FUNCTION trim_aggregate_locks() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
 DECLARE
-    pages bigint;
-    first bigint;
+    max_rows      CONSTANT integer := 100000;
+    pages_per_run CONSTANT integer := 128;
+    -- A row is unused if this many transactions have got an id since the last one that locked it (`xmax`).
+    min_idle_age  CONSTANT integer := 1000;
+    table_pages   bigint;
+    first_page    bigint;
 BEGIN
-    IF pg_stat_get_live_tuples('outbox_aggregate_lock'::regclass) <= 100000 THEN
+    IF pg_stat_get_live_tuples('outbox_aggregate_lock'::regclass) <= max_rows THEN
         RETURN;
     END IF;
 
-    pages := pg_relation_size('outbox_aggregate_lock') / current_setting('block_size')::integer;
-    first := floor(random() * pages)::bigint / 128 * 128;
-    -- `xmax` is the last transaction that locked a row. Deleting a hot aggregate's row again and again would leave dead
-    -- rows in the way of its appends for as long as an old snapshot exists.
+    -- Choose a random page, and round it down to a multiple of `pages_per_run`.
+    table_pages := pg_relation_size('outbox_aggregate_lock') / current_setting('block_size')::integer;
+    first_page := floor(random() * table_pages)::bigint / pages_per_run * pages_per_run;
+
+    -- Rows in recent use stay. Deleting a hot aggregate's row again and again would leave dead rows in the way of its
+    -- appends for as long as an old snapshot exists.
     DELETE FROM outbox_aggregate_lock WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM outbox_aggregate_lock
-         WHERE ctid >= format('(%s,0)', first)::tid AND ctid < format('(%s,0)', first + 128)::tid AND age(xmax) > 1000
+         WHERE ctid >= format('(%s,0)', first_page)::tid AND ctid < format('(%s,0)', first_page + pages_per_run)::tid
+           AND age(xmax) > min_idle_age
            FOR UPDATE SKIP LOCKED));
 END $$;

@@ -79,7 +79,8 @@ BEGIN
     -- That is premature, because the event is not being appended yet.
     DELETE FROM outbox_delivery WHERE position = event_position;
 
-    -- No relay validates payloads, so the connector may require that the caller has, which `schema_sha256` shows.
+    -- No relay validates payloads, so the connector may require that the caller has, which `schema_sha256` shows. The
+    -- join finds the connector that publishes now, and the error is raised only if the query finds a row.
     PERFORM refuse_unvalidated() FROM outbox_cdc_connector JOIN outbox_gate USING (epoch)
      WHERE schema_sha256 IS NULL AND NOT allow_unvalidated;
 END $$;

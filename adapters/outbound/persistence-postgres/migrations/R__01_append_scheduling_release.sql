@@ -69,14 +69,14 @@ AS $$
 DECLARE
     unblocked text[];
 BEGIN
-    WITH aggregate AS MATERIALIZED (
+    WITH by_aggregate AS MATERIALIZED (
         -- The given ids by aggregate. `OFFSET 0` keeps the subquery apart, which forces an index lookup for each id.
-        SELECT aggregate_id, tenant_scope, aggregate_type, destination, array_agg(event_id) AS own
+        SELECT aggregate_id, tenant_scope, aggregate_type, destination, array_agg(event_id) AS given_ids
           FROM unnest(ids) AS id, LATERAL (SELECT * FROM outbox_scheduled WHERE event_id = id OFFSET 0) AS s
-         GROUP BY 1, 2, 3, 4
+         GROUP BY aggregate_id, tenant_scope, aggregate_type, destination
     ), obstacle AS MATERIALIZED (
         -- Each aggregate's earliest row that is neither given nor suspended.
-        SELECT a.own, o.* FROM aggregate a CROSS JOIN LATERAL (
+        SELECT a.given_ids, o.* FROM by_aggregate a CROSS JOIN LATERAL (
             SELECT due_at, number, attempt_at FROM outbox_scheduled o
              -- >= and <= together mean "the same aggregate". Unlike equalities, they and this ORDER BY fit only the
              -- index by aggregate, so the planner cannot choose to walk the index by due time.
@@ -84,13 +84,13 @@ BEGIN
                    >= (a.aggregate_id, a.tenant_scope, a.aggregate_type, a.destination)
                AND (o.aggregate_id, o.tenant_scope, o.aggregate_type, o.destination)
                    <= (a.aggregate_id, a.tenant_scope, a.aggregate_type, a.destination)
-               AND o.aggregate_id = a.aggregate_id AND isfinite(o.attempt_at) AND o.event_id <> ALL (a.own)
+               AND o.aggregate_id = a.aggregate_id AND isfinite(o.attempt_at) AND o.event_id <> ALL (a.given_ids)
              ORDER BY o.tenant_scope, o.aggregate_type, o.destination, o.due_at, o.number LIMIT 1) AS o
     ), deferred AS (
         -- Rows behind that one wait for its next attempt. They wait at least 0.5 s, so that the next call takes other
         -- rows even if the obstacle is due but locked.
         UPDATE outbox_scheduled s SET attempt_at = greatest(o.attempt_at, statement_timestamp() + interval '0.5 s')
-          FROM obstacle o WHERE s.event_id = ANY (o.own) AND ((o.due_at, o.number) < (s.due_at, s.number)) IS TRUE
+          FROM obstacle o WHERE s.event_id = ANY (o.given_ids) AND ((o.due_at, o.number) < (s.due_at, s.number)) IS TRUE
         RETURNING s.event_id
     )
     SELECT ARRAY(SELECT unnest(ids) EXCEPT TABLE deferred) INTO unblocked;
@@ -164,11 +164,14 @@ DECLARE
 BEGIN
     IF NOT EXISTS (SELECT FROM oldest_due()) THEN
         RETURN NULL;
-    ELSIF NOT pg_try_advisory_xact_lock('outbox_scheduled'::regclass::oid::integer, 0) THEN
+    END IF;
+    -- Only one session releases at a time.
+    IF NOT pg_try_advisory_xact_lock('outbox_scheduled'::regclass::oid::integer, 0) THEN
         RETURN 0;
     END IF;
 
-    -- The sequence lock comes before the row locks, and keeps the outbox from being frozen until this transaction ends.
+    -- `nextval` takes a lock that keeps the outbox from being frozen until this transaction ends. It must come before
+    -- the row locks. The number that it draws stays unused.
     PERFORM nextval('outbox_position');
     ids := lock_due_schedules();
 

@@ -58,6 +58,7 @@ BEGIN
 
     -- Each file CONTRACT.vVERSION.schema.json has its settings in CONTRACT.vVERSION.toml. U+FEFF is a byte order mark.
     FOR file IN
+        -- The pattern's groups are the name without its extension (1), the contract (2) and the version (3).
         SELECT name[1] || '.toml' AS toml, name[2] AS contract, name[3]::integer AS version,
                ltrim(value, E'\uFEFF') AS schema
           FROM json_each_text(files), regexp_match(key, E'^((.+)\\.v([0-9]+))\\.schema\\.json$') AS name
@@ -66,7 +67,8 @@ BEGIN
                             WHERE contract_id = name[2] AND payload_version = name[3]::integer)
          ORDER BY contract, version
     LOOP
-        -- A contract's TOML file is flat, and these settings are strings.
+        -- A contract's TOML file is flat, and these settings are strings, so it suffices to match `name = "value"` at
+        -- the start of each line.
         SELECT jsonb_object_agg(pair[1], pair[2]) INTO settings
           FROM regexp_matches(ltrim(files ->> file.toml, E'\uFEFF'),
                               E'^\\s*([\\w-]+)\\s*=\\s*["'']([^"'']*)', 'gn') AS pair;
@@ -76,17 +78,22 @@ BEGIN
         END IF;
 
         IF NOT EXISTS (SELECT FROM outbox_destination WHERE destination = settings ->> 'destination') THEN
-            -- A topic of the same name, one partition, payloads of up to 1,000,000 bytes, and optional tenants.
-            PERFORM publish_binding(settings ->> 'destination', settings ->> 'destination', 1, 1000000, 'optional',
-                                    NULL, NULL, '{"normalizesRequestIds": true}');
+            PERFORM publish_binding(
+                destination => settings ->> 'destination', topic => settings ->> 'destination', partitions => 1,
+                maximum_payload_bytes => 1000000, tenants => 'optional', format => NULL, key => NULL,
+                options => '{"normalizesRequestIds": true}');
         END IF;
 
-        -- The contract is ordered unless it says otherwise, can be requeued for 7 days, and has the
-        -- sensitivity 'internal'.
-        PERFORM publish_contract(file.contract, file.version, settings ->> 'destination', settings ->> 'aggregate',
-                                 settings ->> 'ordering' IS DISTINCT FROM 'none', '7 days', 'internal', file.schema);
-        PERFORM require_sequence(file.contract, file.version, settings ->> 'sequence' IS NOT DISTINCT FROM 'required');
-        PERFORM set_aggregate_lock(file.contract, file.version, settings ->> 'aggregate-lock' IS DISTINCT FROM 'off');
+        PERFORM publish_contract(
+            file.contract, file.version,
+            destination => settings ->> 'destination',
+            aggregate_type => settings ->> 'aggregate',
+            ordered => (settings ->> 'ordering') IS DISTINCT FROM 'none',
+            requeue_horizon => '7 days', sensitivity => 'internal', schema => file.schema);
+        PERFORM require_sequence(file.contract, file.version,
+                                 required => (settings ->> 'sequence') IS NOT DISTINCT FROM 'required');
+        PERFORM set_aggregate_lock(file.contract, file.version,
+                                   enabled => (settings ->> 'aggregate-lock') IS DISTINCT FROM 'off');
         published := published + 1;
     END LOOP;
     RETURN published;

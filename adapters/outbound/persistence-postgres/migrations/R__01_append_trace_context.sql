@@ -36,8 +36,9 @@ BEGIN
         header := btrim(header, E' \t');
         IF NOT countersign.is_traceparent(left(header, 55))
            OR header LIKE 'ff%'
+           -- Further fields must follow a hyphen, and version 00 has none.
            OR substr(header, 56, 1) NOT IN ('', '-')
-           OR header LIKE '00%' AND length(header) > 55 THEN
+           OR (header LIKE '00%' AND length(header) > 55) THEN
             RETURN NULL;
         ELSIF header NOT LIKE '00%' THEN
             -- Characters 3 to 53 are the ids with their hyphens. The sampled flag is the lowest bit of the last digit.
@@ -46,6 +47,7 @@ BEGIN
         END IF;
     END IF;
 
+    -- Neither the trace id nor the span id may be all zeros.
     RETURN CASE WHEN header NOT LIKE '00-00000000000000000000000000000000-%' AND header NOT LIKE '%-0000000000000000-__'
                 THEN header END;
 END $$;
@@ -66,10 +68,12 @@ BEGIN
         RETURN NULL;
     END IF;
 
+    -- The first 32 members, trimmed, without empty ones and those that contain a tab.
     members := ARRAY(SELECT member FROM string_to_table(header, ',') WITH ORDINALITY AS list (item, place),
                                         btrim(item, E' \t') AS member
                       WHERE member <> '' AND strpos(member, E'\t') = 0 ORDER BY place LIMIT 32);
 
+    -- The first pass removes only members over 128 characters, and the second any member.
     FOREACH threshold IN ARRAY '{128,0}'::integer[] LOOP
         FOR place IN REVERSE cardinality(members)..1 LOOP
             -- `array_to_string` omits nulls.

@@ -11,8 +11,6 @@
 -- - A route (`outbox_route`) is the one row in which an append finds all the rules for a contract version.
 -- - The gate (`outbox_gate`) is the one row that says whether appends are frozen (rejected), and which system
 --   publishes: the authority. POLLING_V2 is the relay.
--- - An envelope is the JSON document that holds an event's payload and metadata, and is the default wire format. The
---   events of a tombstone contract are sent with a null value.
 -- - A rule number, such as A6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
@@ -60,6 +58,7 @@ DECLARE
     tagged bytea;
 BEGIN
     CASE jsonb_typeof(value)
+        -- The first letter is enough: n, t or f.
         WHEN 'null', 'boolean' THEN tagged := left(value::text, 1);
         WHEN 'number' THEN tagged := 'd'::bytea || float8send(value::float8);
         WHEN 'string' THEN tagged := convert_to('s' || (value #>> '{}'), 'UTF8');
@@ -94,38 +93,46 @@ CREATE OR REPLACE FUNCTION route() RETURNS trigger LANGUAGE plpgsql SECURITY DEF
 AS $$
 BEGIN
     LOCK TABLE outbox_route IN SHARE ROW EXCLUSIVE MODE;
-    -- `first_lane` is null unless the relay publishes. `key_part` is the contract's part of the ordering key.
-    -- `wire_format` (FORMAT or FORMAT@HEADERS), `key_source` and `partitioner` are null for the defaults.
     MERGE INTO outbox_route r USING (
-        SELECT c.contract_id, c.payload_version, g.admission = 'OPEN' AND stored.retired_reason IS NULL AS open,
+        -- These columns are in the order of the INSERT below.
+        SELECT c.contract_id, c.payload_version,
+               g.admission = 'OPEN' AND stored.retired_reason IS NULL AS open,
                CASE WHEN g.authority = 'POLLING_V2' THEN d.first_lane END AS first_lane,
                d.partitions, d.maximum_payload_bytes, d.tenants, c.destination, c.aggregate_type, c.schema_sha256,
+               -- The contract's part of the bytes that an append hashes into the event's ordering key.
                int4send(octet_length(c.destination)) || convert_to(c.destination, 'UTF8')
                    || int4send(octet_length(c.aggregate_type)) || convert_to(c.aggregate_type, 'UTF8') AS key_part,
+               -- FORMAT, or FORMAT@HEADERS with the hash of the declared headers. It is null for the default: the
+               -- event's JSON envelope under a hashed key, and not a tombstone, which is sent with a null value.
                CASE WHEN d.header_revision IS NOT NULL THEN d.format || '@' || d.header_revision
                     WHEN (d.format, d.key_source, c.tombstone) <> ('envelope', 'hash', false) THEN d.format
                END AS wire_format,
-               nullif(d.key_source, 'hash') AS key_source, d.requires_validation,
-               nullif(d.partitioner, 'murmur2') AS partitioner, d.normalizes_request_ids, c.ordered
+               nullif(d.key_source, 'hash') AS key_source,
+               d.requires_validation,
+               nullif(d.partitioner, 'murmur2') AS partitioner,
+               d.normalizes_request_ids,
+               -- Only the initial value. `set_aggregate_lock` changes it.
+               c.ordered AS locks_aggregates
           FROM outbox_contract c JOIN outbox_destination d USING (destination) CROSS JOIN outbox_gate g
           LEFT JOIN outbox_route stored USING (contract_id, payload_version)
-    ) AS now ON r.contract_id = now.contract_id AND r.payload_version = now.payload_version
+    ) AS wanted ON r.contract_id = wanted.contract_id AND r.payload_version = wanted.payload_version
     WHEN NOT MATCHED THEN
         INSERT (contract_id, payload_version, open, first_lane, partitions, maximum_payload_bytes, tenants,
                 destination, aggregate_type, schema_sha256, key_part, wire_format, key_source, requires_validation,
                 partitioner, normalizes_request_ids, locks_aggregates)
-        VALUES (now.*)
+        VALUES (wanted.*)
     -- Only changed rows are written, because an update fails the appends that have an older snapshot.
     WHEN MATCHED AND (r.open, r.first_lane, r.partitions, r.maximum_payload_bytes, r.tenants, r.wire_format,
                       r.key_source, r.requires_validation, r.partitioner, r.normalizes_request_ids)
                      IS DISTINCT FROM
-                     (now.open, now.first_lane, now.partitions, now.maximum_payload_bytes, now.tenants, now.wire_format,
-                      now.key_source, now.requires_validation, now.partitioner, now.normalizes_request_ids) THEN
-        UPDATE SET open = now.open, first_lane = now.first_lane, partitions = now.partitions,
-                   maximum_payload_bytes = now.maximum_payload_bytes, tenants = now.tenants,
-                   wire_format = now.wire_format, key_source = now.key_source,
-                   requires_validation = now.requires_validation, partitioner = now.partitioner,
-                   normalizes_request_ids = now.normalizes_request_ids;
+                     (wanted.open, wanted.first_lane, wanted.partitions, wanted.maximum_payload_bytes, wanted.tenants,
+                      wanted.wire_format, wanted.key_source, wanted.requires_validation, wanted.partitioner,
+                      wanted.normalizes_request_ids) THEN
+        UPDATE SET open = wanted.open, first_lane = wanted.first_lane, partitions = wanted.partitions,
+                   maximum_payload_bytes = wanted.maximum_payload_bytes, tenants = wanted.tenants,
+                   wire_format = wanted.wire_format, key_source = wanted.key_source,
+                   requires_validation = wanted.requires_validation, partitioner = wanted.partitioner,
+                   normalizes_request_ids = wanted.normalizes_request_ids;
 
     -- A new contract's route also gets the hash of its schema.
     UPDATE outbox_route r SET schema_json_sha256 = schema_identity(c.schema) FROM outbox_contract c

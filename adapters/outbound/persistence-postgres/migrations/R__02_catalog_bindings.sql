@@ -9,13 +9,11 @@
 --   stored row, and `wanted` the row that it is to become.
 -- - A lane is the queue of one topic partition. Pending events wait there (`outbox_waiting`). A parked event waits
 --   outside it (`outbox_parked`), because it has failed or its key is blocked.
+-- - A batch (`outbox_window`) is the events that a relay sends together.
 -- - A capability level says which wire options a release can render: 1 adds declared headers, and 2 the formats of a
 --   schema registry. A destination's level never falls.
--- - A relay is running while its lease (`outbox_worker.lease_until`) has not expired.
--- - A rule number, such as A6, refers to docs/internals/protocol.md.
--- - A batch (`outbox_window`) is the events that a relay sends together.
--- - `hold_appends` waits for the open transactions that have appended, and blocks new appends until the caller commits.
--- - CS001 is the SQLSTATE of a rejected request, with the reason in DETAIL.
+--
+-- CS001 is our SQLSTATE for a rejected request. A rule number, such as A6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- A function of earlier releases, whose `publish_binding` calls it until this file replaces that.
@@ -30,8 +28,9 @@ AS $$
                       AND EXISTS (SELECT FROM outbox_window w WHERE w.lane = l.lane OFFSET 0))
 $$;
 
--- Returns whether a destination may have sent an event to its topic: it has a batch from after a relay last saw another
--- topic, or an earlier lifetime of this one. A tick is a value of the logical clock, which old batches lack.
+-- Returns whether a destination may have sent an event to its current topic. That is so if one of its lanes has settled
+-- a batch since a relay last saw an earlier topic. Times are ticks of a logical clock. Old batches lack a tick and
+-- count as tick 1, so they qualify only if there was no earlier topic.
 CREATE OR REPLACE FUNCTION has_used_topic(name text) RETURNS boolean
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -44,6 +43,7 @@ AS $$
                SELECT coalesce(max(t.last_seen_tick), 0)
                  FROM outbox_topic t JOIN outbox_destination d USING (destination)
                 WHERE t.destination = name
+                  -- An earlier topic has another name, or is an earlier lifetime (`incarnation`) of this one.
                   AND (t.topic <> d.topic COLLATE "C"
                        OR t.incarnation < (SELECT max(incarnation) FROM outbox_topic WHERE destination = name))))
 $$;
@@ -60,7 +60,10 @@ BEGIN
     bound.partitions := partitions;
     bound.maximum_payload_bytes := maximum_payload_bytes;
     bound.tenants := tenants;
+
+    -- Each optional setting is the given one, or else the stored one, or else the default.
     bound.format := coalesce(format, bound.format, 'envelope');
+    -- The `record` format always takes the key from the payload, and no other format can.
     bound.key_source := CASE bound.format WHEN 'record' THEN 'record'
                                          ELSE coalesce(key, nullif(bound.key_source, 'record'), 'hash') END;
     bound.partitioner := coalesce(options ->> 'partitioner', bound.partitioner, 'murmur2');
@@ -89,12 +92,13 @@ BEGIN
         bound.capability_level := 0;
     END IF;
 
+    -- The first conditions are about `wanted` alone. A relay is running while its lease has not expired.
     RETURN CASE
     WHEN level < wanted.capability_level THEN
         'it has settings that this release does not support; publish with the latest release'
     WHEN wanted.format NOT IN ('envelope', 'payload', 'cloudevents', 'cloudevents-structured', 'record', 'avro',
                                'protobuf', 'json-schema')
-      OR wanted.key_source NOT IN ('hash', 'aggregate-id') AND wanted.format <> 'record' THEN
+      OR (wanted.key_source NOT IN ('hash', 'aggregate-id') AND wanted.format <> 'record') THEN
         'format must be envelope, payload, cloudevents, cloudevents-structured, record, avro, protobuf or json-schema, '
         'and key must be hash or aggregate-id'
     WHEN wanted.partitioner <> 'murmur2'
@@ -106,10 +110,12 @@ BEGIN
      AND EXISTS (SELECT FROM outbox_worker
                   WHERE lease_until > clock_timestamp() AND capability_level < wanted.capability_level) THEN
         'a relay of an earlier release is running and cannot send these records; upgrade it first'
+
     -- Another key would move an aggregate to another partition, where its events could overtake earlier ones.
     WHEN bound.key_source <> wanted.key_source AND bound.topic = wanted.topic THEN
         format('changing the record key from %s to %s needs a new topic, because events in %s would lose their order',
                bound.key_source, wanted.key_source, bound.topic)
+
     -- Events keep their `key_hash` when they are sent again or moved. The middle condition is a cheap test of whether
     -- there can be any, which saves a scan of the events while appends wait.
     WHEN bound.partitioner <> wanted.partitioner AND bound.key_source <> 'hash'
@@ -118,23 +124,27 @@ BEGIN
      AND EXISTS (SELECT FROM outbox_event WHERE lane = ANY (lanes) AND key_hash IS NOT NULL) THEN
         format('the partitioner cannot change from %s to %s while the destination has stored events, '
                'which would keep their partitions; use a new destination', bound.partitioner, wanted.partitioner)
-    -- A failed event is parked too.
+
+    -- An event's format and key are fixed when it is appended. A failed event is parked too.
     WHEN (bound.format, bound.key_source) <> (wanted.format, wanted.key_source)
      AND (EXISTS (SELECT FROM outbox_waiting WHERE lane = ANY (lanes))
           OR EXISTS (SELECT FROM outbox_parked p JOIN outbox_event_lane e ON e.position = p.position
                       WHERE e.lane = ANY (lanes))) THEN
         'the format and key cannot change while events are pending, parked or failed; wait for their '
         'delivery and resolve the failed ones, with `countersign outbox freeze` if appends keep arriving'
+
     -- Pending events are assigned to the old partitions.
     WHEN (bound.topic <> wanted.topic OR bound.partitions > wanted.partitions)
      AND EXISTS (SELECT FROM outbox_waiting WHERE lane = ANY (lanes)) THEN
         format('events are still pending for topic %s with %s partitions; wait until they are delivered, '
                'and if the topic has lost partitions, add them back first', bound.topic, bound.partitions)
+
     -- A relay reads its topics at startup.
     WHEN bound.topic <> wanted.topic
      AND EXISTS (SELECT FROM outbox_worker
                   WHERE lease_until > clock_timestamp() AND can_serve(destinations, bound.destination)) THEN
         format('relays are running that send to topic %s; stop them first', bound.topic)
+
     -- Last come the rules for a destination whose broker is PostgreSQL, and for scheduled events.
     ELSE coalesce(broker_obstacle(bound, wanted), schedule_obstacle(bound, wanted))
     END;
@@ -186,6 +196,7 @@ BEGIN
         RETURN bound.binding_revision;
     END IF;
 
+    -- Wait for the open transactions that have appended, and block new appends until the caller commits.
     PERFORM hold_appends();
     -- If the clock was set back, the leases of stopped relays would still look current to the checks below.
     PERFORM correct_clock_step();
@@ -199,7 +210,8 @@ BEGIN
             USING ERRCODE = 'CS001', DETAIL = destination || ': ' || obstacle;
     END IF;
 
-    INSERT INTO outbox_header_set SELECT wanted.header_revision, options -> 'headers'
+    -- Store the declared headers under their hash, by which events refer to them.
+    INSERT INTO outbox_header_set (revision, headers) SELECT wanted.header_revision, options -> 'headers'
      WHERE options -> 'headers' <> '{}'
         ON CONFLICT DO NOTHING;
     IF bound.destination IS NOT NULL THEN
@@ -226,6 +238,7 @@ BEGIN
            capability_level = excluded.capability_level, partitioner = excluded.partitioner,
            header_revision = excluded.header_revision, normalizes_request_ids = excluded.normalizes_request_ids;
 
+    -- Create a new binding's lanes, one for each partition.
     INSERT INTO outbox_lane (lane, destination, binding_revision, partition)
     SELECT wanted.first_lane + number, destination, wanted.binding_revision, number
       FROM generate_series(0, partitions - 1) AS number

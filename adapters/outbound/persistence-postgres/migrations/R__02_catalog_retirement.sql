@@ -11,14 +11,9 @@
 --   version's route has a `retired_reason`, and is not `open`. No route is open while appends are frozen.
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
 -- - `outbox_contract_use` records the uses that `outbox_event` does not show: schedules, and events that were deleted.
--- - Reconciliation checks that sent events have arrived. An account (`outbox_account`) is its progress for a
---   subscription, or for the destination itself if `consumer_id` is empty. A discrepancy is an event that it found
---   missing, or a record that no event explains.
 -- - An event is pending in `outbox_waiting`, in a lane, which is the queue of one topic partition. It is parked in
---   `outbox_parked` if it, or an earlier event of its key, has failed. `outbox_window` lists the batches that were
---   sent.
+--   `outbox_parked` if it, or an earlier event of its key, has failed.
 -- - The sentinel is the contract of the marker events that a cutover to another publisher appends.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns a page of a contract's events, newest first, and the cursor of the next page or null.
@@ -46,6 +41,8 @@ BEGIN
         exact := at IS NOT NULL OR cursor IS NULL;
         EXIT WHEN exact OR clock_timestamp() > deadline;
     END LOOP;
+
+    -- The search has covered everything from `cursor` up, so the event is no later than the one just below it.
     IF NOT exact THEN
         SELECT created_at INTO at FROM outbox_event WHERE position < cursor ORDER BY position DESC LIMIT 1;
     END IF;
@@ -62,6 +59,7 @@ CREATE OR REPLACE FUNCTION trim_contract_uses(most bigint) RETURNS bigint LANGUA
 AS $$
     WITH gone AS (
         DELETE FROM outbox_contract_use WHERE ctid = ANY (ARRAY(
+            -- All but the latest use of each version.
             SELECT earlier.ctid FROM outbox_contract c CROSS JOIN LATERAL (
                 SELECT u.ctid FROM outbox_contract_use u
                  WHERE (u.contract_id, u.payload_version) = (c.contract_id, c.payload_version)
@@ -158,9 +156,11 @@ BEGIN
     PERFORM hold_appends();
 
     -- Check again, with what those transactions have committed. Writers are waiting, so only one page is searched.
-    SELECT max(e.created_at) INTO latest FROM newest_events(route.contract_id, NULL) AS page, outbox_event e
+    SELECT max(e.created_at) INTO latest
+      FROM newest_events(route.contract_id, cursor => NULL) AS page, outbox_event e
      WHERE e.position = ANY (page.positions) AND e.payload_version = route.payload_version;
-    used := last_use(route, coalesce(latest, appended.at), latest IS NOT NULL OR appended.exact);
+    used := last_use(route, appended_at => coalesce(latest, appended.at),
+                     exact => latest IS NOT NULL OR appended.exact);
     refusal := retirement_refusal(route, force, used.at, used.shown);
     IF refusal IS NULL THEN
         PERFORM set_retired_reason(route, reason);
@@ -184,10 +184,10 @@ DECLARE
     blockers text;
 BEGIN
     last_used := (last_use(route, appended.at, appended.exact)).shown;
-    PERFORM set_retired_reason(route, NULL);
+    PERFORM set_retired_reason(route, reason => NULL);
 
     -- The version must suit the active CDC connector. That check reads the updated route, so a refusal raises an error
-    -- to undo the update.
+    -- to undo the update. A connector is active while its `epoch` is the one in `outbox_gate`.
     SELECT string_agg(blocker, '. ') INTO blockers
       FROM outbox_cdc_connector c JOIN outbox_gate USING (epoch),
            cdc_catalog_blockers(c.id, c.allow_ordered) AS blocker;
@@ -223,14 +223,18 @@ BEGIN
     END IF;
 END $$;
 
--- Returns whether an account awaits an event or a topic verification, or has not yet checked a batch that was sent.
+-- Returns whether reconciliation, the job that checks that sent events have arrived, has work left for an account. An
+-- account is its progress for a subscription, or for the destination itself if `consumer_id` is empty.
 CREATE OR REPLACE FUNCTION has_work_left(account outbox_account) RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 BEGIN
+    -- It awaits an event, or the report of a verification, which reads the topic and compares it with the outbox.
     IF account.in_transit <> '{}' OR account.report_id IS NOT NULL THEN
         RETURN true;
     END IF;
+
+    -- It has not yet checked a batch that was sent (`outbox_window`). `OFFSET 0` forces an index lookup for each lane.
     RETURN EXISTS (SELECT FROM outbox_lane l WHERE l.destination = account.destination
                       AND EXISTS (SELECT FROM outbox_window w
                                    WHERE w.lane = l.lane AND w.last_position >= account.checked_below OFFSET 0));
@@ -248,7 +252,8 @@ BEGIN
     END IF;
 
     -- It has no pending event, no failed event, no open discrepancy, and no topic verification whose missing events
-    -- have yet to become discrepancies.
+    -- have yet to become discrepancies. A discrepancy is an event that reconciliation found missing, or a record that
+    -- no event explains.
     RETURN NOT EXISTS (SELECT FROM outbox_lane l WHERE destination = name
                           AND EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = l.lane OFFSET 0))
        AND NOT EXISTS (SELECT FROM outbox_delivery WHERE state IN ('EXHAUSTED', 'HOLD') AND destination = name)

@@ -9,16 +9,12 @@
 --
 -- Terms:
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A lane's revision changes whenever a worker must discard the events that it has fetched.
--- - A lane is open (`outbox_open_lane`) if it may send now. `revision_here` makes its revision differ after a failover.
--- - An ordering key (`partition_key_text`) is shared by an aggregate's events, which are sent in order. A parked event
---   waits in `outbox_parked`: it has failed, or an earlier event of its key has.
+-- - A lane is the queue of one topic partition, in `outbox_waiting`. One relay worker owns it at a time, and discards
+--   the events that it has fetched whenever the lane's revision changes. `revision_here` changes it in a failover too.
 -- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
 --   when it was SETTLED with the broker's answer. A LATE row is an answer that changes no state.
 -- - A digest is the first eight bytes of an event's hash, as a bigint. After a failover or restore, a position may
 --   belong to another event, which the digest reveals.
--- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns whether any event is pending. It forces an index scan, because a partition that is vacuumed but never
@@ -30,9 +26,9 @@ BEGIN
     RETURN EXISTS (SELECT FROM countersign.outbox_waiting);
 END $$;
 
--- Returns the first pending events of each open lane that has any. The arguments are parallel arrays: a lane, its
--- limit, and the position (`seen`, or 0) and digest of its last fetched event. A lane is omitted if that event was lost
--- in a failover or restore. STABLE gives all its statements one snapshot.
+-- Returns the first pending events of each lane that has any and may send now (`outbox_open_lane`). The arguments are
+-- parallel arrays: a lane, its limit, and the position (`seen`, or 0) and digest of its last fetched event. A lane is
+-- omitted if that event was lost in a failover or restore. STABLE gives all its statements one snapshot.
 -- `bytes` has the envelopes' sizes, and `since_micros` the times at which events were queued again, or nulls.
 -- `last_position` and `last_digest` identify the last event, for the next call.
 CREATE OR REPLACE FUNCTION read_lanes(lanes integer[], limits integer[], seen bigint[], digests bigint[])
@@ -42,13 +38,14 @@ CREATE OR REPLACE FUNCTION read_lanes(lanes integer[], limits integer[], seen bi
 AS $$
 DECLARE
     -- A queue is short below eight rows per lane, or 1,000 rows if that is more.
-    short   integer := greatest(8 * cardinality(lanes), 1000);
-    pending countersign.outbox_waiting[];
+    short_queue_rows integer := greatest(8 * cardinality(lanes), 1000);
+    pending          countersign.outbox_waiting[];
 BEGIN
     -- Reading a short queue whole costs less than a lookup for each lane. The condition selects the index, which skips
     -- empty pages.
-    pending := ARRAY(SELECT w FROM countersign.outbox_waiting w WHERE w.lane >= 0 LIMIT short);
-    IF cardinality(pending) = short THEN
+    pending := ARRAY(SELECT w FROM countersign.outbox_waiting w WHERE w.lane >= 0 LIMIT short_queue_rows);
+    IF cardinality(pending) = short_queue_rows THEN
+        -- The queue is long, so read the first rows of each requested lane instead.
         pending := ARRAY(
             SELECT head.w FROM unnest(lanes, limits) AS request (lane, most) CROSS JOIN LATERAL (
                 SELECT w FROM countersign.outbox_waiting w WHERE w.lane = request.lane
@@ -57,8 +54,10 @@ BEGIN
 
     -- `i` is the lane's index in the arguments. It is null for a lane that was not requested, which the join drops.
     RETURN QUERY
-    SELECT l.lane, countersign.revision_here(l.revision), head.positions[:limits[i]], head.bytes[:limits[i]],
-           head.since[:limits[i]], last.position, ('x' || encode(last.envelope_sha256, 'hex'))::bit(64)::bigint
+    SELECT l.lane, countersign.revision_here(l.revision),
+           head.positions[:limits[i]], head.bytes[:limits[i]], head.since[:limits[i]],
+           last.position AS last_position,
+           ('x' || encode(last.envelope_sha256, 'hex'))::bit(64)::bigint AS last_digest
       FROM (SELECT array_position(lanes, w.lane) AS i, array_agg(w.position ORDER BY w.position) AS positions,
                    array_agg(w.bytes ORDER BY w.position) AS bytes,
                    array_agg((date_part('epoch', w.since) * 1000000)::bigint ORDER BY w.position) AS since
@@ -67,10 +66,12 @@ BEGIN
      CROSS JOIN LATERAL (SELECT l.lane, l.revision FROM countersign.outbox_open_lane l
                           WHERE l.lane = lanes[i] OFFSET 0) AS l
      CROSS JOIN LATERAL (
-        -- Falls back to the previous event, so that a row deleted by hand does not stall the lane.
+        -- The last event that is returned. `<=` falls back to the previous event, so that a row deleted by hand does
+        -- not stall the lane.
         SELECT e.position, e.envelope_sha256 FROM countersign.outbox_event e
          WHERE e.position <= head.positions[least(cardinality(head.positions), limits[i])]
          ORDER BY e.position DESC LIMIT 1) AS last
+     -- The worker has fetched nothing yet, or its last fetched event is still there.
      WHERE seen[i] = 0
         OR EXISTS (SELECT FROM countersign.outbox_event e
                     WHERE e.position = seen[i] AND substring(e.envelope_sha256 FOR 8) = int8send(digests[i]) OFFSET 0);
@@ -79,7 +80,9 @@ END $$;
 -- Every event, as the relay loads it. A function would not be inlined once someone pins its `search_path`, and each
 -- fetch would then read the whole outbox. The view uses its reader's privileges, so granting it discloses no payload.
 -- - `prevalidated`: the writer has validated the payload, so the relay need not.
--- - `blocked`: the event must be parked, because its key is paused or has an earlier parked event.
+-- - `ordering_key`: shared by the events of one entity, which are sent in order.
+-- - `blocked`: the event must be parked, because its key is paused or has an earlier parked event. A parked event waits
+--   in `outbox_parked`, outside the queue: it has failed, or an earlier event of its key has.
 -- - `wire_format`: FORMAT[@HEADERS][#SCHEMA], with the hashes of the declared headers and of the registry schema; null
 --   for a plain envelope.
 -- - `has_own_key`: the Kafka record's key is not the ordering key.
@@ -163,12 +166,13 @@ BEGIN
     RETURN QUERY
     SELECT locked.lane, countersign.revision_here(locked.revision),
            coalesce(locked.owner = worker_token AND clock_timestamp() < (
-               SELECT w.lease_until FROM countersign.outbox_worker w WHERE w.token = worker_token), false),
+               SELECT w.lease_until FROM countersign.outbox_worker w WHERE w.token = worker_token), false) AS held,
            locked.lane = ANY (ARRAY(
-               SELECT one.lane FROM unnest(seen_lanes, seen, digests) AS one (lane, position, digest)
+               SELECT fetched.lane FROM unnest(seen_lanes, seen, digests) AS fetched (lane, position, digest)
                 WHERE NOT EXISTS (SELECT FROM countersign.outbox_event e
-                                   WHERE e.position = one.position
-                                     AND substring(e.envelope_sha256 FOR 8) = int8send(one.digest) OFFSET 0)))
+                                   WHERE e.position = fetched.position
+                                     AND substring(e.envelope_sha256 FOR 8) = int8send(fetched.digest)
+                                  OFFSET 0))) AS forgot
       FROM (SELECT l.lane, l.revision, l.owner FROM countersign.outbox_lane l
              WHERE l.lane = ANY (lanes) ORDER BY l.lane FOR NO KEY UPDATE) AS locked;
 END $$;
@@ -182,11 +186,13 @@ CREATE OR REPLACE FUNCTION write_batches(worker_token bytea, batches json, settl
     LANGUAGE plpgsql
 AS $$
 DECLARE
-    -- The queue partitions of the settled positions; see `truncate_drained`.
+    -- The table partitions of the settled positions. `outbox_waiting` is a ring of eight, each of which takes 2^16
+    -- consecutive positions in turn.
     parts integer[] := ARRAY(SELECT DISTINCT unnest(settled) >> 16 & 7);
 BEGIN
     WITH given AS MATERIALIZED (
-        SELECT * FROM json_to_recordset(batches) AS one (
+        -- `first` and `last` are the batch's range of positions. `positions` and `offsets` are packed lists.
+        SELECT * FROM json_to_recordset(batches) AS batch (
             window_id bytea, phase text, lane integer, first bigint, last bigint, positions bytea, offsets bytea,
             producer text, certainty text, class text, reason text, events bigint)
     ), judged AS MATERIALIZED (
@@ -197,6 +203,7 @@ BEGIN
                                WHERE o.window_id = given.window_id AND o.phase = 'OPENED' OFFSET 0)
                       OR EXISTS (SELECT FROM given o WHERE o.window_id = given.window_id AND o.phase = 'OPENED')
                   ) AS settles,
+               -- PostgreSQL is the broker, so the events go to a table, the log.
                (producer = 'postgresql' AND events > 0) IS TRUE AS is_for_log
           FROM given
     ), worker AS MATERIALIZED (
@@ -208,18 +215,21 @@ BEGIN
     ), written AS (
         INSERT INTO countersign.outbox_window (window_id, phase, lane, first_position, last_position, positions,
                                                offsets, producer, certainty, failure_class, reason, worker, sent)
-        SELECT window_id, CASE WHEN phase = 'SETTLED' AND NOT settles THEN 'LATE' ELSE phase END,
+        SELECT window_id,
+               CASE WHEN phase = 'SETTLED' AND NOT settles THEN 'LATE' ELSE phase END AS phase,
                lane, first, last,
-               CASE WHEN is_for_log AND NOT settles THEN '' ELSE positions END,
+               CASE WHEN is_for_log AND NOT settles THEN '' ELSE positions END AS positions,
                CASE WHEN NOT is_for_log THEN offsets
-                    WHEN settles THEN countersign.log_batch(window_id, lane, positions) ELSE '' END,
+                    WHEN settles THEN countersign.log_batch(window_id, lane, positions)
+                    ELSE '' END AS offsets,
                producer, certainty, class, reason, worker.number,
                CASE WHEN settles AND events > 0
-                    THEN worker.sent + sum(events) FILTER (WHERE settles) OVER (ROWS UNBOUNDED PRECEDING) END
+                    THEN worker.sent + sum(events) FILTER (WHERE settles) OVER (ROWS UNBOUNDED PRECEDING) END AS sent
           FROM judged LEFT JOIN worker ON true
         ON CONFLICT DO NOTHING
         RETURNING phase, lane, first_position, last_position
     )
+    -- Dequeue the acknowledged events of the batches that have just been settled.
     -- ANY forces an index lookup. With a plain equality, a plan that was cached after a vacuum of the empty queue would
     -- scan the whole index for each batch.
     DELETE FROM countersign.outbox_waiting w USING written
@@ -232,7 +242,7 @@ BEGIN
 END $$;
 
 -- Table sizes change within seconds, so the planner's statistics are unreliable. These settings force index lookups and
--- nested loops. The store sends them with its other transactions, where each costs a statement to parse.
+-- nested loops. Attaching them to the functions saves the relay a SET statement for each in every cycle.
 DO $$
 DECLARE
     entry_point regproc;

@@ -8,19 +8,15 @@
 --
 -- Terms:
 -- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A lane's revision changes whenever a worker must discard the events that it has fetched.
--- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
--- - A parked event waits in `outbox_parked`: it has failed (EXHAUSTED or HOLD), or an earlier event of its key has. It
---   `blocks` later ones if its contract is ordered. `release_scope` returns a key's parked events to the queue.
--- - An event's delivery generation rises each time that an operator has it sent again.
--- - A republish sends delivered events again, key by key. Its barrier is a resent event that stays parked, so that live
---   events queue behind it.
+-- - A lane is the queue of one topic partition. One relay worker owns it at a time, and discards the events that it has
+--   fetched whenever the lane's revision changes.
 -- - A destination's binding is its topic, number of partitions and wire format. A new binding has new lanes, and the
 --   destination is draining (`outbox_draining`) while the old ones have pending events.
--- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
--- - A rule number, such as L6, refers to docs/internals/protocol.md.
+-- - `outbox_waiting` holds the lanes' pending events. It is a ring of eight table partitions, each of which takes 2^16
+--   consecutive positions in turn, so a position's partition (`part`) is `position >> 16 & 7`.
+-- - A republish sends delivered events again, key by key.
+--
+-- A rule number, such as L6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Invalidates earlier fetches from a lane when its owner changes (rule L6).
@@ -31,7 +27,8 @@ BEGIN
 END $$;
 
 -- Returns the lane revision that is given to workers (rule L8). It includes the server's start time and the table's
--- OID, because the stored counter can repeat after a failover or restore.
+-- OID, because the stored counter can repeat after a failover or restore. The OID is shifted, so that a few steps of
+-- the counter cannot make up for a change in it.
 CREATE OR REPLACE FUNCTION revision_here(revision bigint) RETURNS bigint LANGUAGE sql STABLE
     RETURN revision + (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint
          + ('outbox_lane'::regclass::oid::bigint << 24);
@@ -41,16 +38,20 @@ CREATE OR REPLACE FUNCTION revision_here(revision bigint) RETURNS bigint LANGUAG
 CREATE OR REPLACE FUNCTION is_resendable(state text) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN state IN ('DELIVERY_RECORDED', 'LEGACY_RECORDED_UNVERIFIED', 'LEGACY_ACCEPTED_UNVERIFIED');
 
--- Queues stored events that are delivered or unverified for their next delivery generation, with a new delivery
--- deadline, and returns their number (rule T7). Other events are left alone. Ordering, pauses and rebinding apply as
--- they do to any requeue. The caller writes the audit row.
+-- Queues delivered or unverified events again, with a new delivery deadline, and returns their number (rule T7). Other
+-- events are left alone. Each starts its next delivery generation, which counts the times that an operator has had it
+-- sent again. The caller writes the audit row.
+--
+-- The events of an ordering key (`partition_key_text`) are sent in order. If something may block a key, its events are
+-- therefore parked first: put in `outbox_parked`, outside the queue, where those of ordered contracts block later ones.
+-- `release_scope` then queues as many of them as may go.
 CREATE OR REPLACE FUNCTION resend(positions bigint[]) RETURNS bigint
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     resent_time timestamptz;
     queued      bigint;
-    keys        text[];
+    parked_keys text[]; -- one element for each parked event
 BEGIN
     -- A change of the publishing system takes the same locks, so the relay (POLLING_V2) stays the publisher until this
     -- transaction ends. CS001 is our SQLSTATE for a rejected request.
@@ -67,11 +68,14 @@ BEGIN
                s.head::jsonb AS header, c.ordered, d.destination,
                d.first_lane + partition_of_event(s.partition_key_text, e.key_hash, d.partitions) AS lane,
                octet_length(e.envelope_bytes) AS bytes,
-               -- If nothing can block the key, its events skip the parking, which costs several statements per key.
+               -- If nothing can block the key, its events skip the parking, which costs several statements per key. It
+               -- can be blocked by a draining destination, a parked event, or a republish's barrier, which is a resent
+               -- event that live ones must stay behind. `OFFSET 0` forces an index lookup for each event.
                d.destination = ANY (ARRAY(SELECT destination FROM outbox_draining))
                OR EXISTS (SELECT FROM outbox_parked p WHERE p.partition_key_text = s.partition_key_text OFFSET 0)
                OR EXISTS (SELECT FROM outbox_republish_key k
-                           WHERE k.partition_key_text = s.partition_key_text AND k.barrier IS NOT NULL OFFSET 0) AS park
+                           WHERE k.partition_key_text = s.partition_key_text AND k.barrier IS NOT NULL OFFSET 0)
+                   AS must_park
           FROM outbox_status s JOIN outbox_contract c USING (contract_id, payload_version)
           JOIN outbox_destination d USING (destination)
           JOIN outbox_event e ON e.position = s.position
@@ -93,21 +97,21 @@ BEGIN
     ), parked AS (
         -- Each event is either parked, for `release_scope` to queue in order below, or queued directly.
         INSERT INTO outbox_parked (partition_key_text, position, blocks)
-        SELECT partition_key_text, position, ordered FROM event WHERE park
+        SELECT partition_key_text, position, ordered FROM event WHERE must_park
     ), waiting AS (
         INSERT INTO outbox_waiting (part, lane, bytes, position, since)
-        SELECT position >> 16 & 7, lane, bytes, position, resent_time FROM event WHERE NOT park
+        SELECT position >> 16 & 7, lane, bytes, position, resent_time FROM event WHERE NOT must_park
     ), invalidated AS (
         -- Later events that a worker has fetched must not be sent first (rule L6). They may be in a
         -- lane of an old binding.
         UPDATE outbox_lane l SET revision = revision + 1
          WHERE l.lane = ANY (ARRAY(SELECT DISTINCT lane FROM event))
-            OR l.destination = ANY (ARRAY(SELECT DISTINCT destination FROM event WHERE park))
+            OR l.destination = ANY (ARRAY(SELECT DISTINCT destination FROM event WHERE must_park))
     )
-    SELECT count(*), array_agg(partition_key_text) FILTER (WHERE park) INTO queued, keys FROM event;
+    SELECT count(*), array_agg(partition_key_text) FILTER (WHERE must_park) INTO queued, parked_keys FROM event;
 
     -- Examine each key's resent events, and as many others as `release_scope` does by default.
-    PERFORM release_scope(key, count(*) + 200) FROM unnest(keys) AS key GROUP BY key;
+    PERFORM release_scope(key, most => count(*) + 200) FROM unnest(parked_keys) AS key GROUP BY key;
     RETURN queued;
 END $$;
 
@@ -130,32 +134,33 @@ $$;
 CREATE OR REPLACE FUNCTION rebind(name text, most bigint) RETURNS bigint
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
-    WITH old AS MATERIALIZED (
-        -- The newest events of all old lanes, each with its old lane (`before`) and its new one.
-        SELECT w.lane AS before, w.position, w.bytes, w.since,
-               d.first_lane + partition_of_event(e.partition_key_text, e.key_hash, d.partitions) AS lane
+    WITH moving AS MATERIALIZED (
+        -- The newest events of all old lanes, each with its old lane and its new one.
+        SELECT w.lane AS old_lane, w.position, w.bytes, w.since,
+               d.first_lane + partition_of_event(e.partition_key_text, e.key_hash, d.partitions) AS new_lane
           FROM outbox_destination d
          CROSS JOIN LATERAL (
-                SELECT last.* FROM outbox_lane l
+                SELECT newest.* FROM outbox_lane l
                  CROSS JOIN LATERAL (SELECT * FROM outbox_waiting w WHERE w.lane = l.lane
-                                      ORDER BY w.position DESC LIMIT most) AS last
+                                      ORDER BY w.position DESC LIMIT most) AS newest
                  WHERE l.destination = d.destination AND l.binding_revision < d.binding_revision
-                 ORDER BY last.position DESC LIMIT most) AS w
+                 ORDER BY newest.position DESC LIMIT most) AS w
           JOIN outbox_event e ON e.position = w.position
          WHERE d.destination = name
-    ), gone AS (
-        -- Deletes the same rows as `old` has, by range. With the statistics of an empty queue, a join would scan the
+    ), dequeued AS (
+        -- Deletes the same rows as `moving` has, by range. With the statistics of an empty queue, a join would scan the
         -- queue once for each of them.
         DELETE FROM outbox_waiting w
-         WHERE w.lane = ANY (ARRAY(SELECT DISTINCT before FROM old)) AND w.position >= (SELECT min(position) FROM old)
+         WHERE w.lane = ANY (ARRAY(SELECT DISTINCT old_lane FROM moving))
+           AND w.position >= (SELECT min(position) FROM moving)
            AND EXISTS (SELECT FROM outbox_event e WHERE e.position = w.position OFFSET 0)
-    ), moved AS (
-        INSERT INTO outbox_placement (position, lane) SELECT position, lane FROM old
-            ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at
     ), placed AS (
+        INSERT INTO outbox_placement (position, lane) SELECT position, new_lane FROM moving
+            ON CONFLICT (position) DO UPDATE SET lane = excluded.lane, placed_at = excluded.placed_at
+    ), enqueued AS (
         INSERT INTO outbox_waiting (part, lane, bytes, position, since)
-        SELECT position >> 16 & 7, lane, bytes, position, since FROM old
+        SELECT position >> 16 & 7, new_lane, bytes, position, since FROM moving
         RETURNING 1
     )
-    SELECT count(*) FROM placed
+    SELECT count(*) FROM enqueued
 $$;

@@ -12,8 +12,6 @@
 -- - A worker's null `destinations` means every destination, and a null `cluster_id` means their active clusters.
 -- - A destination is a name for a topic. Its active cluster (`outbox_cluster`) is the only Kafka cluster that may
 --   receive its events. `previous_cluster_id` and `changed_at` describe a move that no operator has accepted yet.
--- - A capability level says which wire options a release can render, or a destination needs.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
 -- - A rule number, such as L10, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
@@ -46,9 +44,9 @@ CREATE OR REPLACE FUNCTION admit_cluster(name text, cluster text, since timestam
     RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    active  outbox_cluster;
-    renewed boolean;
-    details json;
+    active            outbox_cluster;
+    other_has_renewed boolean;
+    details           json;
 BEGIN
     -- The lock makes a worker on another cluster wait until this worker's lease is visible.
     PERFORM FROM outbox_cluster WHERE destination = name AND cluster_id = cluster FOR SHARE;
@@ -70,21 +68,24 @@ BEGIN
     -- - Null: no worker has a lease on the active cluster, so the destination moves.
     -- - True: one has renewed since this worker arrived, so this cluster is refused.
     -- - False: it is too early to tell, and the next call decides.
-    SELECT bool_or(w.lease_until - w.lease_duration > since) INTO renewed FROM outbox_worker w
+    SELECT bool_or(w.lease_until - w.lease_duration > since) INTO other_has_renewed FROM outbox_worker w
      WHERE w.token <> own_token AND w.lease_until > clock_timestamp() AND can_serve(w.destinations, name)
        AND coalesce(w.cluster_id = active.cluster_id, true);
 
     details := json_build_object('recordedClusterId', active.cluster_id, 'clusterId', cluster, 'worker', own_name);
-    IF renewed IS NULL THEN
+    IF other_has_renewed IS NULL THEN
         UPDATE outbox_cluster
            SET cluster_id = cluster, previous_cluster_id = active.cluster_id, changed_at = clock_timestamp()
          WHERE destination = name;
         INSERT INTO outbox_audit (operator, act, subject, details)
         VALUES ('local:' || session_user, 'change_cluster', name, details);
-    ELSIF renewed THEN
+        RETURN true;
+    END IF;
+
+    IF other_has_renewed THEN
         PERFORM refuse_cluster(name, cluster, own_name);
     END IF;
-    RETURN renewed IS NULL;
+    RETURN false;
 END $$;
 
 -- Makes a refused cluster the destination's active one and refuses the previous one, or confirms the active cluster.
@@ -139,6 +140,8 @@ BEGIN
     END IF;
 
     RAISE LOG 'countersign: the clock was set back by at least %; correcting leases and retry times', step;
+    -- The first two are leases, which get a margin because a live process may hold them. The others say when waiting
+    -- work is next due: commands, consumers' retries, bulk actions, republishes and the queue's maintenance.
     FOR deadline IN SELECT * FROM (VALUES
         ('command_pending',     'owned_until',   interval '30 seconds'),
         ('outbox_verification', 'lease_until',   '90 seconds'),
@@ -148,7 +151,8 @@ BEGIN
         ('outbox_republish',    'next_batch_at', '0'),
         ('outbox_part',         'after',         '0')) AS listed (relation, field, margin)
     LOOP
-        -- Skips locked rows and has a limit, because the caller's lease depends on this transaction.
+        -- Moves each finite deadline back by the step ($1), but not below now plus the margin ($2). It skips locked
+        -- rows and has a limit, because the caller's lease depends on this transaction.
         EXECUTE format('UPDATE %1$I SET %2$I = greatest(%2$I - $1, $2)
                          WHERE ctid = ANY (ARRAY(SELECT ctid FROM %1$I WHERE %2$I > $2 AND isfinite(%2$I)
                                                   LIMIT 20000 FOR NO KEY UPDATE SKIP LOCKED))',
@@ -161,8 +165,9 @@ END $$;
 DROP FUNCTION IF EXISTS renew_worker(bytea, text, smallint, interval, boolean, text[], text);
 
 -- Renews a worker's lease for those of its `configured` destinations that it may serve on `cluster`. A null
--- `configured` stands for all destinations, and a null `cluster` is not checked. Destinations above the worker's
--- capability `level` are left out, because it could not render their events.
+-- `configured` stands for all destinations, and a null `cluster` is not checked. The capability `level` says which
+-- wire options the worker's release can render. Destinations that need a higher one are left out.
+--
 -- Returns a row for each problem that the worker should report, by `kind`:
 -- - REFUSED: the worker may not serve the destination, because its own cluster (the other one) is not the active one.
 -- - CHANGED: the destination moved from the other cluster in the last hour, and no operator has accepted that.
@@ -175,10 +180,10 @@ CREATE OR REPLACE FUNCTION renew_worker(
 AS $$
 #variable_conflict use_column
 DECLARE
-    own      outbox_worker;
-    since    timestamptz;
-    admitted text[];
-    name     text;
+    own             outbox_worker;
+    connected_since timestamptz;
+    admitted        text[];
+    candidate       text;
 BEGIN
     PERFORM correct_clock_step();
     IF EXISTS (SELECT FROM outbox_destination WHERE capability_level > level) THEN
@@ -186,28 +191,33 @@ BEGIN
                              WHERE capability_level <= level AND can_serve(configured, destination));
     END IF;
 
-    -- Decide which destinations are `admitted`; null means all. A leaving worker keeps those that it had.
+    -- Find out since when this worker has been connected to `cluster`.
     SELECT * INTO own FROM outbox_worker WHERE token = own_token;
-    since := coalesce(CASE WHEN own.cluster_id = cluster THEN own.cluster_since END, clock_timestamp());
+    connected_since := coalesce(CASE WHEN own.cluster_id = cluster THEN own.cluster_since END, clock_timestamp());
+
+    -- Decide which destinations are `admitted`; null means all. A leaving worker keeps those that it had.
     IF configured IS NOT NULL AND is_leaving THEN
         admitted := coalesce(own.destinations, '{}');
     ELSIF configured IS NOT NULL THEN
         admitted := '{}';
-        FOR name IN SELECT destination FROM outbox_destination WHERE destination = ANY (configured) ORDER BY 1 LOOP
-            IF cluster IS NULL OR admit_cluster(name, cluster, since, own_token, own_name) THEN
-                admitted := admitted || name;
+        FOR candidate IN SELECT destination FROM outbox_destination WHERE destination = ANY (configured) ORDER BY 1 LOOP
+            IF cluster IS NULL OR admit_cluster(candidate, cluster, connected_since, own_token, own_name) THEN
+                admitted := admitted || candidate;
             END IF;
         END LOOP;
     END IF;
 
+    -- Take or renew the lease.
     INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, lease_duration, destinations, cluster_id,
                                cluster_since, capability_level)
     VALUES (own_token, own_name, worker_count, clock_timestamp() + duration, is_leaving, duration, admitted, cluster,
-            since, level)
+            connected_since, level)
     ON CONFLICT (token) DO UPDATE
        SET lease_until = excluded.lease_until, leaving = excluded.leaving, lease_duration = excluded.lease_duration,
            destinations = excluded.destinations, cluster_id = excluded.cluster_id,
            cluster_since = excluded.cluster_since;
+
+    -- Report the problems. A worker that serves all destinations has none.
     IF configured IS NULL THEN
         RETURN;
     END IF;
@@ -219,7 +229,8 @@ BEGIN
     SELECT 'CHANGED', c.destination, c.cluster_id, c.previous_cluster_id FROM outbox_cluster c
      WHERE c.destination = ANY (admitted) AND c.changed_at > clock_timestamp() - interval '1 hour'
     UNION ALL
-    -- The minute lets another service restart its relay.
+    -- The minute lets another service restart its relay. `OFFSET 0` keeps each subquery apart, so that the queue is
+    -- read by index, and only for unserved destinations. `outbox_open_lane` has the lanes that may send now.
     SELECT 'UNSERVED', d.destination, NULL, NULL
       FROM (SELECT destination FROM outbox_destination d
              WHERE destination <> ALL (configured)

@@ -15,6 +15,8 @@
 --   when it was SETTLED with the broker's answer.
 -- - A reader is a subscription of a log. A replay reads a range of it again. Each is a group, which one process at a
 --   time reads under a lease (`inbox_lease`).
+-- - A replay's `parts` is null until its events have been counted. For a log it is then [[0, begin, end]], its range of
+--   offsets in the only partition, or []. `checkpoints` is {"0": offset} once it has made progress.
 -- - An entry with a null `position` has lost its event. Only a log's last entry is kept that way, to preserve its end.
 SET LOCAL search_path = countersign, pg_temp;
 
@@ -31,8 +33,9 @@ BEGIN
                       ORDER BY record_offset DESC LIMIT 1), 0);
 END $$;
 
--- Encodes `count` consecutive offsets in the form that `numbers` decodes: each difference is doubled, and written in
--- groups of seven bits. Every offset after the first is therefore the byte 02.
+-- Encodes `count` consecutive offsets as `outbox_window.offsets` stores them, and as `numbers` decodes them. Each is
+-- its difference from the previous one, in zigzag encoding (doubled) and then LEB128: seven bits per byte, lowest
+-- first, with the top bit set on all bytes but the last. Every offset after the first is therefore the byte 02.
 CREATE OR REPLACE FUNCTION encode_offsets(first bigint, count integer) RETURNS bytea LANGUAGE plpgsql IMMUTABLE
 AS $$
 DECLARE
@@ -55,23 +58,24 @@ CREATE OR REPLACE FUNCTION log_batch(batch_id bytea, batch_lane integer, encoded
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
 DECLARE
-    name      text := (SELECT destination FROM outbox_lane WHERE lane = batch_lane);
-    positions bigint[] := numbers(encoded_positions);
-    first     bigint;
-    moment    timestamptz;
+    log_name     text := (SELECT destination FROM outbox_lane WHERE lane = batch_lane);
+    positions    bigint[] := numbers(encoded_positions);
+    first_offset bigint;
+    moment       timestamptz;
 BEGIN
     -- The relay repeats a write whose outcome it did not learn.
     IF EXISTS (SELECT FROM outbox_window WHERE window_id = batch_id AND phase = 'SETTLED') THEN
         RETURN NULL;
     END IF;
 
-    PERFORM pg_advisory_xact_lock('outbox_log'::regclass::oid::integer, hashtext(name));
-    first := log_end(name);
+    PERFORM pg_advisory_xact_lock('outbox_log'::regclass::oid::integer, hashtext(log_name));
+    first_offset := log_end(log_name);
     moment := clock_timestamp();
 
     INSERT INTO outbox_log (record_offset, position, logged_at, destination)
-    SELECT first + place - 1, one, moment, name FROM unnest(positions) WITH ORDINALITY AS sent (one, place);
-    RETURN encode_offsets(first, cardinality(positions));
+    SELECT first_offset + ordinal - 1, event_position, moment, log_name
+      FROM unnest(positions) WITH ORDINALITY AS sent (event_position, ordinal);
+    RETURN encode_offsets(first_offset, cardinality(positions));
 END $$;
 
 -- Returns up to `most` entries from the offset `first` on, and none after the one that reaches `bytes`. An entry whose
@@ -148,7 +152,7 @@ BEGIN
         RETURN false;
     END IF;
 
-    INSERT INTO inbox_lease AS l VALUES (name, own_token, clock_timestamp() + duration)
+    INSERT INTO inbox_lease AS l (group_id, token, lease_until) VALUES (name, own_token, clock_timestamp() + duration)
         ON CONFLICT (group_id) DO UPDATE SET token = own_token, lease_until = excluded.lease_until
      WHERE l.token = own_token OR l.lease_until NOT BETWEEN clock_timestamp() AND clock_timestamp() + longest;
     RETURN FOUND;
@@ -186,11 +190,11 @@ AS $$
     WITH needed (destination, record_offset) AS (
         SELECT destination, next_offset FROM outbox_log_reader
          UNION ALL
-        -- A replay's only range is stored as [partition, begin, end].
+        -- A replay needs the log from the beginning of its range.
         SELECT substr(topic, 2), CASE WHEN parts IS NULL THEN 0 ELSE (parts::json -> 0 ->> 1)::bigint END
           FROM inbox_replay
          WHERE is_log(topic) AND parts IS DISTINCT FROM '[]'
-           AND (state IN ('RUNNING', 'PAUSED') OR state = 'PREVIEWED' AND asked_at > now() - interval '1 day')
+           AND (state IN ('RUNNING', 'PAUSED') OR (state = 'PREVIEWED' AND asked_at > now() - interval '1 day'))
     )
     SELECT jsonb_object_agg(destination, first)
       FROM (SELECT destination, min(record_offset) AS first FROM needed GROUP BY destination) AS logs
@@ -220,6 +224,7 @@ DECLARE
          WHERE l.position = ANY (positions) AND l.record_offset >= (needed ->> l.destination)::bigint
            AND NOT EXISTS (SELECT FROM outbox_erased_event m WHERE m.position = l.position));
 BEGIN
+    -- Cancel each replay that has a deleted event between its checkpoint, or else its range's beginning, and its end.
     UPDATE inbox_replay r
        SET state = 'CANCELLED',
            trouble = 'some of its events were deleted after they were counted; request a new replay'
@@ -230,6 +235,7 @@ BEGIN
                       AND l.record_offset < (r.parts::json -> 0 ->> 2)::bigint
                       AND NOT EXISTS (SELECT FROM outbox_erased_event m WHERE m.position = l.position));
 
+    -- Delete the entries, except for a log's last one.
     DELETE FROM outbox_log WHERE position = ANY (positions) AND record_offset + 1 < log_end(destination);
 
     -- Each log's last entry stays without its event, until it is no longer the last.

@@ -86,7 +86,7 @@ BEGIN
     -- event three quarters of that time after `since`, which normally restarts now. An operator's requeue within the
     -- horizon must not extend it, so its `since` is at most one quarter of the horizon after the append.
     INSERT INTO outbox_waiting (part, lane, bytes, position, since)
-    SELECT e.position >> 16 & 7, -- The queue's table partition for this position.
+    SELECT e.position >> 16 & 7, -- The queue is a ring of 8 table partitions, each taking 2^16 positions in turn.
            target_lane, octet_length(e.envelope_bytes), e.position,
            CASE WHEN is_requeued_within_horizon THEN least(clock_timestamp(), appended + c.requeue_horizon / 4)
                 ELSE clock_timestamp() END
@@ -107,7 +107,8 @@ CREATE OR REPLACE FUNCTION continue_release_later(key text, destination_name tex
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
-    INSERT INTO outbox_release VALUES (key, destination_name, after_position)
+    INSERT INTO outbox_release (partition_key_text, destination, done_to)
+    VALUES (key, destination_name, after_position)
         ON CONFLICT (partition_key_text) DO UPDATE SET done_to = excluded.done_to;
 END $$;
 
@@ -137,6 +138,7 @@ BEGIN
         PERFORM unpark(key, page.releasable, target.lane);
     END IF;
 
+    -- A full page means that there may be more.
     IF page.examined = most THEN
         PERFORM continue_release_later(key, target.destination, page.last_position);
     ELSE

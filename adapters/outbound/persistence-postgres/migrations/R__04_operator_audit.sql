@@ -27,24 +27,24 @@ END $$;
 CREATE OR REPLACE FUNCTION seal_audit() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    before record;
+    previous record;
 BEGIN
     -- This empty table exists only for its lock.
     LOCK TABLE outbox_audit_turn IN EXCLUSIVE MODE;
-    SELECT number, seal INTO before FROM outbox_audit ORDER BY number DESC LIMIT 1;
-    new.number := coalesce(before.number, 0) + 1;
+    SELECT number, seal INTO previous FROM outbox_audit ORDER BY number DESC LIMIT 1;
+    new.number := coalesce(previous.number, 0) + 1;
     new.acted_at := clock_timestamp();
 
     -- The seal hashes a version tag, the previous seal and this row's fields. The seal and each field are preceded by
     -- their length, a null counts as empty, and the time is in microseconds.
     new.seal := sha256(E'countersign.audit.v1\\000'::bytea
-        || int4send(coalesce(octet_length(before.seal), 0)) || coalesce(before.seal, '')
+        || int4send(coalesce(octet_length(previous.seal), 0)) || coalesce(previous.seal, '')
         || (SELECT string_agg(int4send(octet_length(bytes)) || bytes, '' ORDER BY place)
               FROM unnest(ARRAY[new.number::text, (extract(epoch FROM new.acted_at) * 1000000)::bigint::text,
                                 new.operator, new.permission, new.reason_code, new.reason, new.reference, new.approval,
                                 new.command_id, new.act, new.subject, new.details])
-                   WITH ORDINALITY AS given (text, place)
-             CROSS JOIN LATERAL (SELECT convert_to(coalesce(given.text, ''), 'UTF8')) AS part (bytes)));
+                   WITH ORDINALITY AS field (value, place)
+             CROSS JOIN LATERAL (SELECT convert_to(coalesce(field.value, ''), 'UTF8')) AS encoded (bytes)));
     RETURN new;
 END $$;
 
@@ -101,18 +101,20 @@ CREATE OR REPLACE FUNCTION numbers(list bytea) RETURNS bigint[] LANGUAGE plpgsql
 DECLARE
     result bigint[] := '{}';
     number bigint := 0;
-    value  bigint := 0;
+    zigzag bigint := 0; -- the encoded difference that is being read
     shift  integer := 0;
     byte   integer;
 BEGIN
-    FOR at IN 0..octet_length(list) - 1 LOOP
-        byte := get_byte(list, at);
-        value := value | ((byte & 127)::bigint << shift);
+    FOR byte_index IN 0..octet_length(list) - 1 LOOP
+        byte := get_byte(list, byte_index);
+        zigzag := zigzag | ((byte & 127)::bigint << shift);
         shift := shift + 7;
+
+        -- The last byte of a number. Zigzag maps 0, 1, 2, 3, 4 to 0, -1, 1, -2, 2.
         IF byte < 128 THEN
-            number := number + ((value >> 1) # -(value & 1));
+            number := number + ((zigzag >> 1) # -(zigzag & 1));
             result := result || number;
-            value := 0;
+            zigzag := 0;
             shift := 0;
         END IF;
     END LOOP;

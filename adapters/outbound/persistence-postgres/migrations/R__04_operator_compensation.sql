@@ -9,21 +9,14 @@
 -- - `join_writers` and `replace_event`: the running compensation.
 --
 -- Terms:
--- - An envelope is the JSON document that holds an event's payload. Its header is everything but the payload.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A lane's revision changes whenever a worker must discard the events that it has fetched.
--- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
--- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has.
+-- - An event's position is its number in the outbox, which some parameters call `place`. Its envelope is the JSON
+--   document that holds its payload. The envelope's header is everything but the payload.
+-- - A pending event is in `outbox_waiting`, in a lane: the queue of one topic partition. A parked event is in
+--   `outbox_parked` instead, because it has failed, or an earlier event of its ordering key (`partition_key_text`) has.
 -- - `outbox_delivery` has a row only for an event that has failed or been acted on. Its state is EXHAUSTED (the relay
 --   gave up), HOLD (it must not be sent), READY (queued again) or COMPENSATED, among others. No row counts as
 --   generation 1 and row version 0. `resent_at` is set once a published event was queued again.
--- - An event is `vouched` if its writer has validated the payload. A null lane means that another system publishes it.
--- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer.
--- - A contract's requeue horizon is how long after its append an event may still be sent.
 -- - A bulk action (`outbox_bulk`) applies one operator action to many events, its items, after a preview.
--- - A rule number, such as L6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Lists the contracts of which a large share of events has failed. The sample is a contract's last 100 events up to its
@@ -52,9 +45,11 @@ BEGIN
            tail.failure_class, tail.failed, tail.events
       FROM suspect s
      -- The sample, newest first. The search gives up after 300 ms.
-     CROSS JOIN LATERAL search_events(jsonb_build_object('contract', s.contract_id), s.latest + 1, true, 100,
-                                      '300 ms') AS sample
+     CROSS JOIN LATERAL search_events(jsonb_build_object('contract', s.contract_id), cursor => s.latest + 1,
+                                      newest_first => true, most => 100, patience => '300 ms') AS sample
      CROSS JOIN LATERAL (
+            -- Each failed event ends a tail: `events` is its place in the sample, and `failed` its place among the
+            -- failed ones. Take the longest tail that qualifies.
             SELECT * FROM (
                 SELECT d.failure_class, row_number() OVER (ORDER BY e.number) AS failed, e.number AS events
                   FROM unnest(sample.positions) WITH ORDINALITY AS e (position, number)
@@ -72,10 +67,12 @@ RETURN (filter ->> 'aggregate' IS NULL OR failed.aggregate_id = filter ->> 'aggr
    AND (filter ->> 'tenants' IS NULL OR filter -> 'tenants' ? failed.tenant_scope)
    AND (filter ->> 'before' IS NULL OR extract(epoch FROM failed.written_at) * 1000000 < (filter ->> 'before')::bigint);
 
--- Lists a contract's events below `version` that have `failed` validation, and then those that may fail it once the
--- relay checks them: the parked and pending ones that are not vouched. If the filter of the action `bulk` narrows the
--- failed events, the others are limited to their ordering keys. It reads up to `most` rows of each of the three tables.
--- `maybe_sent` marks an event that consumers may already have.
+-- Lists the candidates for a compensation to `version`, which are a contract's events of lower versions:
+-- - first those that have `failed` validation;
+-- - then those that may fail it once the relay checks them: the parked and pending ones that are not `vouched`, which
+--   means that their writer has not validated them.
+-- If the filter of the action `bulk` narrows the failed events, the others are limited to their ordering keys. It reads
+-- up to `most` rows of each of the three tables. `maybe_sent` marks an event that consumers may already have.
 CREATE OR REPLACE FUNCTION compensation_candidates(contract text, version integer, most integer, bulk text DEFAULT NULL)
     RETURNS TABLE (event_position bigint, failed boolean, maybe_sent boolean, bytes integer, delivery_generation bigint,
                    row_version bigint)
@@ -92,7 +89,10 @@ AS $$
     ), keys AS MATERIALIZED (
         SELECT DISTINCT partition_key_text FROM invalid JOIN outbox_event USING (position)
     )
-    SELECT e.position, c.failed, e.lane IS NULL OR d.resent_at IS NOT NULL, octet_length(e.envelope_bytes),
+    SELECT e.position, c.failed,
+           -- A null lane means that another system publishes the event.
+           e.lane IS NULL OR d.resent_at IS NOT NULL AS maybe_sent,
+           octet_length(e.envelope_bytes) AS bytes,
            coalesce(d.delivery_generation, 1), coalesce(d.row_version, 0)
       FROM (SELECT position, true FROM invalid
             UNION ALL
@@ -102,20 +102,21 @@ AS $$
             (SELECT position, false FROM outbox_waiting LIMIT most)) AS c (position, failed)
       JOIN outbox_event e USING (position) LEFT JOIN outbox_delivery d USING (position)
      WHERE e.contract_id = contract AND e.payload_version < version
-       AND (c.failed OR NOT e.vouched AND coalesce(d.state, 'READY') = 'READY')
+       AND (c.failed OR (NOT e.vouched AND coalesce(d.state, 'READY') = 'READY'))
        AND (NOT (SELECT is_narrow FROM wanted) OR e.partition_key_text IN (TABLE keys))
      ORDER BY c.failed DESC, e.position
 $$;
 
--- Returns whether batch history proves that no relay began to send the event at `place`. A batch is recorded before it
--- is sent, and kept as long as its events. An event that has moved may have been in any lane of its destination. Events
--- from before reconciliation's `start_position` never qualify.
+-- Returns whether the history of batches proves that no relay began to send the event at `place`. A batch (the events
+-- of one send) is recorded as OPENED before it is sent, and the record is kept as long as its events. Events from
+-- before `outbox_reconciliation.start_position` never qualify.
 CREATE OR REPLACE FUNCTION was_never_sent(place bigint) RETURNS boolean
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 DECLARE
     lanes integer[] := ARRAY(SELECT lane FROM outbox_event WHERE position = place AND lane IS NOT NULL);
 BEGIN
+    -- An event that has changed lanes may have been in any lane of its destination.
     IF EXISTS (SELECT FROM outbox_placement WHERE position = place) THEN
         lanes := ARRAY(SELECT l.lane FROM outbox_lane own JOIN outbox_lane l USING (destination)
                         WHERE own.lane = lanes[1]);
@@ -123,13 +124,14 @@ BEGIN
     RETURN lanes <> '{}'
        AND NOT EXISTS (SELECT FROM outbox_reconciliation WHERE start_position > place)
        AND NOT EXISTS (SELECT FROM outbox_delivery WHERE position = place AND resent_at IS NOT NULL)
-       AND NOT EXISTS (SELECT FROM unnest(lanes) AS one, batches_between(one, place, place) AS b
+       -- No batch whose range includes the position lists it. `numbers` decodes the packed list.
+       AND NOT EXISTS (SELECT FROM unnest(lanes) AS each_lane, batches_between(each_lane, place, place) AS b
                         WHERE b.phase = 'OPENED' AND place = ANY (numbers(b.positions)));
 END $$;
 
 -- Lists an ordering key's parked events after a position that have expired: they have failed as too old, or are pending
--- at the age at which a relay fails them. That is three quarters of the requeue horizon, which is `GIVE_UP_AFTER` in
--- the Rust code. It has no settings, so that it is inlined.
+-- at the age at which a relay fails them. That is three quarters (`GIVE_UP_AFTER` in the Rust code) of the contract's
+-- requeue horizon: how long after its append an event may still be sent. It has no settings, so that it is inlined.
 CREATE OR REPLACE FUNCTION expired_successors(key text, after bigint) RETURNS TABLE ("position" bigint)
     LANGUAGE sql STABLE
 AS $$
@@ -166,10 +168,10 @@ AS $$
         SELECT bulk, position, coalesce(d.delivery_generation, 1), coalesce(d.row_version, 0)
           FROM judged LEFT JOIN outbox_delivery d USING (position) WHERE unsent
     )
-    SELECT (SELECT count(*) FROM judged WHERE NOT unsent),
+    SELECT (SELECT count(*) FROM judged WHERE NOT unsent) AS left_out,
            ARRAY(SELECT event_id FROM judged JOIN outbox_event USING (position) WHERE NOT unsent
-                  ORDER BY position LIMIT 20),
-           most IN ((SELECT count(*) FROM failed), (SELECT count(*) FROM successors))
+                  ORDER BY position LIMIT 20) AS examples,
+           most IN ((SELECT count(*) FROM failed), (SELECT count(*) FROM successors)) AS more
 $$;
 
 -- Returns envelopes for validation, provided that the latest audit row is a compensation's, and that this transaction
@@ -244,7 +246,7 @@ BEGIN
         -- Another system published it, it was published before, it may have been sent, or it is no longer queued.
         WHEN failed.lane IS NULL
           OR delivery.resent_at IS NOT NULL
-          OR expired AND NOT was_never_sent(place)
+          OR (expired AND NOT was_never_sent(place))
           OR NOT EXISTS (SELECT FROM outbox_parked WHERE position = place
                           UNION ALL SELECT FROM outbox_waiting WHERE lane = its_lane AND position = place)
             THEN 'consumers may already have the event; skip it, or compensate it with an event of your own'
@@ -280,6 +282,7 @@ DECLARE
         header -> 'occurredAt', header -> 'correlationId', header -> 'eventId',
         ',"tenantId":' || (header -> 'tenantId')::text);
 BEGIN
+    -- The rest of the envelope, from `contentType` to the end of the payload, is copied byte for byte.
     RETURN convert_to(new_header, 'UTF8') || substring(failed FROM position(',"contentType":'::bytea IN failed));
 END $$;
 
@@ -293,8 +296,8 @@ BEGIN
                                       tenant_scope, aggregate_id)
     SELECT e.position, 'EXHAUSTED', 'INDETERMINATE', 'TOO_OLD',
            'the event expired while it was parked behind an older event', e.contract_id, target.destination,
-           coalesce(own ->> 'tenantId', 'system'), own #>> '{aggregate,id}'
-      FROM outbox_event e, CAST(head(e.envelope_bytes) AS json) AS own
+           coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}'
+      FROM outbox_event e, CAST(head(e.envelope_bytes) AS json) AS header
      WHERE e.position = (SELECT * FROM expired_successors(failed.partition_key_text, place) ORDER BY 1 LIMIT 1)
         ON CONFLICT (position) DO UPDATE
        SET state = excluded.state, certainty = excluded.certainty, failure_class = excluded.failure_class,
@@ -335,18 +338,20 @@ CREATE OR REPLACE FUNCTION replace_event(bulk text, place bigint, OUT replacemen
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    failed   outbox_event;
-    delivery outbox_delivery;
-    target   outbox_contract;
-    header   json;
-    index    bigint;
-    envelope bytea;
-    expired  boolean;
-    appended timestamptz;
-    its_lane integer := (SELECT lane FROM outbox_event_lane WHERE position = place);
+    failed          outbox_event;
+    delivery        outbox_delivery;
+    target          outbox_contract;
+    header          json;
+    new_index       bigint;
+    new_envelope    bytea;
+    is_expired      boolean;
+    first_append_at timestamptz;
+    event_lane      integer := (SELECT lane FROM outbox_event_lane WHERE position = place);
 BEGIN
-    -- No erasure can start from here on, because that writes an audit row.
+    -- This lock blocks other writers of the audit log. No erasure can start from here on, because that is audited.
     LOCK TABLE outbox_audit_turn IN EXCLUSIVE MODE;
+
+    -- Read the failed event, and the contract version that its replacement gets.
     SELECT * INTO STRICT failed FROM outbox_event WHERE position = place;
     SELECT * INTO delivery FROM outbox_delivery WHERE position = place;
     SELECT c.* INTO STRICT target
@@ -355,14 +360,14 @@ BEGIN
        AND c.contract_id = failed.contract_id
        AND c.payload_version = coalesce((b.filter::jsonb ->> 'toVersion')::integer, failed.payload_version);
 
-    expired := target.payload_version = failed.payload_version;
-    appended := coalesce(delivery.appended_at, failed.created_at);
+    is_expired := target.payload_version = failed.payload_version;
+    first_append_at := coalesce(delivery.appended_at, failed.created_at);
     header := head(failed.envelope_bytes);
 
+    -- Choose the replacement's id and event index, and check that nothing stands in the way.
     replacement := replacement_id(failed.envelope_sha256);
-    index := free_event_index(failed);
-    refusal := replacement_obstacle(failed, delivery, target, its_lane, header, replacement, index);
-
+    new_index := free_event_index(failed);
+    refusal := replacement_obstacle(failed, delivery, target, event_lane, header, replacement, new_index);
     IF refusal IS NOT NULL THEN
         replacement := NULL;
         RETURN;
@@ -370,17 +375,17 @@ BEGIN
 
     -- The replacement takes over the position, with its place in the queue. It stays prevalidated (`vouched`) only
     -- under the same version, and its delivery deadline (`since`) restarts.
-    envelope := replacement_envelope(failed.envelope_bytes, header, replacement, target.payload_version, index);
+    new_envelope := replacement_envelope(failed.envelope_bytes, header, replacement, target.payload_version, new_index);
     UPDATE outbox_event
-       SET event_id = replacement, payload_version = target.payload_version, aggregate_event_index = index,
-           vouched = vouched AND expired, envelope_bytes = envelope,
-           envelope_sha256 = envelope_hash(envelope), created_by = session_user
+       SET event_id = replacement, payload_version = target.payload_version, aggregate_event_index = new_index,
+           vouched = vouched AND is_expired, envelope_bytes = new_envelope,
+           envelope_sha256 = envelope_hash(new_envelope), created_by = session_user
      WHERE position = place;
 
     DELETE FROM outbox_delivery WHERE position = place;
     UPDATE outbox_parked SET blocks = target.ordered WHERE position = place;
-    UPDATE outbox_waiting SET bytes = octet_length(envelope), since = clock_timestamp()
-     WHERE lane = its_lane AND position = place;
+    UPDATE outbox_waiting SET bytes = octet_length(new_envelope), since = clock_timestamp()
+     WHERE lane = event_lane AND position = place;
 
     -- The failed event moves to a new position, and is resolved there.
     failed.position := nextval('outbox_position');
@@ -393,19 +398,19 @@ BEGIN
                                  contract_id, destination, tenant_scope, aggregate_id, appended_at, failures)
     VALUES (failed.position, coalesce(delivery.delivery_generation, 1), coalesce(delivery.row_version, 0) + 1,
             'COMPENSATED', delivery.certainty, delivery.failure_class, delivery.reason, failed.contract_id,
-            target.destination, coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', appended,
-            event_failures(delivery)),
+            target.destination, coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}',
+            first_append_at, event_failures(delivery)),
            (place, 1, 0, 'READY', NULL, NULL, NULL, failed.contract_id, target.destination,
             coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}', failed.created_at, NULL);
 
-    IF expired THEN
+    IF is_expired THEN
         PERFORM fail_expired_successor(failed, place, target);
     END IF;
 
     PERFORM follow_moved_event(bulk, old_position => place, new_position => failed.position);
 
-    -- Stops a worker from failing the replacement on the basis of an earlier fetch (rule L6).
-    UPDATE outbox_lane SET revision = revision + 1 WHERE lane = its_lane;
+    -- A new revision makes the lane's worker discard what it has fetched, so it cannot fail the replacement by mistake.
+    UPDATE outbox_lane SET revision = revision + 1 WHERE lane = event_lane;
     -- Return the replacement, and the events parked behind it, to the queue.
     PERFORM release_scope(failed.partition_key_text);
 END $$;

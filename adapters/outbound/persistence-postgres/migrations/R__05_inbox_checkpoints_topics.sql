@@ -28,7 +28,7 @@ CREATE OR REPLACE FUNCTION previous_topics(consumer text, topic_name text, decla
     RETURNS TABLE (topic text, is_read boolean) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     WITH candidate AS (
-        -- The topics that the destinations have used, and the declared ones.
+        -- The topics that the destinations have used, and the declared ones. A declared one has no tick.
         SELECT t.topic, t.first_seen_tick AS first_used_tick, NULL::bigint AS declared_index,
                -- A topic that the consumer has never seen counts if the destination moved there after it subscribed.
                EXISTS (SELECT FROM outbox_topic earlier JOIN inbox_subscription s ON s.topic = earlier.topic

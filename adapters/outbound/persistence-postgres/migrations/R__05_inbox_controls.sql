@@ -24,16 +24,11 @@
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
 -- - A stored record is a row of `inbox_hold`: a Kafka record that a subscription has read but not finished. `failures`
 --   lists its failed attempts, and `row_version` rises when it is held, released or transferred.
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - A request is a member's attempt to deliver a record, such as a webhook call. An operator can act on the record
 --   while a request is in flight, and the member writes the request's result afterwards.
 -- - The circuit breaker is a member's detection that the receiver as a whole is down. It ends the holds that the
 --   outage has caused.
 -- - A transfer gives a retired subscription's stored records to its successor, and so changes their `consumer_id`.
--- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
---   groups have finished the old ones.
--- - Twins are two different records of another producer that have the same id and value, but another key or event type.
---   `are_twins` compares their `twin_hash`.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the kind of the reason that a member has reported in `inbox_partition`, or null if it has reported none.
@@ -46,7 +41,8 @@ CREATE OR REPLACE FUNCTION stall_kind(reason text) RETURNS text LANGUAGE sql IMM
 
 -- Pauses or resumes a subscription. It is paused while its row in `inbox_pause` has a null `resumed_at`. Returns null
 -- if it was in that state already, and otherwise the details for the caller's audit row:
--- - `handovers`, for a pause: the destinations whose handover waits for this subscription's group.
+-- - `handovers`, for a pause: the destinations that cannot start sending to their new topic or partitions until this
+--   subscription's consumer group has finished the old ones (`outbox_handover`).
 -- - `records`, for a resume: the number of records whose retry is now due.
 CREATE OR REPLACE FUNCTION set_subscription_pause(consumer text, paused boolean) RETURNS json
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
@@ -88,20 +84,22 @@ END $$;
 
 -- Stops the retries of the RETRYING or RELEASED record at offset `at`, by making it HELD. Returns the details for the
 -- caller's audit row, or null if there is no such record. `record` is its name for operators:
--- `CONSUMER[@GENERATION]:TOPIC:PARTITION:OFFSET`.
+-- `CONSUMER[@GENERATION]:TOPIC:PARTITION:OFFSET`. The generation is 0 for normal delivery, and higher for a replay that
+-- applies events again.
 CREATE OR REPLACE FUNCTION hold_record(consumer text, generation bigint, topic_name text, part integer, at bigint)
     RETURNS json
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     UPDATE inbox_hold
        SET trouble = coalesce(trouble, 'HANDLER_FAILED'), released = false,
+           -- `failures -> -1` is the latest failed attempt.
            reason = coalesce('held by an operator: ' || (failures -> -1 ->> 'reason'), reason, 'held by an operator'),
            held_by_operator = true, retry_at = NULL, attempts = 0, row_version = row_version + 1,
            stored_at = clock_timestamp()
      WHERE (consumer_id, effect_generation, topic, partition, record_offset)
          = (consumer, generation, topic_name, part, at)
-       AND (retry_at IS NOT NULL AND trouble IS NULL
-            OR released)
+       AND ((retry_at IS NOT NULL AND trouble IS NULL) -- RETRYING
+            OR released)                               -- RELEASED
     RETURNING json_build_object(
         'record', concat_ws(':', concat_ws('@', consumer, nullif(generation, 0)), topic_name, part, at),
         'eventId', event_id, 'rowVersion', row_version)
@@ -116,8 +114,11 @@ BEGIN
     IF new.released OR new.consumer_id <> old.consumer_id THEN
         new.held_by_operator := false;
     ELSE
-        SELECT old.trouble, old.reason, old.row_version, NULL, 0
-          INTO new.trouble, new.reason, new.row_version, new.retry_at, new.attempts;
+        new.trouble := old.trouble;
+        new.reason := old.reason;
+        new.row_version := old.row_version;
+        new.retry_at := NULL;
+        new.attempts := 0;
     END IF;
     RETURN new;
 END $$;
@@ -139,9 +140,11 @@ CREATE OR REPLACE TRIGGER schedule_reopened_record BEFORE UPDATE ON inbox_hold
    EXECUTE FUNCTION schedule_reopened_record();
 
 -- Deletes a newly stored record if an operator has already skipped it, which `inbox_consumption` remembers. A request
--- that fails after the skip would otherwise store it again. A record with the same id but other content, or a twin, is
--- kept. The trigger deletes the row instead of suppressing the insert, because a member takes an insert that stores
--- nothing for a sign that its storage limit is reached.
+-- that fails after the skip would otherwise store it again. A record with the same id but other content is kept. So is
+-- a twin: another producer's record with the same id and value, but another key or event type.
+--
+-- The trigger deletes the row instead of suppressing the insert, because a member takes an insert that stores nothing
+-- for a sign that its storage limit is reached.
 CREATE OR REPLACE FUNCTION discard_skipped_record() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$

@@ -1,4 +1,5 @@
--- Keeps a copy that shows no sign (R__05_inbox_copies_signs.sql) from taking production's records.
+-- Keeps a copy of the production database, such as a restored snapshot, from consuming production's Kafka records.
+-- R__05_inbox_copies_signs.sql recognizes most copies from the database itself. This file handles those that it cannot.
 --
 -- A copy has its original's rows, store id and system identifier, so only the Kafka consumer groups that both use can
 -- show that there are two. A database takes a rank when it first joins a group: the time in microseconds, or its
@@ -15,7 +16,7 @@
 --
 -- Entry points, and their callers:
 -- - `unchecked_groups`, `check_group` and `own_group`: `serve` and Rust consumers, before they publish or consume.
--- - `mark_served`: the `serve` of 0.1.9.
+-- - `mark_served`: the `serve` of release 0.1.9, which can still run against this schema.
 -- - `refusing_group`: the status and reconciliation.
 -- - `claim_groups` and `is_in_service`: `countersign outbox claim` and `detach`.
 --
@@ -44,6 +45,7 @@ CREATE OR REPLACE FUNCTION is_rival(member_rank bigint, own_rank bigint) RETURNS
 -- session may have been a crashed one of this database, so the wait is only 10 s, which still outlasts a live member's
 -- leaving and rejoining. It grows to 30 s as `observed_for` goes from 12 to 14 s.
 CREATE OR REPLACE FUNCTION takeover_delay(observed_for interval) RETURNS interval LANGUAGE sql IMMUTABLE
+    -- The ramp is a line through (12 s, 10 s) and (14 s, 30 s), clamped at both ends.
     RETURN least(interval '30 s', greatest(interval '10 s', (observed_for - interval '11 s') * 10));
 
 -- Returns the name of the group that this database uses for the `configured` one. They are the same until a detach.
@@ -51,10 +53,12 @@ CREATE OR REPLACE FUNCTION takeover_delay(observed_for interval) RETURNS interva
 CREATE OR REPLACE FUNCTION own_group(configured text) RETURNS text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
-    SELECT CASE WHEN former IS NULL THEN configured
-                ELSE regexp_replace(configured, format(E'\\.(%s|%s)$', former, id), '') || '.' || id END
-      FROM (SELECT left(store_id::text, 8) FROM outbox_gate) AS gate (id),
-           (SELECT string_agg(left(store_id::text, 8), '|') FROM outbox_former_store) AS earlier (former)
+    SELECT CASE WHEN former_ids IS NULL THEN configured
+                ELSE regexp_replace(configured, format(E'\\.(%s|%s)$', former_ids, current_id), '')
+                     || '.' || current_id END
+      FROM (SELECT left(store_id::text, 8) AS current_id FROM outbox_gate) AS gate,
+           -- As alternatives of a regular expression. It is null if there has been no detach.
+           (SELECT string_agg(left(store_id::text, 8), '|') AS former_ids FROM outbox_former_store) AS earlier
 $$;
 
 -- Returns the groups that an earlier instance or a rival has used, and that this instance has inspected but not joined.
@@ -103,7 +107,8 @@ BEGIN
         -- The absolute value ends the delay if the clock was set back.
         absence := greatest(clock_timestamp() - updated.rival_seen_at, updated.rival_seen_at - clock_timestamp());
         IF NOT is_rival(updated.rival_rank, updated.rank)
-           OR ranks IS NOT NULL AND absence >= takeover_delay(updated.rival_seen_at - updated.refused_since) THEN
+           -- Absence counts only if the caller has listed the members.
+           OR (ranks IS NOT NULL AND absence >= takeover_delay(updated.rival_seen_at - updated.refused_since)) THEN
             updated.rival_rank := NULL;
             updated.rival_host := NULL;
             updated.rival_seen_at := NULL;
@@ -121,9 +126,9 @@ CREATE OR REPLACE FUNCTION check_group(name text, cluster text, ranks bigint[], 
     RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    here    text := database_instance();
-    stored  inbox_group;
-    updated inbox_group;
+    this_instance text := database_instance();
+    stored        inbox_group;
+    updated       inbox_group;
 BEGIN
     -- Waits for a detach, after which the caller has to ask for its group's name again.
     LOCK TABLE inbox_group IN ROW EXCLUSIVE MODE;
@@ -131,11 +136,13 @@ BEGIN
         RETURN NULL;
     END IF;
 
+    -- Create the group's row if it is new, with an instance that matches none, and lock it.
     INSERT INTO inbox_group (group_id, cluster_id, instance) VALUES (name, cluster, '') ON CONFLICT DO NOTHING;
     SELECT * INTO STRICT stored FROM inbox_group WHERE group_id = name AND cluster_id = cluster FOR NO KEY UPDATE;
     updated := stored;
-    -- The stored rank counts only if this instance took it.
-    updated.rank := least(CASE WHEN updated.instance = here THEN updated.rank END, held);
+
+    -- The rank is the better of the stored one, which counts only if this instance took it, and the caller's.
+    updated.rank := least(CASE WHEN updated.instance = this_instance THEN updated.rank END, held);
     updated := with_refusal(updated, ranks, hosts);
 
     -- Give up the rank or take one. A new rank exceeds all earlier ones, whatever the clocks say.
@@ -149,10 +156,10 @@ BEGIN
 
     -- Mark the group as inspected by this instance.
     IF ranks IS NOT NULL OR updated.rank IS NOT NULL THEN
-        updated.instance := here;
+        updated.instance := this_instance;
     END IF;
 
-    -- A claim gives a rank also in groups that this database has never joined, so a rank alone is not enough.
+    -- Record that this database has joined. A rank alone does not show that, because a claim gives one in every group.
     IF updated.rank IS NOT NULL AND (joining OR held IS NOT NULL) THEN
         updated.joined_objects := database_objects();
     END IF;
@@ -168,14 +175,15 @@ BEGIN
     RETURN updated.rank;
 END $$;
 
--- Returns a group in which this database is refused, with the host of the rival. It returns no row if there is none.
+-- Returns a group in which this database is refused, with the host of the rival, without the slash that Kafka puts
+-- before it. It returns no row if there is none.
 CREATE OR REPLACE FUNCTION refusing_group() RETURNS TABLE (group_id text, host text)
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     SELECT group_id, ltrim(rival_host, '/') FROM inbox_group WHERE refused_since IS NOT NULL ORDER BY 1 LIMIT 1
 $$;
 
--- Records that a `serve` of 0.1.9 runs on this instance. It writes nothing if that is known already.
+-- Records that a `serve` of release 0.1.9 runs on this instance. It writes nothing if that is known already.
 CREATE OR REPLACE FUNCTION mark_served() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     INSERT INTO outbox_served_instance (instance)

@@ -5,15 +5,10 @@
 --
 -- Terms:
 -- - The store id identifies an outbox. A detach makes a copy independent, by giving it a new store id and new groups.
--- - A log is a topic that is kept in PostgreSQL instead of Kafka. Its name is `@` and the destination's (`is_log`).
 -- - A lane is the queue of one topic partition. Its revision changes whenever its relay worker must discard the events
 --   that it has fetched.
 -- - A pending event is queued in `outbox_waiting`, or parked in `outbox_parked`. A parked event that `blocks` keeps the
 --   later events of its key waiting.
--- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
---   groups have finished the old ones.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
 -- - A rule number, such as L6, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
@@ -57,7 +52,8 @@ BEGIN
     UPDATE outbox_parked SET blocks = false WHERE blocks AND position > 0;
     DELETE FROM outbox_release;
 
-    -- Put the parked events on HOLD. One that has failed already keeps its state.
+    -- Put the parked events on HOLD. One that has failed already keeps its state. `head` returns an event's JSON
+    -- without the payload, and `OFFSET 0` makes it run once for each event, not once for each use of `header`.
     INSERT INTO outbox_delivery AS d (position, state, reason, contract_id, destination, tenant_scope, aggregate_id)
     SELECT e.position, 'HOLD', 'inherited from the original database and set aside by `outbox detach`', e.contract_id,
            header ->> 'logicalDestination', coalesce(header ->> 'tenantId', 'system'), header #>> '{aggregate,id}'
@@ -79,6 +75,9 @@ AS $$
 BEGIN
     LOCK TABLE inbox_group IN EXCLUSIVE MODE;
     DELETE FROM inbox_group;
+
+    -- A handover lists the groups that must finish a destination's old topic before the relay sends to the new one.
+    -- Only our own groups are renamed.
     UPDATE outbox_handover
        SET groups = ARRAY(SELECT CASE WHEN name IN (SELECT group_id FROM inbox_subscription) THEN own_group(name)
                                       ELSE name END
@@ -105,7 +104,7 @@ BEGIN
     UPDATE outbox_scheduled SET attempt_at = NULL WHERE attempt_at IS NOT NULL;
     GET DIAGNOSTICS suspended = ROW_COUNT;
 
-    -- Take a new store id, and remember the old one.
+    -- Take a new store id, and remember the old one. The subquery is how RETURNING gets the value from before.
     UPDATE outbox_gate g SET store_id = DEFAULT FROM (SELECT store_id FROM outbox_gate FOR UPDATE) AS before
     RETURNING before.store_id INTO STRICT former;
     INSERT INTO outbox_former_store (store_id) VALUES (former);
@@ -114,8 +113,8 @@ BEGIN
     held := hold_inherited_events();
     PERFORM rename_inherited_groups();
 
-    -- The logs' unread events are the original's to deliver.
-    PERFORM pause_log_readers('{}', 'the outbox was detached');
+    -- A log is a topic that is kept in PostgreSQL instead of Kafka. Its unread events are the original's to deliver.
+    PERFORM pause_log_readers(configured => '{}', cause => 'the outbox was detached');
 
     -- Forget that the original was served, which would mark this database as a copy (R__05_inbox_copies_signs.sql).
     DELETE FROM outbox_served_instance WHERE instance <> database_instance();

@@ -1,5 +1,6 @@
 -- Decides whether this database may be a copy. Such a database sends and consumes nothing until an operator claims or
--- detaches it. This rule holds for every broker, and comes before the ranks of R__05_inbox_copies.sql.
+-- detaches it. A claim declares it the production database, and a detach makes it an independent outbox. This check
+-- works for every broker, and comes before the one through Kafka's consumer groups in R__05_inbox_copies.sql.
 --
 -- `outbox_served_instance` has the instance that was last served, and the addresses at which the database was served.
 -- A copy inherits that row, and then shows one of two signs:
@@ -8,13 +9,14 @@
 -- The second sign depends on the URL, so each process is judged by itself.
 --
 -- Entry points, and their callers:
--- - `enter_service`: a process, before it takes or renews a lease or a rank.
+-- - `enter_service`: a process, before it starts or continues to send or consume. The database then counts as served.
 -- - `copy_sign`: `preflight`.
 -- - `reported_copy` and `is_refused`: the status and reconciliation.
 -- - `claim_outbox`: `countersign outbox claim`.
 --
 -- Terms:
--- - An instance is one database during one run of its server (`database_instance`).
+-- - An instance is one database during one run of its server. `database_instance()` names it as
+--   START_TIME/DATABASE_OID/TABLE_OID, and `database_objects()` returns the part after the first slash.
 -- - An address is a host, a port and a database name. A process has one for each host of its URL, or null if it
 --   declares that a failover changes them.
 -- - A registration (`outbox_registration`) shows that a running process was served by this database, or by the one that
@@ -30,7 +32,7 @@ AS $$
 BEGIN
     RETURN (SELECT CASE WHEN instance = database_instance() OR EXISTS (TABLE outbox_development) THEN NULL
                         WHEN substring(instance FROM '/(.*)') <> database_objects() THEN 'OBJECTS'
-                        WHEN addresses <> '{}' AND NOT addresses && own_addresses THEN 'ADDRESS' END
+                        WHEN addresses <> '{}' AND NOT (addresses && own_addresses) THEN 'ADDRESS' END
               FROM outbox_served_instance);
 END $$;
 
@@ -40,10 +42,12 @@ CREATE OR REPLACE FUNCTION enter_service(own_token bytea, own_addresses text[]) 
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    here       text := database_instance();
-    registered timestamptz := (SELECT seen_at FROM outbox_registration WHERE token = own_token);
-    sign       text := CASE WHEN registered IS NULL THEN copy_sign(own_addresses) END;
+    here         text := database_instance();
+    last_seen_at timestamptz := (SELECT seen_at FROM outbox_registration WHERE token = own_token);
+    -- A registered process is exempt.
+    sign         text := CASE WHEN last_seen_at IS NULL THEN copy_sign(own_addresses) END;
 BEGIN
+    -- This sign depends on the process's own URL, so record the refusal for `reported_copy`.
     IF sign = 'ADDRESS' THEN
         UPDATE outbox_served_instance SET refused_instance = here, refused_address = own_addresses[1]
          WHERE refused_instance IS DISTINCT FROM here;
@@ -52,7 +56,8 @@ BEGIN
         RETURN sign;
     END IF;
 
-    -- Keep the newest addresses, because some platforms use a new one for every deploy.
+    -- Record this instance as served. Keep the newest 100 addresses, because some platforms use a new one for every
+    -- deploy.
     own_addresses := coalesce(own_addresses, '{}');
     IF NOT EXISTS (SELECT FROM outbox_served_instance WHERE instance = here AND addresses @> own_addresses) THEN
         INSERT INTO outbox_served_instance AS s (instance, addresses) VALUES (here, own_addresses)
@@ -63,7 +68,7 @@ BEGIN
     END IF;
 
     -- Renew the registration every hour, and forget the processes that have not done so for a day.
-    IF (registered > clock_timestamp() - interval '1 hour') IS NOT TRUE THEN
+    IF (last_seen_at > clock_timestamp() - interval '1 hour') IS NOT TRUE THEN
         INSERT INTO outbox_registration (token) VALUES (own_token)
             ON CONFLICT (token) DO UPDATE SET seen_at = excluded.seen_at;
         DELETE FROM outbox_registration

@@ -30,7 +30,7 @@ CREATE OR REPLACE FUNCTION remember_decision(
     value_hash bytea, key_hash bytea, event text
 ) RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
-    INSERT INTO inbox_decision
+    INSERT INTO inbox_decision (consumer_id, topic, partition, record_offset, envelope_sha256, key_sha256, event_id)
     SELECT consumer, topic_name, part, at, value_hash, key_hash, event FROM inbox_partition
      WHERE (consumer_id, topic, partition) = (consumer, topic_name, part) AND generation = 0 AND at >= 0
         ON CONFLICT (consumer_id, topic, partition, record_offset) DO UPDATE
@@ -43,15 +43,15 @@ CREATE OR REPLACE FUNCTION skip_record(consumer text, generation bigint, topic_n
     RETURNS bytea LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    held    inbox_hold;
-    deleted bigint;
+    held           inbox_hold;
+    deleted_offset bigint;
 BEGIN
     SELECT * INTO STRICT held FROM inbox_hold
      WHERE (consumer_id, effect_generation, topic, partition, record_offset)
          = (consumer, generation, topic_name, part, at);
 
     -- Each copy gets a decision, in case its offset is fetched again. A twin is no duplicate, and stays.
-    FOR deleted IN
+    FOR deleted_offset IN
         DELETE FROM inbox_hold
          WHERE (consumer_id, effect_generation, topic, partition, scope)
              = (consumer, generation, topic_name, part, held.scope)
@@ -59,7 +59,7 @@ BEGIN
            AND NOT are_twins(twin_hash, held.twin_hash)
         RETURNING record_offset
     LOOP
-        PERFORM remember_decision(consumer, generation, topic_name, part, deleted,
+        PERFORM remember_decision(consumer, generation, topic_name, part, deleted_offset,
                                   held.envelope_sha256, sha256(held.record_key), held.event_id);
     END LOOP;
 

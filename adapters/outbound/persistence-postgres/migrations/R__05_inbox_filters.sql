@@ -44,26 +44,35 @@ CREATE OR REPLACE FUNCTION record_filter(consumer text, topic_name text, cluster
     RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    own inbox_filter;
+    -- A gap of more than two renewal intervals is an interruption.
+    interruption_seconds CONSTANT integer := 30;
+    abandoned_seconds    CONSTANT integer := 60;
+    own                  inbox_filter;
 BEGIN
-    -- The lock serializes the replicas. A gap of over 30 seconds, or two renewal intervals, is an interruption.
+    -- The lock serializes the replicas.
     PERFORM FROM inbox_subscription s WHERE (s.consumer_id, s.topic) = (consumer, topic_name) FOR NO KEY UPDATE;
+
+    -- Renew the caller's filter.
     UPDATE inbox_filter f
        SET last_seen_at = clock_timestamp(), last_seen_tick = DEFAULT,
-           resumed_at = CASE WHEN seconds_from_now(f.last_seen_at) > 30 THEN clock_timestamp() ELSE f.resumed_at END
+           resumed_at = CASE WHEN seconds_from_now(f.last_seen_at) > interruption_seconds THEN clock_timestamp()
+                             ELSE f.resumed_at END
      WHERE (f.consumer_id, f.topic, f.contracts) = (consumer, topic_name, accepted) AND f.until_offsets IS NULL
        AND (f.cluster_id, f.topic_id) IS NOT DISTINCT FROM (cluster, id)
     RETURNING * INTO own;
+
     IF NOT FOUND THEN
+        -- There is none, so open it.
         INSERT INTO inbox_filter (consumer_id, topic, number, cluster_id, topic_id, contracts, from_offsets)
         SELECT consumer, topic_name, coalesce(max(f.number), 0) + 1, cluster, id, accepted, next_offsets
           FROM inbox_filter f WHERE (f.consumer_id, f.topic) = (consumer, topic_name)
             ON CONFLICT DO NOTHING;
-    ELSIF seconds_from_now(coalesce(own.resumed_at, own.first_seen_at)) > 60 THEN
+    ELSIF seconds_from_now(coalesce(own.resumed_at, own.first_seen_at)) > abandoned_seconds THEN
+        -- The caller has renewed without interruption for long enough, so close the abandoned filters.
         UPDATE inbox_filter f SET until_offsets = next_offsets
          WHERE (f.consumer_id, f.topic) = (consumer, topic_name) AND f.until_offsets IS NULL
            AND (f.cluster_id = cluster) IS NOT FALSE AND (f.topic_id = id) IS NOT FALSE
-           AND seconds_from_now(f.last_seen_at) > 60;
+           AND seconds_from_now(f.last_seen_at) > abandoned_seconds;
     END IF;
 END $$;
 

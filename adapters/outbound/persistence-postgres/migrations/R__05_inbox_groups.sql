@@ -13,13 +13,9 @@
 -- - A group is a Kafka consumer group. `group-prefix` is a setting that changes the names of subscriptions' groups.
 -- - The store id identifies an outbox. A detach makes a copy of a database independent by giving it a new one, which
 --   `own_group` then appends to every group name.
--- - A checkpoint (`inbox_partition.next_offset`) is the first offset that a subscription has not finished.
 -- - `inbox_subscription` has a row for each topic of a subscription. `moved_to` is set for those that it has left.
 -- - `inbox_group` says which database last joined a group: `joined_objects` is its `database_objects()`, and
 --   `joined_name` its name in the URL, which is set only for a default group.
--- - A rank orders a database and its copies in a group. All but the first are refused; see R__05_inbox_copies.sql.
--- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
---   groups have finished the old ones.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the OIDs of this database and of one of its tables, which follow the start time in `database_instance()`. A
@@ -42,7 +38,8 @@ AS $$
        AND (s.topic = topic_name
             OR EXISTS (SELECT FROM inbox_group g
                         WHERE g.group_id = s.group_id COLLATE "C" AND g.joined_name IS NOT NULL)
-            OR s.topic IN (SELECT topic FROM previous_topics(consumer, topic_name, '{}', true)))
+            OR s.topic IN (SELECT topic FROM previous_topics(consumer, topic_name, declared => '{}',
+                                                             single_topic => true)))
      ORDER BY s.moved_to IS NOT NULL, s.topic <> topic_name, s.topic
      LIMIT 1
 $$;
@@ -60,10 +57,12 @@ AS $$
 $$;
 
 -- Moves a subscription from the group `former` to `group_name`, and audits that. `group_changed` makes it resume at its
--- checkpoints even if the new group has older commits. The caller holds the subscription's row locks.
+-- checkpoints (the offsets saved in this database) even if the new group has older commits. The caller holds the
+-- subscription's row locks.
 CREATE OR REPLACE FUNCTION move_to_group(consumer text, former text, group_name text) RETURNS void
     LANGUAGE sql SET search_path FROM CURRENT
 AS $$
+    -- A handover lists the groups that must finish a destination's old topic before the relay sends to the new one.
     UPDATE outbox_handover SET groups = array_replace(groups, former, group_name) WHERE former = ANY (groups);
     UPDATE inbox_subscription SET group_id = group_name WHERE (consumer_id, group_id) = (consumer, former);
     UPDATE inbox_partition SET group_id = group_name, group_changed = true, reported_at = clock_timestamp()
@@ -73,9 +72,11 @@ AS $$
     VALUES ('local:' || session_user, 'group_changed', consumer, json_build_object('from', former, 'to', group_name));
 $$;
 
--- Makes `group_name` the stored group of a subscription that is about to join it. Returns false, and
--- changes nothing, if that is no longer its default group. The database must have a rank in the
--- group already, because until then a copy needs the former group to find its original.
+-- Makes `group_name` the stored group of a subscription that is about to join it. Returns false, and changes nothing,
+-- if that is no longer its default group.
+--
+-- `check_group` (R__05_inbox_copies.sql) must have admitted this database to the group already. Until then, a copy of a
+-- database needs the former group, in which it can see its original's members.
 CREATE OR REPLACE FUNCTION enter_default_group(
     consumer text, topic_name text, database_name text, ending text, group_name text
 ) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
@@ -118,8 +119,8 @@ BEGIN
                 WHERE consumer_id = consumer AND group_id <> group_name AND moved_to IS NULL
                   AND is_kafka_group(topic, group_id));
     IF former IS NOT NULL THEN
-        -- Wait until the former group is empty and this database is not refused. A member that is rejoining is briefly
-        -- absent from its group, but has reported in the last ten seconds.
+        -- Wait until the former group is empty and this database is not refused as a copy. A member that is rejoining
+        -- is briefly absent from its group, but has reported in the last ten seconds.
         IF former IS DISTINCT FROM vacated
            OR is_refused()
            OR EXISTS (SELECT FROM inbox_partition
@@ -132,6 +133,7 @@ BEGIN
         UPDATE inbox_subscription SET group_id = group_name WHERE consumer_id = consumer;
     END IF;
 
-    INSERT INTO inbox_group_prefix VALUES (consumer, wanted) ON CONFLICT (consumer_id) DO UPDATE SET prefix = wanted;
+    INSERT INTO inbox_group_prefix (consumer_id, prefix) VALUES (consumer, wanted)
+        ON CONFLICT (consumer_id) DO UPDATE SET prefix = wanted;
     RETURN NULL;
 END $$;

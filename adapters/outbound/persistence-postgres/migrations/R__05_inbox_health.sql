@@ -15,8 +15,6 @@
 --   - Any other record is blocked behind an earlier one with the same key (`scope`).
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - An incident is a problem that does not stall a subscription, such as a dead letter.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Held and retrying records, without payloads and response bodies. `cause` is a held record's `trouble`, or a retrying
@@ -34,8 +32,8 @@ SELECT listed_as_held AS is_held, cause, consumer_id, effect_generation, topic, 
          WHERE is_retrying) AS h;
 
 -- Returns whether an incident is still shown. A dead letter is shown for an hour, and NOTHING_MATCHED until a member
--- ends it. Members repeat the others while they last, so those end soon after their process. `abs` allows for a clock
--- that was set back.
+-- ends it. Members repeat the others while they last, so those end soon after their process: SLOW_KEY after 90 seconds,
+-- and the rest after 15 minutes. `abs` allows for a clock that was set back.
 CREATE OR REPLACE FUNCTION is_current_incident(code text, noted_at timestamptz) RETURNS boolean LANGUAGE sql STABLE
     RETURN code = 'NOTHING_MATCHED'
         OR abs(extract(epoch FROM statement_timestamp() - noted_at))
@@ -65,10 +63,11 @@ CREATE OR REPLACE FUNCTION failed_records()
                    is_held boolean, is_in_backoff boolean, first_failed timestamptz, blames_receiver boolean)
     LANGUAGE sql STABLE
 AS $$
-    SELECT consumer_id, effect_generation > 0, topic, scope, stored_at, is_held, is_scheduled,
-           coalesce(first_failed_at, CASE WHEN is_held THEN stored_at END),
+    SELECT consumer_id, effect_generation > 0 AS is_replayed, topic, scope AS key, stored_at, is_held,
+           is_scheduled AS is_in_backoff,
+           coalesce(first_failed_at, CASE WHEN is_held THEN stored_at END) AS first_failed,
            last_status IS DISTINCT FROM '429'
-           AND (is_scheduled OR (trouble = 'HANDLER_FAILED' AND NOT held_by_operator))
+               AND (is_scheduled OR (trouble = 'HANDLER_FAILED' AND NOT held_by_operator)) AS blames_receiver
       FROM (SELECT * FROM inbox_stored_record WHERE is_held
              UNION ALL
             SELECT * FROM inbox_stored_record WHERE is_retrying) AS held_or_retrying
@@ -88,10 +87,12 @@ AS $$
     WITH failed AS MATERIALIZED (
         SELECT * FROM failed_records() WHERE NOT is_replayed
     ), last_day AS (
+        -- A record starts a burst if the ninth one after it, which makes ten, failed within 15 minutes.
         SELECT *, lead(first_failed, 9) OVER (PARTITION BY consumer_id ORDER BY first_failed)
                   <= first_failed + interval '15 minutes' AS starts_burst
           FROM failed WHERE blames_receiver AND first_failed > statement_timestamp() - interval '24 hours'
     ), with_bursts AS (
+        -- A record is in a burst if one started in the 15 minutes up to its own failure.
         SELECT *, count(*) FILTER (WHERE starts_burst)
                    OVER (PARTITION BY consumer_id ORDER BY first_failed RANGE '15 minutes' PRECEDING) > 0 AS is_in_burst
           FROM last_day
@@ -104,7 +105,7 @@ AS $$
                least(stored_at, first_failed)
           FROM with_bursts WHERE is_in_burst AND NOT is_in_backoff
     )
-    SELECT alerting.*, statement_timestamp() - greatest(first_failed, pause.resumed_at)
+    SELECT alerting.*, statement_timestamp() - greatest(first_failed, pause.resumed_at) AS age
       FROM alerting LEFT JOIN inbox_pause pause USING (consumer_id)
 $$;
 
@@ -119,17 +120,17 @@ AS $$
 DECLARE
     last_applied timestamptz := (SELECT applied_at FROM inbox_consumption WHERE consumer_id = consumer COLLATE "C"
                                   ORDER BY applied_at DESC LIMIT 1);
-    start        timestamptz := least(statement_timestamp(), greatest(last_failed, last_applied))
+    window_start timestamptz := least(statement_timestamp(), greatest(last_failed, last_applied))
                                 - interval '15 minutes';
 BEGIN
     SELECT coalesce(sum((SELECT count(*) FROM inbox_hold h
                           WHERE (h.consumer_id, h.effect_generation, h.topic, h.scope)
                               = (consumer COLLATE "C", 0, k.topic COLLATE "C", k.key)
-                            AND h.stored_at > start)), 0)
+                            AND h.stored_at > window_start)), 0)
       INTO failing FROM unnest(topics, keys) AS k (topic, key) WHERE k.key IS NOT NULL;
 
     SELECT count(*) INTO applied
-      FROM (SELECT FROM inbox_consumption WHERE consumer_id = consumer COLLATE "C" AND applied_at > start
+      FROM (SELECT FROM inbox_consumption WHERE consumer_id = consumer COLLATE "C" AND applied_at > window_start
              ORDER BY applied_at LIMIT 3 * failing + 1) AS counted;
 END $$;
 
@@ -154,8 +155,9 @@ AS $$
        AND p.reported_at > statement_timestamp() - interval '1 minute'
 $$;
 
--- Returns a subscription's current incidents. A change of its contracts outdates NOTHING_MATCHED. WORKER_MISSING is not
--- stored, and has the contracts that lack a worker as its `detail`.
+-- Returns a subscription's current incidents. NOTHING_MATCHED, which says that it accepts none of the records that it
+-- reads, is outdated by a change of its accepted contracts (a new `inbox_filter` row). WORKER_MISSING is not stored,
+-- and has the contracts for which no handler process is running as its `detail`.
 CREATE OR REPLACE FUNCTION current_incidents(consumer text) RETURNS json LANGUAGE plpgsql STABLE
 AS $$
 BEGIN

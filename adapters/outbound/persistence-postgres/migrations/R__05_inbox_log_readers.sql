@@ -33,11 +33,16 @@ BEGIN
     IF is_log(wanted.topic) AND (SELECT authority FROM outbox_gate) <> 'POLLING_V2' THEN
         RETURN 'only the relay can publish to PostgreSQL, and another system publishes this outbox; '
                'run `countersign cutover plan --to polling` first';
-    ELSIF is_log(bound.topic) = is_log(wanted.topic) THEN
+    END IF;
+
+    -- The kind of broker stays the same.
+    IF is_log(bound.topic) = is_log(wanted.topic) THEN
         RETURN NULL;
-    -- From a broker to a log. Revision 1 is the destination's first binding, so any batch counts.
-    ELSIF is_log(wanted.topic) THEN
-        RETURN CASE WHEN has_batches(bound.destination, 1) AND NOT EXISTS (TABLE outbox_development)
+    END IF;
+
+    -- From a broker to a log. Revision 1 is the destination's first binding, so anything that it ever sent counts.
+    IF is_log(wanted.topic) THEN
+        RETURN CASE WHEN has_batches(bound.destination, revision => 1) AND NOT EXISTS (TABLE outbox_development)
                     THEN format('it has sent events to %s, whose consumers cannot follow it to PostgreSQL; '
                                 'use a new destination', bound.topic) END;
     END IF;
@@ -75,7 +80,7 @@ CREATE OR REPLACE FUNCTION leave_log(name text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 BEGIN
-    PERFORM complete_topic_move(r.consumer_id, '@' || name, d.topic, '')
+    PERFORM complete_topic_move(r.consumer_id, old_topic => '@' || name, new_topic => d.topic, group_name => '')
        FROM outbox_log_reader r JOIN outbox_destination d USING (destination)
       WHERE d.destination = name AND NOT is_log(d.topic);
 END $$;
@@ -127,7 +132,8 @@ BEGIN
          WHERE is_log(d.topic)
          UNION SELECT unnest(configured) COLLATE "C" ORDER BY 1
     LOOP
-        details := set_subscription_pause(name, true);
+        details := set_subscription_pause(name, paused => true);
+        -- It was paused already.
         CONTINUE WHEN details IS NULL;
 
         INSERT INTO outbox_audit (operator, act, subject, reason, details)
@@ -146,12 +152,10 @@ AS $$
       FROM outbox_served_instance WHERE substring(instance FROM '/(.*)') <> database_objects()
 $$;
 
--- Takes the events that a subscription's receiver has recently accepted, and finds those that a failover or a restore
--- has lost. Reconciliation then lists them as UNEXPLAINED, as it does with the records of a Kafka topic. Returns how
--- many are new, and audits them. The arrays have one element for each event, and `logged_millis` has Unix milliseconds.
---
--- Retention also deletes events, but only those before `expired_before`, and it leaves the subscription's inbox row.
--- The tests of an application empty a development database.
+-- Takes the events that a subscription's receiver has recently accepted from the log `name`, and finds those that a
+-- failover or a restore has lost. It records each as an UNEXPLAINED discrepancy, which is how operators see a record
+-- that no stored event accounts for. Returns how many are new, and audits them. The arrays have one element for each
+-- event, and `logged_millis` has Unix milliseconds.
 CREATE OR REPLACE FUNCTION record_lost_events(consumer text, name text, ids text[], tenants text[], offsets bigint[],
                                               logged_millis bigint[])
     RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
@@ -160,11 +164,16 @@ DECLARE
     lost bigint;
 BEGIN
     INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset)
+    -- A lost event has no position (0), and is the destination's problem, not one subscription's ('').
     SELECT 0, name, '', 'UNEXPLAINED', e.id, '@' || name, 0, e.record_offset
       FROM unnest(ids, tenants, offsets, logged_millis) AS e (id, tenant, record_offset, millis)
+     -- An application's tests empty a development database on purpose.
      WHERE NOT EXISTS (TABLE outbox_development)
+       -- Retention deletes events too, but only those from before `expired_before`.
        AND e.millis >= (SELECT extract(epoch FROM expired_before) * 1000 FROM outbox_reconciliation)
+       -- The database no longer knows the event.
        AND NOT explains_record(e.id, fingerprint => NULL)
+       -- Its inbox row is gone too, which retention would have left. `OFFSET 0` forces an index lookup for each event.
        AND NOT EXISTS (SELECT FROM inbox_consumption c
                         WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
                             = (consumer COLLATE "C", 0, e.tenant COLLATE "C", e.id COLLATE "C") OFFSET 0)

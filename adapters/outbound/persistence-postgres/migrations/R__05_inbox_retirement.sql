@@ -8,19 +8,12 @@
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key. One
---   with no `trouble` and no `retry_at` is delivered as soon as the earlier ones of its key are finished.
--- - A stored record's `scope` is its key, or `PARTITION/OFFSET` if it has none. The records of a scope are delivered in
---   the order of `came`, a serial number. A record whose offset has lost its meaning gets the offset `-came`, and the
---   `original_` columns say where it was read.
+-- - A successor is the subscription that takes over from a retired one.
+-- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
 -- - `inbox_consumption` has a row for each event that a subscription has applied or skipped, to discard duplicates.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - A log is a topic that is kept in PostgreSQL instead of Kafka. `outbox_log_reader` lists its subscriptions.
--- - An incarnation is one lifetime of a topic, from its creation to its replacement. Kafka's topic id identifies it.
--- - A handover (`outbox_handover`) delays sending to a destination's new topic or partitions until the listed consumer
---   groups have finished the old ones.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- - A log is a topic that is kept in PostgreSQL instead of Kafka, and is named `@DESTINATION`. `outbox_log_reader`
+--   lists its subscriptions.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns whether a process runs a subscription: a member has reported in the last minute. They do so every 2 seconds.
@@ -42,6 +35,7 @@ AS $$
          UNION ALL
         SELECT (SELECT min(consumer_id) FROM inbox_hold WHERE consumer_id > name) FROM storing WHERE name IS NOT NULL
     )
+    -- `OFFSET 0` keeps the subquery apart, so that each count is computed once, and only for an unserved subscription.
     SELECT name, least(waiting, 10000)
       FROM (SELECT name,
                    unread_events(name)
@@ -59,9 +53,10 @@ CREATE OR REPLACE FUNCTION abandoned_events(consumer text, topic_name text, succ
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- Null without a successor in this topic. A missing element stands for the start of the partition.
-    starts bigint[] := (SELECT coalesce(start_offsets, '{}') FROM inbox_subscription
-                         WHERE (consumer_id, topic) = (successor, topic_name));
+    -- The offsets at which the successor began, with partition N at index N + 1. It is null without a successor in this
+    -- topic. A missing element stands for the start of the partition.
+    successor_starts bigint[] := (SELECT coalesce(start_offsets, '{}') FROM inbox_subscription
+                                   WHERE (consumer_id, topic) = (successor, topic_name));
 BEGIN
     IF is_log(topic_name) THEN
         RETURN cardinality(ARRAY(
@@ -70,17 +65,25 @@ BEGIN
                   JOIN outbox_event e USING (position)
                  WHERE (r.consumer_id, '@' || r.destination) = (consumer, topic_name)
                    AND l.record_offset >= r.next_offset AND accepts_now(consumer, topic_name, e.contract_id)
-                   AND (l.record_offset < starts[1] OR NOT accepts_now(successor, topic_name, e.contract_id))
+                   -- The successor began after the event, or does not accept it.
+                   AND (l.record_offset < successor_starts[1] OR NOT accepts_now(successor, topic_name, e.contract_id))
                  ORDER BY l.record_offset LIMIT 10000
             )
+            -- Those of them that the subscription has neither finished nor stored.
             SELECT unnest(unconsumed_events(consumer, ARRAY(TABLE unread)))
             EXCEPT SELECT unnest(stored_events(consumer, ARRAY(TABLE unread)))));
     END IF;
 
+    -- For each Kafka partition, the distance from the checkpoint (`p.next_offset`) to where the abandoned range ends.
     RETURN (
-        SELECT coalesce(sum(greatest(CASE WHEN starts IS NULL THEN greatest(p.end_offset, written.next_offset)
-                                          ELSE starts[p.partition + 1] END - coalesce(p.next_offset, 0), 0)), 0)
+        SELECT coalesce(sum(greatest(
+                   CASE WHEN successor_starts IS NULL THEN greatest(p.end_offset, written.next_offset)
+                        ELSE successor_starts[p.partition + 1] END
+                   - coalesce(p.next_offset, 0),
+                   0)), 0)
           FROM inbox_partition p CROSS JOIN LATERAL (
+                -- The offset after the relay's newest acknowledged batch (`outbox_window`) in the partition's lane,
+                -- which is its queue in the outbox. `numbers` decodes the batch's packed offsets.
                 SELECT max(record_offset) + 1 AS next_offset
                   FROM outbox_destination d JOIN outbox_lane l USING (destination, binding_revision),
                        LATERAL (SELECT offsets FROM outbox_window w WHERE w.lane = l.lane AND w.phase = 'SETTLED'
@@ -99,9 +102,8 @@ AS $$
                       AND filter_accepts(f.contracts, contract))
 $$;
 
--- Returns why a subscription must not start on the topic `wanted`, or null: it has unread events in a topic of another
--- destination. It follows its own destination to a new topic by itself. One that has read both Kafka topics has
--- changed over already.
+-- Returns why a subscription must not start on the topic `wanted`, or null if it may. The reason is always that it has
+-- unread events in a topic of another destination, which is a named target of events.
 CREATE OR REPLACE FUNCTION move_obstacle(consumer text, wanted text) RETURNS text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -110,9 +112,12 @@ AS $$
                   '`countersign subscriptions retire %1$s --abandon-unread`', consumer, s.topic, unread, wanted)
       FROM inbox_subscription s, abandoned_events(consumer, s.topic, successor => NULL) AS unread
      WHERE s.consumer_id = consumer AND s.topic <> wanted AND s.moved_to IS NULL AND unread > 0
+       -- A development database is exempt.
        AND NOT EXISTS (TABLE outbox_development)
+       -- A subscription that has read both Kafka topics has changed over already.
        AND (is_log(s.topic)
             OR NOT EXISTS (SELECT FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, wanted)))
+       -- It follows its own destination to a new topic by itself.
        AND NOT EXISTS (SELECT FROM outbox_topic t JOIN outbox_destination d USING (destination)
                         WHERE d.topic = wanted AND t.topic = s.topic)
      LIMIT 1
@@ -141,8 +146,11 @@ BEGIN
     RETURN discarded;
 END $$;
 
--- Transfers a subscription's stored records to its successor, topic by topic, and returns their number. Their negative
--- offsets cannot collide with the records that the successor reads.
+-- Transfers a subscription's stored records to its successor, topic by topic, and returns their number.
+--
+-- A record's `scope` is its key, or `PARTITION/OFFSET` if it has none. A scope's records are delivered in the order of
+-- `came`, a serial number. Each gets the offset `-came`, which cannot collide with the records that the successor
+-- reads, and its `original_` columns say where it was read.
 CREATE OR REPLACE FUNCTION transfer_to_successor(consumer text, successor text) RETURNS bigint LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -158,7 +166,7 @@ BEGIN
                    WHERE taker.consumer_id = successor LOOP
         UPDATE inbox_hold
            SET consumer_id = successor, record_offset = -came, row_version = row_version + 1,
-               -- Another incarnation may have fewer partitions.
+               -- A topic that was deleted and created again, and so has another id, may have fewer partitions.
                partition = CASE WHEN source.is_same_incarnation THEN partition ELSE 0 END,
                scope = CASE WHEN record_key IS NOT NULL THEN scope
                             WHEN source.is_same_incarnation THEN convert_to(partition || '/' || -came, 'UTF8')
@@ -167,7 +175,7 @@ BEGIN
                original_topic_id = coalesce(original_topic_id, source.topic_id),
                original_partition = coalesce(original_partition, partition),
                original_offset = coalesce(original_offset, record_offset),
-               -- The failures were those of the former receiver.
+               -- Forget the failures, which were those of the former receiver, so that the record is delivered again.
                trouble = NULL, reason = NULL, released = false, attempts = 0, retry_at = NULL, failures = '[]'
          WHERE consumer_id = consumer AND topic = source.topic;
         GET DIAGNOSTICS moved = ROW_COUNT;
@@ -180,7 +188,8 @@ END $$;
 CREATE OR REPLACE FUNCTION delete_subscription(consumer text) RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
-    -- A handover would wait for ever for a group that only this subscription uses.
+    -- A handover lists the consumer groups that must finish a destination's old topic before the relay sends to the new
+    -- one. Remove the groups that only this subscription uses, or it would wait for ever.
     UPDATE outbox_handover
        SET groups = ARRAY(SELECT name FROM unnest(groups) AS name
                            WHERE name NOT IN (SELECT group_id FROM inbox_subscription GROUP BY group_id
@@ -209,6 +218,7 @@ DECLARE
     unread      bigint := (SELECT sum(abandoned_events(consumer, topic, successor)) FROM inbox_subscription
                             WHERE consumer_id = consumer AND moved_to IS NULL);
 BEGIN
+    -- Withdraw the events that were offered to its worker processes, and forget those workers.
     DELETE FROM inbox_request WHERE consumer_id = consumer;
     DELETE FROM inbox_handler WHERE consumer_id = consumer;
 

@@ -16,15 +16,14 @@
 --   `original_` columns say where it was read.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
--- - Twins are two records with the same id and value, but another key or event type. They are not duplicates.
--- - An id rule says where a subscription finds the event id in another producer's record.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Returns whether two records with the same id and value are known to be twins, from their `twin_hash`. That is null
--- unless an id rule gave the id. Its first four bytes stand for the subscription's setting of the type header. Hashes
--- from different settings are not compared, so changing the setting turns no duplicate into a collision.
+-- Returns whether two records with the same id and value are known to be twins: they have another key or event type,
+-- and so are not duplicates. The arguments are their `twin_hash`, which is null unless the subscription is configured
+-- to find the event id in another producer's records.
+--
+-- A hash's first four bytes stand for the subscription's setting of the type header. Hashes from different settings are
+-- not compared, so changing the setting turns no duplicate into a collision.
 CREATE OR REPLACE FUNCTION are_twins(one bytea, other bytea) RETURNS boolean LANGUAGE sql IMMUTABLE
 AS $$
     SELECT (one <> other AND substring(one FOR 4) = substring(other FOR 4)) IS TRUE
@@ -102,7 +101,8 @@ AS $$
            to_jsonb(ARRAY(SELECT jsonb_array_elements(h.failures) - 'excerpt'))
       FROM inbox_hold h
       LEFT JOIN outbox_event e ON e.event_id = h.event_id COLLATE "C"
-     -- The header is within the first 8,192 bytes, so the rest of a large payload is not decompressed.
+     -- The header is within the first 8,192 bytes, so the rest of a large payload is not decompressed. `OFFSET 0`
+     -- keeps the subquery apart, so that the header is parsed once.
      CROSS JOIN LATERAL (SELECT coalesce(record_header(substring(h.record_value FOR 8192)),
                                          head(substring(e.envelope_bytes FOR 8192))::json) OFFSET 0) AS parsed (header)
      WHERE (h.consumer_id, h.effect_generation, h.topic, h.partition, h.record_offset)
@@ -138,8 +138,9 @@ BEGIN
     -- The subscription may have been waiting for the topic's creation.
     DELETE FROM inbox_awaited_topic WHERE (consumer_id, topic) = (consumer, topic_name);
     INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated, checkpointed)
-    SELECT consumer, topic_name, place - 1, group_name, first, false, true
-      FROM unnest(offsets) WITH ORDINALITY AS given (first, place);
+    SELECT consumer, topic_name, ordinal - 1 AS partition, group_name, first_offset,
+           false AS truncated, true AS checkpointed
+      FROM unnest(offsets) WITH ORDINALITY AS given (first_offset, ordinal);
     PERFORM audit_offset_change('subscription_started', consumer,
                                 json_build_object('topic', topic_name, 'topicId', id, 'offsets', offsets));
     RETURN true;

@@ -46,9 +46,9 @@ AS $$
                       AND tenant_scope = CASE tenant WHEN 'system' THEN '' ELSE tenant END)
 $$;
 
--- Offers events that the calling transaction has screened. The arrays have one element for each event. Returns their
--- tokens in that order; null means that the event must be screened again. An event that a partition's former owner has
--- offered keeps its request.
+-- Offers events that the calling transaction has screened. The arrays have one element for each event, and `allowed` is
+-- the handlers' time limit. Returns their tokens in that order; null means that the event must be screened again. An
+-- event that a partition's former owner has offered keeps its request.
 CREATE OR REPLACE FUNCTION offer_requests(
     consumer text, generation bigint, epoch text, allowed interval, tenants text[], events text[], contracts text[],
     hashes bytea[], twins bytea[], all_headers text[], bodies bytea[]
@@ -65,6 +65,7 @@ BEGIN
          WHERE (event_id, tenant_scope, consumer_id, effect_generation) = (events[i], tenants[i], consumer, generation);
 
         IF offered IS NULL AND generation = 0 AND has_receipt(consumer, tenants[i], events[i]) THEN
+            -- The event was applied already. Give it an inbox row, which the next screening finds.
             INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256,
                                            twin_hash)
             VALUES (consumer, 0, tenants[i], events[i], hashes[i], twins[i]) ON CONFLICT DO NOTHING;
@@ -80,7 +81,8 @@ BEGIN
     RETURN tokens;
 END $$;
 
--- Returns why a request has ended, or null if it is still open.
+-- Returns why a request has ended, or null if it is still open. `is_permanent` is null until the worker reports a
+-- failure, and then says whether a retry is pointless.
 CREATE OR REPLACE FUNCTION request_outcome(request inbox_request, moment timestamptz) RETURNS text LANGUAGE sql STABLE
 RETURN CASE WHEN request.is_permanent THEN 'REJECTED'
             WHEN NOT request.is_permanent THEN 'FAILED'
@@ -99,7 +101,8 @@ DECLARE
     is_gone boolean;
     locked  inbox_request;
 BEGIN
-    -- `OFFSET 0` keeps the lookup an index probe for each token. An offer is renewed in its last second.
+    -- Visit the requests that are gone, have failed, or have expired, and the offers that are in their last second.
+    -- `OFFSET 0` keeps the lookup an index probe for each token.
     FOR request, is_gone IN
         SELECT given, stored.token IS NULL FROM unnest(tokens) AS given
           LEFT JOIN LATERAL (SELECT token, is_permanent, is_claimed, expires_at FROM inbox_request
@@ -141,11 +144,15 @@ DECLARE
 BEGIN
     -- If a crash loses a claim, two workers may share a token. Only one of them can delete the row.
     SET LOCAL synchronous_commit = off;
+
+    -- Record that these contracts have a worker, unless that was done for all of them within five seconds. The sorted
+    -- order keeps two workers from deadlocking.
     IF (SELECT count(*) FROM inbox_handler
          WHERE consumer_id = subscription AND contract_id = ANY (contracts)
            AND seen_at BETWEEN moment - interval '5 seconds' AND moment + interval '5 seconds')
        < cardinality(contracts) THEN
-        INSERT INTO inbox_handler SELECT DISTINCT subscription, name, moment FROM unnest(contracts) AS name ORDER BY 2
+        INSERT INTO inbox_handler (consumer_id, contract_id, seen_at)
+        SELECT DISTINCT subscription, name, moment FROM unnest(contracts) AS name ORDER BY 2
             ON CONFLICT (consumer_id, contract_id) DO UPDATE SET seen_at = excluded.seen_at;
     END IF;
 
@@ -167,18 +174,21 @@ BEGIN
 END $$;
 
 -- Must be the first statement of the handler's transaction. It locks nothing, and makes the server end the transaction
--- of a worker that hangs, which frees the application's own row locks.
+-- of a worker that hangs, which frees the application's own row locks. CS022 is our SQLSTATE for a lost request.
 CREATE OR REPLACE FUNCTION start_request(request uuid) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
 DECLARE
     millis bigint := (SELECT ceil(extract(epoch FROM expires_at - clock_timestamp()) * 1000) FROM inbox_request
                        WHERE token = request AND is_claimed);
+    -- An assignment is cheaper than PERFORM.
     unused text;
 BEGIN
     IF millis IS NULL OR millis <= 0 THEN
         RAISE EXCEPTION 'the request has expired or was withdrawn' USING ERRCODE = 'CS022';
     END IF;
+
+    -- `finish_request` checks this setting. The others limit the transaction to the time that the request has left.
     unused := set_config('countersign.request', request::text, true);
     unused := set_config('statement_timeout', millis::text, true);
     unused := set_config('idle_in_transaction_session_timeout', millis::text, true);

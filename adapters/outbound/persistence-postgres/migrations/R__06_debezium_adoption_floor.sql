@@ -13,11 +13,15 @@
 -- - Its queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING, QUARANTINED because it
 --   cannot become an event, or BLOCKED behind such a row of its key.
 --
--- Writers commit out of the order of their numbers, so a row of `outbox_adopted_floor` also tracks
--- which can still appear:
+-- Writers commit out of the order of their numbers, so a row of `outbox_adopted_floor` also tracks which numbers can
+-- still appear:
 -- - `closed`: every transaction that drew a number up to this one has ended.
 -- - `closing`: the next value of `closed`, once the transactions in `writers` have ended.
 -- - `numbering`: the server's start time and the sequence's file. The row is valid only while both are unchanged.
+--
+-- For example, one check finds that 500 is the last number drawn, and that the writers A and B are open. It saves
+-- `closing` = 500 and `writers` = {A, B}. Once a later check finds neither open, `closed` becomes 500, and the floor
+-- can rise to 501 or to the first waiting row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the current floor row, or one with the lowest possible floor after a restart, a restore or a reset of the
@@ -25,15 +29,22 @@ SET LOCAL search_path = countersign, pg_temp;
 CREATE OR REPLACE FUNCTION read_queue_floor(adopted text) RETURNS outbox_adopted_floor LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
-    numbering text := extract(epoch FROM pg_postmaster_start_time()) || ' '
+    current_numbering text := extract(epoch FROM pg_postmaster_start_time()) || ' '
         || pg_relation_filepath('outbox_adopted_row_number_seq');
-    stored    outbox_adopted_floor;
+    stored            outbox_adopted_floor;
 BEGIN
     SELECT * INTO stored FROM outbox_adopted_floor WHERE adoption = adopted ORDER BY revision DESC LIMIT 1;
-    IF (stored.numbering = numbering
+
+    -- Start again if there is no row, it is from another numbering, or the sequence has gone back.
+    IF (stored.numbering = current_numbering
         AND stored.closing <= (SELECT last_value FROM outbox_adopted_row_number_seq)) IS NOT TRUE THEN
-        -- (adoption, revision, numbering, floor, closed, closing, writers)
-        SELECT adopted, coalesce(stored.revision, 0), numbering, -(1::bigint << 62), 0, 0, '{}'::text[] INTO stored;
+        stored.adoption := adopted;
+        stored.revision := coalesce(stored.revision, 0);
+        stored.numbering := current_numbering;
+        stored.floor := -(1::bigint << 62);
+        stored.closed := 0;
+        stored.closing := 0;
+        stored.writers := '{}';
     END IF;
     RETURN stored;
 END $$;
@@ -59,36 +70,44 @@ AS $$ BEGIN RETURN (read_queue_floor(adopted)).floor; END $$;
 CREATE OR REPLACE FUNCTION raise_queue_floor(adopted text) RETURNS bigint LANGUAGE plpgsql
 AS $$
 DECLARE
-    drawn   bigint := (SELECT last_value - (NOT is_called)::integer FROM outbox_adopted_row_number_seq);
-    before  outbox_adopted_floor := read_queue_floor(adopted);
-    after   outbox_adopted_floor;
-    writers text[];
+    -- A smaller step is not worth the lock and the write.
+    min_step     CONSTANT bigint := 256;
+    -- Until its first `nextval`, a sequence's `last_value` is the number that it will return.
+    last_drawn   bigint := (SELECT CASE WHEN is_called THEN last_value ELSE last_value - 1 END
+                              FROM outbox_adopted_row_number_seq);
+    stored       outbox_adopted_floor := read_queue_floor(adopted);
+    updated      outbox_adopted_floor;
+    open_writers text[];
 BEGIN
-    IF before.floor > drawn - 256 OR current_setting('transaction_isolation') <> 'read committed' THEN
-        RETURN before.floor;
+    -- Only READ COMMITTED gives each read a new snapshot.
+    IF stored.floor > last_drawn - min_step OR current_setting('transaction_isolation') <> 'read committed' THEN
+        RETURN stored.floor;
     END IF;
 
     PERFORM lock_adopted_rows();
-    before := read_queue_floor(adopted);
-    after := before;
-    writers := lock_holders('outbox_adopted_row', 'RowExclusiveLock');
+    stored := read_queue_floor(adopted);
+    updated := stored;
+    -- The virtual ids of the other transactions that are writing to the queue.
+    open_writers := lock_holders('outbox_adopted_row', 'RowExclusiveLock');
 
-    -- Once the earlier writers have all ended, `closing` becomes `closed`; with no writers at all, so does `drawn`. A
-    -- prepared transaction gets a new name (-1/…) after a crash, so any such writer counts as an earlier one.
-    IF NOT EXISTS (SELECT FROM unnest(writers) AS open WHERE open = ANY (before.writers) OR open LIKE '-1/%') THEN
-        after.closing := greatest(drawn, before.closing);
-        after.closed := CASE writers WHEN '{}' THEN after.closing ELSE before.closing END;
-        after.writers := writers;
+    -- Once the earlier writers have all ended, `closing` becomes `closed`; with no writers, so does `last_drawn`.
+    -- A prepared transaction gets a new virtual id (-1/…) after a crash, so any such writer counts as an earlier one.
+    IF NOT EXISTS (SELECT FROM unnest(open_writers) AS writer
+                    WHERE writer = ANY (stored.writers) OR writer LIKE '-1/%') THEN
+        updated.closing := greatest(last_drawn, stored.closing);
+        updated.closed := CASE WHEN open_writers = '{}' THEN updated.closing ELSE stored.closing END;
+        updated.writers := open_writers;
     END IF;
 
     -- The floor passes neither a number that may still appear nor a waiting row.
-    after.floor := least(after.closed + 1, (SELECT number FROM outbox_adopted_row
-                                             WHERE adoption = adopted AND state = 'WAITING' AND number >= before.floor
-                                             ORDER BY number LIMIT 1));
-    IF after IS DISTINCT FROM before THEN
-        PERFORM write_queue_floor(after);
+    updated.floor := least(updated.closed + 1,
+                           (SELECT number FROM outbox_adopted_row
+                             WHERE adoption = adopted AND state = 'WAITING' AND number >= stored.floor
+                             ORDER BY number LIMIT 1));
+    IF updated IS DISTINCT FROM stored THEN
+        PERFORM write_queue_floor(updated);
     END IF;
-    RETURN after.floor;
+    RETURN updated.floor;
 END $$;
 
 -- Lowers the floor to `number` if it is above, for a waiting row that has not just drawn its number.

@@ -38,6 +38,8 @@ BEGIN
         RAISE EXCEPTION 'table % is not adopted; use the name that `countersign adopt status` shows', adopted
             USING ERRCODE = 'CS001';
     END IF;
+
+    -- The ids come from the table's view, if the mapping has one, and otherwise from the table.
     RETURN QUERY EXECUTE format($query$
         SELECT id FROM (SELECT %I::text COLLATE "default" FROM %s) AS source (id)
          WHERE NOT EXISTS (SELECT FROM outbox_event WHERE event_id = source.id AND NOT $2)
@@ -75,7 +77,7 @@ END $$;
 
 -- Lists the outbox tables that a former Debezium connector would have read, and that have appeared since the adoption
 -- was planned. Nothing publishes their rows. `lists` has the connector's include and exclude patterns, and the tables
--- that were `known` then.
+-- that were `known` then, as {schemas: {include, exclude}, tables: {include, exclude}, known: [name]}.
 CREATE OR REPLACE FUNCTION unadopted_tables() RETURNS SETOF text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
     SET enable_seqscan = on SET enable_hashjoin = on SET jit = off
@@ -87,7 +89,7 @@ AS $$
                pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace,
                LATERAL (VALUES (n.nspname || '.' || c.relname)) AS t (name)
          WHERE a.state = 'ACTIVE' AND a.source IS NOT NULL AND c.relkind IN ('r', 'p') AND c.relpersistence = 'p'
-           AND n.nspname <> 'countersign' AND NOT lists -> 'known' ? t.name
+           AND n.nspname <> 'countersign' AND NOT ((lists -> 'known') ? t.name)
            AND coalesce(n.nspname ~* (lists #>> '{schemas,include}'),
                         n.nspname !~* (lists #>> '{schemas,exclude}'), true)
            AND coalesce(t.name ~* (lists #>> '{tables,include}'), t.name !~* (lists #>> '{tables,exclude}'), true)
@@ -113,7 +115,7 @@ AS $$
 $$;
 
 -- Lists the adoptions whose trigger works, but not under the role `replica`. ENABLE TRIGGER without ALWAYS has that
--- effect.
+-- effect, and shows as `tgenabled` O, for "origin".
 CREATE OR REPLACE FUNCTION origin_only_adoptions() RETURNS SETOF text
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -122,10 +124,12 @@ AS $$
      WHERE a.state = 'ACTIVE' GROUP BY a.name HAVING bool_and(t.enabled) AND bool_or(tgenabled = 'O') ORDER BY 1
 $$;
 
--- Upgrade the triggers of earlier releases, if this user owns their tables.
+-- Enable the triggers of earlier releases ALWAYS, if this user owns their tables. A table that is read through a view
+-- has no key column to pass.
 DO $$
 BEGIN
-    PERFORM install_capture(a.name, CASE WHEN NOT a.mapping ? 'view' THEN a.mapping #>> '{key,column}' END)
+    PERFORM install_capture(a.name,
+                            key_column => CASE WHEN NOT (a.mapping ? 'view') THEN a.mapping #>> '{key,column}' END)
        FROM outbox_adoption a
       WHERE a.name IN (SELECT origin_only_adoptions())
         AND (SELECT bool_and(pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'USAGE'))

@@ -14,7 +14,7 @@ CREATE OR REPLACE FUNCTION read_relation_message(data bytea, OUT schema text, OU
     LANGUAGE plpgsql STABLE
 AS $$
 DECLARE
-    -- After the kind and the relation's id.
+    -- The next byte to read, counted from 1. It starts after the kind (one byte) and the relation's id (four).
     at     integer := 6;
     length integer;
 BEGIN
@@ -42,12 +42,14 @@ CREATE OR REPLACE FUNCTION read_insert_message(data bytea) RETURNS text[]
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- After the kind, the relation's id, the marker of a new row and the number of columns.
+    -- The next byte to read, counted from 1. It starts after the kind (one byte), the relation's id (four), the marker
+    -- of a new row (one) and the number of columns (two).
     at     integer := 9;
     length integer;
     texts  text[] := '{}';
 BEGIN
     WHILE at <= octet_length(data) LOOP
+        -- `get_byte` counts from 0. A text starts five bytes on, after its tag and its four-byte length.
         IF get_byte(data, at - 1) = ascii('t') THEN
             length := message_integer(data, at + 1, bytes => 4);
             texts := texts || convert_from(substr(data, at + 5, length), 'UTF8');

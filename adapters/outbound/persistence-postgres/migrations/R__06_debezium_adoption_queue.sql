@@ -1,5 +1,7 @@
--- Turns the queued rows of adopted tables into events. A queue is always read from its floor, because writers commit
--- out of the order of `number`. Its statistics are rarely current, so probes select their index with ORDER BY.
+-- Turns the queued rows of adopted tables into events, which the names here call admitting or releasing them.
+--
+-- The queue's statistics are rarely current, so a test for any row is written `(SELECT … ORDER BY … LIMIT 1) IS NULL`
+-- instead of with EXISTS: the order makes the planner use the right index.
 --
 -- Entry points, and their callers:
 -- - `release_adopted_rows`: the relay's job for adopted rows. Start there.
@@ -11,12 +13,12 @@
 --   of `application_core::adopt::Mapping`, and says which column is what.
 -- - An adopted table's queue is its rows in `outbox_adopted_row`, in the order of `number`. A row is WAITING,
 --   QUARANTINED because it cannot become an event, or BLOCKED behind such a row of its key.
--- - The floor is the lowest `number` that a waiting row can have; see R__06_debezium_adoption_floor.sql.
+-- - The floor is the lowest `number` that a waiting row can have. Every read starts there, and not after the last row
+--   that it took, because writers commit out of order; see R__06_debezium_adoption_floor.sql.
 -- - An adoption is HOLDING during its handover, while the former publisher's rows must go first.
 -- - A row is set aside if it is QUARANTINED or BLOCKED. If its `topic` is empty, it blocks its key on every topic.
 -- - Our SQLSTATEs are CS001 (the row is rejected) and CS002 (an operator has frozen appends).
 -- - `|| '{}'` decompresses a large jsonb value once, instead of at each access.
--- - `OFFSET 0` keeps a subquery apart, so that its expressions are computed once per row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Serializes releases and operators' changes to the queue, until the transaction ends.
@@ -61,15 +63,16 @@ CREATE OR REPLACE FUNCTION admit_batch(adopted outbox_adoption, batch integer, O
 AS $$
 DECLARE
     -- Whether any row is set aside. Usually none is, which saves a lookup for each row.
-    blocks boolean := (SELECT topic FROM outbox_adopted_row WHERE adoption = adopted.name AND state <> 'WAITING'
-                        ORDER BY key_hash, topic LIMIT 1) IS NOT NULL;
-    bytes  bigint := 0;
-    events outbox_event[] := '{}';
-    built  outbox_event;
-    route  outbox_route;
-    places tid[] := '{}';
-    queued record;
-    event  record;
+    has_rows_aside boolean := (SELECT topic FROM outbox_adopted_row WHERE adoption = adopted.name AND state <> 'WAITING'
+                                ORDER BY key_hash, topic LIMIT 1) IS NOT NULL;
+    max_bytes      CONSTANT bigint := 4 * 1024 * 1024;
+    batch_bytes    bigint := 0;
+    events         outbox_event[] := '{}';
+    appended_rows  tid[] := '{}';
+    queued         record;
+    event          record;
+    route          outbox_route;
+    built          outbox_event;
 BEGIN
     done := 0;
     -- `nextval` takes a lock that makes changes to the routes (each contract's append rules) wait, so it comes first.
@@ -79,7 +82,8 @@ BEGIN
                    WHERE adoption = adopted.name AND state = 'WAITING'
                      AND number >= (SELECT queue_floor(adopted.name)) ORDER BY number LIMIT batch LOOP
         done := done + 1;
-        CONTINUE WHEN blocks AND set_row_aside(adopted, queued.place, queued.key_hash, queued.columns, NULL);
+        CONTINUE WHEN has_rows_aside
+                  AND set_row_aside(adopted, queued.place, queued.key_hash, queued.columns, problem => NULL);
 
         event := row_event(adopted.mapping, queued.columns || '{}');
         -- Consecutive rows of one contract share a route. Under other isolation levels, `build_event` has to lock it.
@@ -90,16 +94,17 @@ BEGIN
 
         built := build_event_row(event.contract, event.aggregate, event.payload::text, event.id, route);
         events := events || built;
-        places := places || queued.place;
-        bytes := bytes + octet_length(built.envelope_bytes);
-        partial := bytes > 4 << 20;
+        appended_rows := appended_rows || queued.place;
+        batch_bytes := batch_bytes + octet_length(built.envelope_bytes);
+        partial := batch_bytes > max_bytes;
         EXIT WHEN partial;
     END LOOP;
 
     PERFORM store_events(events);
-    DELETE FROM outbox_adopted_row WHERE ctid = ANY (places);
+    DELETE FROM outbox_adopted_row WHERE ctid = ANY (appended_rows);
 EXCEPTION WHEN SQLSTATE 'CS001' OR SQLSTATE 'CS002' OR unique_violation
                OR data_exception OR feature_not_supported OR program_limit_exceeded THEN
+    -- The whole batch is rolled back. The caller continues with `admit_singly`, which finds the row at fault.
     done := 0;
     partial := true;
 END $$;
@@ -117,7 +122,7 @@ BEGIN
     FOR queued IN SELECT ctid AS place, key_hash, columns FROM outbox_adopted_row
                    WHERE adoption = adopted.name AND state = 'WAITING'
                      AND number >= (SELECT queue_floor(adopted.name)) ORDER BY number LIMIT batch LOOP
-        IF NOT set_row_aside(adopted, queued.place, queued.key_hash, queued.columns, NULL) THEN
+        IF NOT set_row_aside(adopted, queued.place, queued.key_hash, queued.columns, problem => NULL) THEN
             BEGIN
                 PERFORM append_row(adopted.mapping, queued.columns || '{}');
                 DELETE FROM outbox_adopted_row WHERE ctid = queued.place;
@@ -138,21 +143,23 @@ BEGIN
 END $$;
 
 -- Appends or quarantines up to `batch` waiting rows of each table, oldest first. Returns their number, or null if no
--- table is adopted. Callers rely on it taking 60 rows (`RELEASE_BATCH`) if there are that many. It takes no more than
--- that singly, because over 64 subtransactions slow down every snapshot.
+-- table is adopted. Callers rely on it taking 60 rows (`RELEASE_BATCH` in the Rust code) if there are that many.
 CREATE OR REPLACE FUNCTION release_adopted_rows(batch integer) RETURNS integer LANGUAGE plpgsql SECURITY DEFINER
     SET search_path FROM CURRENT SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
     SET jit = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    adopted  outbox_adoption;
-    admitted record;
-    lowest   bigint;
-    done     integer;
+    -- Each single row is a subtransaction, and over 64 of them slow down every snapshot.
+    max_single_rows CONSTANT integer := 60;
+    adopted         outbox_adoption;
+    admitted        record;
+    lowest          bigint;
+    done            integer; -- stays null if there is no adoption
 BEGIN
     FOR adopted IN SELECT * FROM outbox_adoption ORDER BY name LOOP
         done := coalesce(done, 0);
         CONTINUE WHEN adopted.state = 'HOLDING' OR EXISTS (SELECT FROM outbox_gate WHERE admission = 'FROZEN');
+
         lowest := raise_queue_floor(adopted.name);
         -- An empty queue needs no lock.
         CONTINUE WHEN (SELECT number FROM outbox_adopted_row
@@ -164,10 +171,12 @@ BEGIN
         SELECT * INTO adopted FROM outbox_adoption WHERE name = adopted.name AND state <> 'HOLDING';
         CONTINUE WHEN NOT FOUND;
         adopted.mapping := adopted.mapping || '{}';
+
+        -- Try the whole batch at once. If it stops early, take further rows one at a time.
         admitted := admit_batch(adopted, batch);
         done := done + admitted.done;
         IF admitted.partial THEN
-            done := done + admit_singly(adopted, greatest(least(batch, 60) - admitted.done, 0));
+            done := done + admit_singly(adopted, greatest(least(batch, max_single_rows) - admitted.done, 0));
         END IF;
     END LOOP;
     RETURN done;
@@ -196,16 +205,18 @@ AS $$
                sum(r.waiting) OVER (PARTITION BY a.name) < b.waiting AS capped
           -- Counting one more row than is routed reveals whether any is left out.
           FROM queued_backlog(most + 1) AS b
+         -- `OFFSET 0` keeps the subquery apart, so that the mapping is decompressed once for each table.
          CROSS JOIN LATERAL (SELECT name, mapping || '{}' AS mapping FROM outbox_adoption
                               WHERE name = b.adoption OFFSET 0) AS a
          CROSS JOIN LATERAL (
+                -- The table's oldest waiting rows, within both limits, counted by topic.
                 SELECT queued_topic(a.mapping, columns) AS topic, min(queued_at) AS oldest, count(*) AS waiting
                   FROM (SELECT queued_at, columns,
                                sum(pg_column_size(columns)) OVER (ORDER BY number ROWS UNBOUNDED PRECEDING)
                                  - pg_column_size(columns) AS bytes_before
                           FROM outbox_adopted_row WHERE adoption = a.name AND state = 'WAITING'
-                           AND number >= (SELECT queue_floor(a.name)) ORDER BY number LIMIT most) AS first
-                 WHERE bytes_before < 4 << 20 GROUP BY 1) AS r
+                           AND number >= (SELECT queue_floor(a.name)) ORDER BY number LIMIT most) AS oldest_rows
+                 WHERE bytes_before < 4 * 1024 * 1024 GROUP BY 1) AS r
     )
     SELECT c.destination, r.oldest, r.waiting, r.capped
       FROM routed r JOIN outbox_contract c ON c.contract_id = r.contract COLLATE "C" AND c.payload_version = 1

@@ -176,6 +176,7 @@ BEGIN
     FOR change IN SELECT lsn, xid, data, chr(get_byte(data, 0)) AS kind
                     FROM pg_logical_slot_peek_binary_changes(slot.slot_name, held.barrier, no_limit,
                              'proto_version', '1', 'publication_names', quote_ident(held.source ->> 'publication')) LOOP
+        -- After its kind, a Begin message has the position of its commit, and the other two have the relation's id.
         IF change.kind = begin_message THEN
             commit_lsn := '0/0'::pg_lsn + message_integer(change.data, at => 2, bytes => 8);
         END IF;
@@ -194,6 +195,7 @@ BEGIN
             CONTINUE;
         END IF;
 
+        -- An Insert message. Skip it if it is another table's, or is published or queued already.
         layout := layouts -> relation::text;
         is_adopted := layout ->> 'adopted';
         CONTINUE WHEN is_adopted IS FALSE;
@@ -202,6 +204,7 @@ BEGIN
         -- `commit_lsn` is where a commit record starts and `published_commit` is where one ends, so this is strict.
         CONTINUE WHEN commit_lsn < published_commit;
 
+        -- In the partly published transaction, `published_at_lsn` counts down the rows that are left to skip.
         IF change.xid::text::bigint = partly_published THEN
             CONTINUE WHEN change.lsn < published_lsn;
             IF change.lsn = published_lsn AND published_at_lsn > 0 THEN
@@ -218,6 +221,7 @@ BEGIN
                     'and apply again; to skip them, insert false', adopted, layout ->> 'name');
         END IF;
 
+        -- Queue the row, as {column: text or null}.
         columns := jsonb_object(ARRAY(SELECT jsonb_array_elements_text(layout -> 'columns')),
                                 read_insert_message(change.data));
 

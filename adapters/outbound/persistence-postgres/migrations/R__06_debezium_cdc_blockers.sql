@@ -28,6 +28,7 @@ CREATE OR REPLACE FUNCTION cdc_catalog_blockers(connector integer, allow_ordered
 AS $$
 BEGIN
     RETURN QUERY
+    -- A route's `wire_format` is null for the default format, key and headers.
     SELECT DISTINCT format('contract %s: CDC publishes only the envelope format with the hashed key, '
                            'and no tombstones or declared headers; keep this outbox on polling', r.contract_id)
       FROM outbox_route r WHERE r.wire_format IS NOT NULL AND r.retired_reason IS NULL
@@ -92,8 +93,8 @@ AS $$
                 ELSE format('connector %s cannot be used again; run `countersign cdc remove`', c.name) END
       FROM outbox_cdc_connector c CROSS JOIN outbox_gate g
      WHERE c.role = 'production'
-       AND (c.gap_cause IS NOT NULL AND c.gap_resolved_at IS NULL
-            OR c.retired_at IS NULL AND (c.epoch <> g.epoch OR c.retiring))
+       AND ((c.gap_cause IS NOT NULL AND c.gap_resolved_at IS NULL)
+            OR (c.retired_at IS NULL AND (c.epoch <> g.epoch OR c.retiring)))
 $$;
 
 -- Lists how a connector's publication and triggers differ from what was created.
@@ -107,10 +108,11 @@ AS $$
             SELECT CASE c.role WHEN 'shadow' THEN '(cdc_destination IS NOT NULL)'
                                ELSE '((dispatch_authority)::text = ''CDC''::text)' END AS row_filter,
                    -- A production connector has its trigger once it is activated, and a shadow once it is prepared.
-                   c.epoch IS NOT NULL OR c.role = 'shadow' AND c.start_lsn IS NOT NULL AS trigger) AS expected
+                   c.epoch IS NOT NULL OR (c.role = 'shadow' AND c.start_lsn IS NOT NULL) AS needs_trigger) AS expected
      CROSS JOIN LATERAL (
             SELECT p.oid IS NOT NULL AS has_publication,
                    p.pubinsert AND NOT (p.pubupdate OR p.pubdelete OR p.pubtruncate) AND p.pubviaroot AS has_options,
+                   -- It lists no schema and no other table, has no column list (`prattrs`), and has the row filter.
                    NOT p.puballtables
                    AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid)
                    AND (SELECT bool_and(prrelid = 'outbox_event'::regclass AND prattrs IS NULL
@@ -126,7 +128,7 @@ AS $$
         (has_publication AND NOT has_only_outbox,
             format('publication %s must contain only countersign.outbox_event, with all columns and its row filter',
                    c.name)),
-        (expected.trigger AND NOT has_trigger,
+        (expected.needs_trigger AND NOT has_trigger,
             format('trigger cdc_%s on countersign.outbox_event is missing or disabled', c.role))
      ) AS checked (is_wrong, problem)
      WHERE c.id = connector AND NOT c.retiring AND is_wrong

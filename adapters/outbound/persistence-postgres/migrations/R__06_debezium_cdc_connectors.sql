@@ -63,6 +63,7 @@ BEGIN
         SELECT epoch, c.allow_unvalidated INTO active FROM outbox_cdc_connector c JOIN outbox_gate USING (epoch)
          WHERE c.id = TG_ARGV[0]::integer;
         IF NOT FOUND THEN
+            -- The connector's epoch has ended, so it does not take this event.
             RETURN new;
         ELSIF NOT (new.vouched OR active.allow_unvalidated) THEN
             PERFORM refuse_unvalidated();
@@ -111,15 +112,16 @@ CREATE OR REPLACE FUNCTION cdc_record_slot(connector integer) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    kind text;
+    prepared_role text;
 BEGIN
-    UPDATE outbox_cdc_connector c SET start_lsn = s.confirmed_flush_lsn, server = cdc_server(),
-           covered_at = clock_timestamp()
+    UPDATE outbox_cdc_connector c
+       SET start_lsn = s.confirmed_flush_lsn, server = cdc_server(), covered_at = clock_timestamp()
       FROM pg_replication_slots s
      WHERE c.id = connector AND c.start_lsn IS NULL AND NOT c.retiring AND s.slot_name = c.name
        AND s.confirmed_flush_lsn IS NOT NULL
-    RETURNING c.role INTO kind;
-    IF kind = 'shadow' THEN
+    RETURNING c.role INTO prepared_role;
+
+    IF prepared_role = 'shadow' THEN
         -- Wait for the transactions that have appended, and block new appends until this one ends.
         PERFORM hold_appends();
         EXECUTE format('CREATE OR REPLACE TRIGGER cdc_shadow BEFORE INSERT ON outbox_event FOR EACH ROW '
@@ -178,6 +180,7 @@ BEGIN
     END IF;
 
     UPDATE outbox_cdc_connector SET epoch = gate.epoch WHERE id = prepared.id;
+    -- An event has a lane, which is one of the relay's queues, only while the relay publishes.
     EXECUTE format('CREATE OR REPLACE TRIGGER cdc_production BEFORE INSERT ON outbox_event FOR EACH ROW '
                    'WHEN (new.lane IS NULL) EXECUTE FUNCTION cdc_stamp(%s)', prepared.id);
 
@@ -200,9 +203,9 @@ CREATE OR REPLACE FUNCTION cdc_begin_retirement(connector integer) RETURNS void
 AS $$
 #variable_conflict use_variable
 DECLARE
-    leaving outbox_cdc_connector;
-    allowed text := current_setting('lock_timeout');
-    name    text;
+    leaving         outbox_cdc_connector;
+    callers_timeout text := current_setting('lock_timeout');
+    trigger_name    text;
 BEGIN
     SELECT * INTO STRICT leaving FROM outbox_cdc_connector c WHERE c.id = connector FOR NO KEY UPDATE;
     IF leaving.epoch = (SELECT epoch FROM outbox_gate) THEN
@@ -210,18 +213,20 @@ BEGIN
             DETAIL = 'it is the publication authority; cut over to polling first';
     END IF;
 
-    FOR name IN SELECT tgname FROM pg_trigger
-                 WHERE tgrelid = 'outbox_event'::regclass AND starts_with(tgname, 'cdc_' || leaving.role) LOOP
+    FOR trigger_name IN
+        SELECT tgname FROM pg_trigger
+         WHERE tgrelid = 'outbox_event'::regclass AND starts_with(tgname, 'cdc_' || leaving.role)
+    LOOP
         -- Wait for the transactions that have appended, and block new appends until this one ends.
         PERFORM hold_appends();
         -- DROP also waits for readers, with appends queued behind it, so after 200 ms the trigger is only disabled. The
         -- next connector's trigger replaces it.
         BEGIN
             PERFORM set_config('lock_timeout', '200ms', true);
-            EXECUTE format('DROP TRIGGER %I ON outbox_event', name);
-            PERFORM set_config('lock_timeout', allowed, true);
+            EXECUTE format('DROP TRIGGER %I ON outbox_event', trigger_name);
+            PERFORM set_config('lock_timeout', callers_timeout, true);
         EXCEPTION WHEN lock_not_available THEN
-            EXECUTE format('ALTER TABLE outbox_event DISABLE TRIGGER %I', name);
+            EXECUTE format('ALTER TABLE outbox_event DISABLE TRIGGER %I', trigger_name);
         END;
     END LOOP;
 
@@ -255,6 +260,7 @@ BEGIN
         DELETE FROM outbox_cdc_pending u WHERE u.connector = connector;
         DELETE FROM outbox_cdc_proof p WHERE p.connector = connector;
     ELSIF retired.gap_cause IS NULL THEN
+        -- Without a gap, all its events were found in their topics. Complete the proofs, for which retention waits.
         UPDATE outbox_cdc_proof p SET proved_at = clock_timestamp()
          WHERE p.connector = connector AND p.proved_at IS NULL;
     END IF;

@@ -25,34 +25,40 @@ CREATE OR REPLACE FUNCTION cdc_confirm(
 AS $$
 #variable_conflict use_variable
 DECLARE
-    route     outbox_cdc_topic;
-    equal     bigint[];
-    different bigint[];
-    confirmed bigint;
+    watched_topic       outbox_cdc_topic;
+    equal_positions     bigint[];
+    different_positions bigint[];
+    confirmed           bigint;
 BEGIN
-    SELECT * INTO STRICT route FROM outbox_cdc_topic t
+    SELECT * INTO STRICT watched_topic FROM outbox_cdc_topic t
      WHERE t.connector = connector AND t.topic = topic FOR NO KEY UPDATE;
+
     -- Compare each record with the event of its id. A shadow's topic has no destination, and accepts any.
-    SELECT array_agg(position) FILTER (WHERE same), array_agg(position) FILTER (WHERE same IS NOT TRUE)
-      INTO equal, different
-      FROM (SELECT e.position, r.key = convert_to(e.partition_key_text, 'UTF8') AND r.hash = e.envelope_sha256
-                               AND coalesce(e.cdc_destination = route.destination, true) AS same
+    SELECT array_agg(position) FILTER (WHERE is_equal), array_agg(position) FILTER (WHERE is_equal IS NOT TRUE)
+      INTO equal_positions, different_positions
+      FROM (SELECT e.position,
+                   r.key = convert_to(e.partition_key_text, 'UTF8')
+                   AND r.hash = e.envelope_sha256
+                   AND coalesce(e.cdc_destination = watched_topic.destination, true) AS is_equal
               FROM unnest(ids, keys, hashes) AS r (id, key, hash)
               JOIN outbox_event e ON e.event_id = r.id COLLATE "C") AS compared;
 
     -- The equal events stop being pending, and get one proof, which is not complete yet.
-    WITH gone AS (
-        DELETE FROM outbox_cdc_pending u WHERE u.connector = connector AND u.position = ANY (equal) RETURNING u.position
+    WITH removed AS (
+        DELETE FROM outbox_cdc_pending u WHERE u.connector = connector AND u.position = ANY (equal_positions)
+        RETURNING u.position
     )
     INSERT INTO outbox_cdc_proof AS p (connector, topic, offsets, events, first_position, last_position,
                                        manifest_sha256, seen_lsn)
     SELECT connector, topic, offsets, count(*), min(position), max(position),
            sha256(string_agg(e.envelope_sha256, '' ORDER BY position)), pg_current_wal_insert_lsn()
-      FROM gone JOIN outbox_event e USING (position) HAVING count(*) > 0
+      FROM removed JOIN outbox_event e USING (position) HAVING count(*) > 0
     RETURNING p.events INTO confirmed;
 
     -- The different ones stay pending.
-    UPDATE outbox_cdc_pending u SET mismatched = true WHERE u.connector = connector AND u.position = ANY (different);
+    UPDATE outbox_cdc_pending u SET mismatched = true
+     WHERE u.connector = connector AND u.position = ANY (different_positions);
+
     UPDATE outbox_cdc_topic t SET offsets = offsets, matched = t.matched + coalesce(confirmed, 0)
      WHERE t.connector = connector AND t.topic = topic;
 END $$;
@@ -75,9 +81,11 @@ BEGIN
 
     UPDATE outbox_cdc_connector c SET covered_lsn = covered, covered_at = clock_timestamp()
      WHERE c.id = connector AND covered > coalesce(c.covered_lsn, '0/0');
+
     -- Complete the proofs that are covered now.
     UPDATE outbox_cdc_proof p SET connect_lsn = connect_lsn, slot_lsn = slot_lsn, proved_at = clock_timestamp()
      WHERE p.connector = connector AND p.proved_at IS NULL AND p.seen_lsn <= covered;
+
     -- Pick a new probe if the last one was confirmed. A probe is a pending event that had committed by `probe_lsn`, so
     -- it must be in its topic once that position is covered.
     SELECT min(u.position) INTO oldest FROM outbox_cdc_pending u WHERE u.connector = connector;
@@ -126,7 +134,8 @@ CREATE OR REPLACE FUNCTION cdc_backfill(
 AS $$
 #variable_conflict use_variable
 DECLARE
-    positions bigint[];
+    positions    bigint[];
+    is_last_call boolean;
 BEGIN
     PERFORM FROM outbox_cdc_connector c WHERE c.id = connector AND c.epoch IS NOT NULL FOR NO KEY UPDATE;
     IF NOT FOUND OR EXISTS (SELECT FROM outbox_cdc_connector c JOIN pg_replication_slots s ON s.slot_name = c.name
@@ -135,6 +144,7 @@ BEGIN
             USING ERRCODE = 'CS001', DETAIL = 'the connector is still streaming; stop it first';
     END IF;
 
+    -- Take the oldest pending events off the connector's list.
     WITH gone AS (
         DELETE FROM outbox_cdc_pending u WHERE u.connector = connector AND u.position = ANY (ARRAY(
             SELECT o.position FROM outbox_cdc_pending o WHERE o.connector = connector ORDER BY o.position LIMIT most))
@@ -151,10 +161,12 @@ BEGIN
             'pass --approval';
     END IF;
 
+    -- Queue them for the relay, and add their keys' later events to a republish, which the last call starts.
+    is_last_call := taken < most;
     resent := resend(positions);
-    PERFORM republish_successors('cdc-backfill-' || connector, positions, taken < most);
-    -- This was the last call.
-    IF taken < most THEN
+    PERFORM republish_successors('cdc-backfill-' || connector, positions, last => is_last_call);
+
+    IF is_last_call THEN
         UPDATE outbox_cdc_connector c SET gap_resolved_at = clock_timestamp()
          WHERE c.id = connector AND c.gap_cause IS NOT NULL AND c.gap_resolved_at IS NULL;
         UPDATE outbox_cdc_proof p SET proved_at = clock_timestamp()

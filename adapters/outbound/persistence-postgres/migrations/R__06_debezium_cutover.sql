@@ -54,35 +54,35 @@ END $$;
 CREATE OR REPLACE FUNCTION guard_gate() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    active    bigint := (SELECT id FROM cutover WHERE state IN ('RUNNING', 'ABORTING'));
-    by_runner boolean := coalesce(current_setting('countersign.cutover', true) = active::text, false);
-    switches  boolean := (new.epoch, new.authority) <> (old.epoch, old.authority);
-    unfreezes boolean := old.admission = 'FROZEN' AND new.admission = 'OPEN';
+    active_cutover  bigint := (SELECT id FROM cutover WHERE state IN ('RUNNING', 'ABORTING'));
+    by_runner       boolean := coalesce(current_setting('countersign.cutover', true) = active_cutover::text, false);
+    switches        boolean := (new.epoch, new.authority) <> (old.epoch, old.authority);
+    unfreezes       boolean := old.admission = 'FROZEN' AND new.admission = 'OPEN';
     -- A destination whose events stay in PostgreSQL, as a log, instead of going to Kafka.
-    logged    text := (SELECT min(destination) FROM outbox_destination
-                        WHERE is_log(topic) AND NOT is_retired(destination));
+    log_destination text := (SELECT min(destination) FROM outbox_destination
+                              WHERE is_log(topic) AND NOT is_retired(destination));
 BEGIN
-    IF active IS NOT NULL AND NOT by_runner THEN
+    IF active_cutover IS NOT NULL AND NOT by_runner THEN
         IF switches THEN
             RAISE EXCEPTION 'cutover % is in progress; finish or abort it before switching the publication authority',
-                active USING ERRCODE = 'CS010';
+                active_cutover USING ERRCODE = 'CS010';
         ELSIF unfreezes AND cutover_runner_alive() THEN
-            RAISE EXCEPTION 'cutover % is running and needs appends frozen; wait for it or stop its process', active
-                USING ERRCODE = 'CS010';
+            RAISE EXCEPTION 'cutover % is running and needs appends frozen; wait for it or stop its process',
+                active_cutover USING ERRCODE = 'CS010';
         END IF;
     END IF;
 
     -- Only a cutover to polling stops the connector first, and proves or backfills its events.
     IF switches AND cdc_is_active()
-       AND NOT (by_runner AND (SELECT kind = 'to-polling' FROM cutover WHERE id = active)) THEN
+       AND NOT (by_runner AND (SELECT kind = 'to-polling' FROM cutover WHERE id = active_cutover)) THEN
         RAISE EXCEPTION 'a managed CDC connector is the publisher; switch with `countersign cutover plan --to polling`'
             USING ERRCODE = 'CS010';
     END IF;
 
     -- Another publisher would take the events of every destination.
-    IF switches AND new.authority <> 'POLLING_V2' AND logged IS NOT NULL THEN
+    IF switches AND new.authority <> 'POLLING_V2' AND log_destination IS NOT NULL THEN
         RAISE EXCEPTION 'only the relay can publish to PostgreSQL, which is the broker of %; '
-                        'move that destination to Kafka first', logged
+                        'move that destination to Kafka first', log_destination
             USING ERRCODE = 'CS010';
     END IF;
 
@@ -101,19 +101,19 @@ CREATE OR REPLACE FUNCTION append_sentinel(cutover bigint, id text) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    contract CONSTANT text := 'countersign.cutover.sentinel';
-    frozen   boolean;
+    contract   CONSTANT text := 'countersign.cutover.sentinel';
+    was_closed boolean;
 BEGIN
     IF EXISTS (SELECT FROM outbox_event WHERE event_id = id) THEN
         RETURN;
     END IF;
     UPDATE outbox_route SET open = true WHERE contract_id = contract AND NOT open;
-    frozen := FOUND;
+    was_closed := FOUND;
     PERFORM append(contract, cutover::text, format('{"cutover":%s}', cutover), event_id => id,
                    tenant_id => (SELECT 'countersign' FROM outbox_route
                                   WHERE contract_id = contract AND tenants = 'required'),
                    schema_sha256 => (SELECT schema_sha256 FROM outbox_route WHERE contract_id = contract));
-    UPDATE outbox_route SET open = false WHERE contract_id = contract AND frozen;
+    UPDATE outbox_route SET open = false WHERE contract_id = contract AND was_closed;
 END $$;
 
 -- Returns a sentinel's delivery state and hash, and whether an event that was appended before it is still pending.

@@ -73,8 +73,8 @@ CREATE OR REPLACE FUNCTION batches_around(of_lane integer, of_phase text, wanted
 AS $$
     SELECT DISTINCT b.window_id
       -- Positions in the same block of 512 share one lookup.
-      FROM (SELECT min(one) AS low, max(one) AS high, array_agg(one ORDER BY one) AS sorted FROM unnest(wanted) AS one
-             GROUP BY one / 512) AS near,
+      FROM (SELECT min(place) AS low, max(place) AS high, array_agg(place ORDER BY place) AS sorted
+              FROM unnest(wanted) AS place GROUP BY place / 512) AS near,
            countersign.batches_between(of_lane, near.low, near.high) AS b
      WHERE b.phase = of_phase
        -- `width_bucket` counts the wanted positions at or below a value, by binary search. The range includes one if
@@ -92,9 +92,9 @@ AS $$
     SELECT max(written_at) FROM (
         SELECT written_at,
                sum(octet_length(positions)) OVER (ORDER BY written_at ROWS UNBOUNDED PRECEDING)
-               - octet_length(positions) AS before
+               - octet_length(positions) AS bytes_before
           FROM outbox_window WHERE written_at > after AND written_at <= until ORDER BY written_at LIMIT 5000) AS page
-     WHERE before < 20000
+     WHERE bytes_before < 20000
 $$;
 
 -- Returns where a scan by time must end to include every batch from before `moment`. That is `moment`, unless the clock

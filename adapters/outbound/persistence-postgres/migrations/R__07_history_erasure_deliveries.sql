@@ -1,5 +1,5 @@
 -- Finds the deliveries that an erasure would cut off, and the requests in flight for which it must wait. It changes
--- nothing.
+-- nothing. An erasure deletes the events of one subject: an entity or a tenant.
 --
 -- Entry points, and their callers:
 -- - `erasure_undelivered`: `countersign erasures apply`.
@@ -24,7 +24,9 @@ DECLARE
     reader record;
     owed   bigint[];
 BEGIN
-    -- A subscription may still be finishing an earlier topic of its destination.
+    -- Visit each pair of a subscription and a destination that it reads. It may still be finishing an earlier topic of
+    -- that destination. `since` is the time from which its inbox is complete: when it subscribed, or else the time
+    -- before which retention has deleted its inbox rows (`inbox_forgotten`).
     FOR reader IN
         SELECT s.consumer_id, d.destination, is_log(d.topic) AS reads_log, array_agg(s.topic) AS topics,
                greatest(min(s.subscribed_at),
@@ -44,25 +46,32 @@ BEGIN
                               AND f.until_offsets IS NULL AND filter_accepts(f.contracts, e.contract_id))));
         CONTINUE WHEN owed = '{}';
 
-        -- It still gets those that are pending, stored or unread. An event that another system has published has no
-        -- offset, so it counts as unread if the inbox would know it.
+        -- It still gets those of them that are in one of four places.
         RETURN QUERY
         SELECT reader.consumer_id COLLATE "default", awaited.position FROM (
+            -- Pending. An event that another system has published (`external`) has no known offset, so it counts as
+            -- unread if the inbox would know it.
             SELECT u.position FROM unresolved_events(owed) AS u JOIN outbox_event e USING (position)
-             WHERE u.pending OR u.external AND e.created_at > reader.since
+             WHERE u.pending OR (u.external AND e.created_at > reader.since)
              UNION
+            -- Stored by the subscription.
             SELECT unnest(stored_events(reader.consumer_id, owed))
              UNION
+            -- Unread in a log.
             SELECT l.position FROM outbox_log l JOIN outbox_log_reader r USING (destination)
              WHERE l.position = ANY (owed) AND r.consumer_id = reader.consumer_id AND l.record_offset >= r.next_offset
              UNION
-            SELECT p.position FROM consumer_progress(reader.destination, reader.consumer_id, owed, false) AS p
+            -- Unread in Kafka: the subscription has not `passed` the record's offset.
+            SELECT p.position
+              FROM consumer_progress(reader.destination, reader.consumer_id, owed, thorough => false) AS p
              WHERE NOT reader.reads_log AND NOT p.passed) AS awaited;
     END LOOP;
 END $$;
 
--- Returns a sentence for the operators about each subscription in `awaited`, which maps names to numbers of events.
+-- The signature of earlier releases.
 DROP FUNCTION IF EXISTS awaited_notes(jsonb);
+
+-- Returns a sentence for the operators about each subscription in `awaited`, which maps names to numbers of events.
 CREATE OR REPLACE FUNCTION awaited_notes(awaited jsonb, is_preview boolean) RETURNS text[] LANGUAGE sql STABLE
 AS $$
     SELECT ARRAY(
@@ -109,6 +118,8 @@ DECLARE
     items    text[] := '{}';
 BEGIN
     SELECT * INTO STRICT job FROM outbox_erasure WHERE erasure_id = id;
+
+    -- Search page by page until one has undelivered events. The cursor starts at the largest bigint, above every event.
     job.next_position := 9223372036854775807;
     WHILE items = '{}' AND job.next_position IS NOT NULL AND clock_timestamp() < deadline LOOP
         page := erasure_page(job);
@@ -116,7 +127,8 @@ BEGIN
         job.next_position := page.next;
     END LOOP;
 
-    -- Other producers' records, and the rows of adopted tables that are not events yet.
+    -- Add the subject's stored records, without those of this outbox's events if some were listed above. Also add its
+    -- rows that are not events yet, which are queued from an application's own (adopted) outbox table.
     items := items || ARRAY(
         SELECT format('the record at offset %s of partition %s (stored by %s)', record_offset, partition, consumer_id)
           FROM erasure_records(job) AS stored
@@ -142,13 +154,15 @@ CREATE OR REPLACE FUNCTION delivering_subscriptions(positions bigint[]) RETURNS 
 AS $$
 BEGIN
     RETURN ARRAY(
+        -- A subscription qualifies if it awaits an event that was sent, and that it has not stored.
         SELECT consumer FROM awaited_events(positions) JOIN unresolved_events(positions) AS u
             ON u.position = event_position AND NOT u.pending
-         GROUP BY consumer HAVING NOT array_agg(u.position) <@ stored_events(consumer, array_agg(u.position)));
+         GROUP BY consumer HAVING NOT (array_agg(u.position) <@ stored_events(consumer, array_agg(u.position))));
 END $$;
 
--- Returns whether a stored record may be in flight: it is due, and the first of its key. An operator can hold one
--- during its request.
+-- Returns whether a stored record may be in flight: it is due, and the first of its key (`scope`) in the order of
+-- arrival (`came`). A record that is held for a failure (`trouble`) is not, unless an operator has `released` it for a
+-- retry, or has held it, which can happen during its request.
 CREATE OR REPLACE FUNCTION may_be_in_flight(h inbox_hold) RETURNS boolean
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$

@@ -13,6 +13,7 @@ mod environment;
 mod formats;
 mod help;
 mod incompatible;
+mod log;
 mod migrate;
 mod nats_profile;
 mod operator;
@@ -35,11 +36,10 @@ use inbound_cli::{
 };
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script, receipts_script};
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
-use tracing_appender::non_blocking::{NonBlocking, WorkerGuard};
-use tracing_subscriber::EnvFilter;
+use tracing_appender::non_blocking::WorkerGuard;
 
 /// A transactional outbox and inbox for PostgreSQL and Kafka
 #[derive(Debug, Parser)]
@@ -101,27 +101,22 @@ impl Cli {
     /// Dropping the guard flushes the log.
     pub fn start_log(&self) -> WorkerGuard {
         // The adapters report their errors themselves, so the drivers' lines would be duplicates.
-        let default = match self.command {
+        let default_filter = match self.command {
             RootCommand::Outbox(Command::Serve) => "info,sqlx=off,async_nats=off",
             // `dev` prints its subscriptions' failures itself.
             RootCommand::Dev(_) => "warn,sqlx=off,async_nats=off,library_consumer=off",
             _ => "warn,sqlx=off,async_nats=off",
         };
 
-        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
-        let (lines, guard) = NonBlocking::new(io::stderr());
-        let log = tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_target(false)
-            .with_ansi(io::stderr().is_terminal())
-            .with_writer(lines);
-
-        if self.options.json {
-            log.json().flatten_event(true).init();
-        } else {
-            log.init();
+        // A server's log is read in another directory, so its commands name the default profile too.
+        let mut target = inbound_cli::remembered_target();
+        if matches!(self.command, RootCommand::Outbox(Command::Serve)) && target.profile.is_none() {
+            let profile = std::path::absolute(config::DEFAULT_FILE).ok();
+            target.profile = profile.map(|path| path.display().to_string());
         }
-        guard
+
+        let format = if self.options.json { log::Format::Json } else { log::Format::Text };
+        log::start(default_filter, format, target)
     }
 }
 

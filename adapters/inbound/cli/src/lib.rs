@@ -37,7 +37,7 @@ pub use migrate::script::MigrationScript;
 pub use migrate::{Migrate, migrate};
 pub use nats::OperationCommand;
 pub use operator::scheduled::Scheduled;
-pub use operator::suggestion::{aimed, remember_target};
+pub use operator::suggestion::{aimed, remember_target, remembered_target};
 pub use operator::{Endpoint, Group, OperatorCommand, Session};
 pub use output::{divert_prose, print_line, print_stderr};
 pub use relay::compatibility::RequiredCompatibility;

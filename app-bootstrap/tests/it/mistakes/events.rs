@@ -90,7 +90,36 @@ async fn serve_names_unused_partitions_and_accepts_spaces_after_a_signing_secret
     receiver::append(&app, "order", 1, 1).await;
     receiver.accepts(1).await;
     relay.logged(&format!("only 1 of the {PARTITIONS} partitions")).await;
-    assert_mentions(&relay.log(), &["run `countersign contracts publish --use-added-partitions`"]);
+    assert_mentions(&relay.log(), &["run `countersign contracts publish --use-added-partitions "]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_from_the_log_of_serve_acts_on_its_deployment_beside_another_profile() {
+    let partitions = async |app: &TestApp| {
+        let query =
+            sqlx::query_scalar::<_, i32>("SELECT partitions FROM countersign.outbox_destination");
+        query.fetch_one(&mut app.connect().await).await.unwrap()
+    };
+
+    // Both deployments use one partition of their topics. The logging one has the default profile.
+    let (logging, other) = (TestApp::migrated().await, TestApp::migrated().await);
+    for app in [&logging, &other] {
+        app.run(&["contracts", "publish", "--offline"]);
+    }
+    other.edit("secret://env/DATABASE_URL", "secret://env/OTHER_URL");
+    let relay = logging.spawn(&["serve"], &[]);
+    relay.logged("--use-added-partitions").await;
+
+    let log = relay.log();
+    let command = log.split('`').find(|part| part.contains("--use-added-partitions")).unwrap();
+    let mut shell = Command::new("bash");
+    shell.args(["-c", &format!(r#"countersign() {{ "$0" "$@"; }}; {command}"#)]);
+    shell.arg(testkit::binary()).current_dir(other.path());
+    let output = shell.envs([("DATABASE_URL", &logging.url), ("OTHER_URL", &other.url)]).output();
+    assert!(output.as_ref().unwrap().status.success(), "{command}: {output:?}");
+
+    assert_eq!(partitions(&logging).await, PARTITIONS);
+    assert_eq!(partitions(&other).await, 1);
 }
 
 /// A receipts-only database has just the client libraries' inbox, and no outbox.

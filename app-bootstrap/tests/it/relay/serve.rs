@@ -115,7 +115,8 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate() {
     let log = relay.log();
     assert_eq!(log.matches("ERROR").count(), 1, "{log}");
     assert!(
-        log.contains("nonsense") && log.contains(&format!("`countersign events show {id}`")),
+        log.contains("nonsense")
+            && log.contains(&format!("`countersign events show {id} --profile ")),
         "{log}"
     );
 

@@ -34,6 +34,11 @@ pub fn remember_target(arguments: &ArgMatches) {
     });
 }
 
+/// The flags that [`remember_target`] found on the command line.
+pub fn remembered_target() -> Target {
+    TARGET.get().cloned().unwrap_or_default()
+}
+
 /// Points a command that starts with `countersign` at this deployment.
 pub fn aimed(command: &str) -> String {
     TARGET.get().map_or_else(|| command.to_owned(), |target| target.command(command))

@@ -435,10 +435,12 @@ pub(crate) fn approvals(approvals: &[Requested], state: &str) -> Vec<String> {
     replaced.chain([format!("approved {latest}{next}")]).collect()
 }
 
-/// Escapes the control characters of another system's text, so that it cannot add lines to a list.
+/// Escapes the control characters of another system's text, so that it can neither add lines to a
+/// list nor reverse the text that follows it.
 pub(crate) fn one_line(text: &str) -> String {
     let escaped = text.chars().map(|character| {
-        if character.is_control() {
+        let sets_direction = matches!(character, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}');
+        if character.is_control() || sets_direction {
             character.escape_debug().to_string()
         } else {
             character.to_string()
@@ -486,6 +488,11 @@ pub(crate) fn prefixed(prefix: &str, value: Option<impl std::fmt::Display>) -> S
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn foreign_text_keeps_its_quotes_but_not_its_line_breaks_or_direction_overrides() {
+        assert_eq!(one_line("the worker's\n\u{202E}주문"), r"the worker's\n\u{202e}주문");
+    }
 
     #[test]
     fn shows_both_reasons_when_an_event_is_paused_and_parked() {

@@ -12,6 +12,7 @@ use crate::store::Tx;
 use application_core::inbox::ports::{
     ApplyError, FailedAttempt, Later, Received, Response, Workers,
 };
+use application_core::store::StoreError;
 use domain_core::inbox::schedule::FailureKind;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::collections::HashMap;
@@ -21,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 /// The limits of the time between two polls, which is a quarter of the time since the last change.
-const SHORTEST_POLL: Duration = Duration::from_millis(2);
+const SHORTEST_POLL: Duration = Duration::from_millis(1);
 const LONGEST_POLL: Duration = Duration::from_millis(100);
 
 type Outcome = Result<Answer, FailedAttempt>;
@@ -32,16 +33,37 @@ pub(super) struct Offers(mpsc::UnboundedSender<Attempt>);
 /// An attempt that has no outcome yet.
 struct Attempt {
     event: Arc<Received>,
-    /// The token of its request, once it has been offered.
-    token: Option<String>,
+    stage: Stage,
     reply: oneshot::Sender<Outcome>,
+}
+
+enum Stage {
+    /// The event has not been offered to the workers.
+    Unoffered,
+    /// The request with this token awaits a worker, or a worker is handling it.
+    Offered(String),
+    /// The request is gone, normally because a worker has applied the event.
+    Gone,
+}
+
+impl Attempt {
+    /// The token of its open request.
+    fn token(&self) -> Option<&str> {
+        match &self.stage {
+            Stage::Offered(token) => Some(token),
+            Stage::Unoffered | Stage::Gone => None,
+        }
+    }
+
+    fn needs_screening(&self) -> bool {
+        self.token().is_none()
+    }
 }
 
 /// What one transaction has done for an attempt.
 enum Progress {
     Unchanged,
-    /// Without a token, the event must be screened again.
-    Offered(Option<String>),
+    Reached(Stage),
     Ended(Outcome),
 }
 
@@ -61,7 +83,7 @@ impl Offers {
 
     pub(super) async fn attempt(&self, event: &Arc<Received>) -> Outcome {
         let (reply, outcome) = oneshot::channel();
-        drop(self.0.send(Attempt { event: Arc::clone(event), token: None, reply }));
+        drop(self.0.send(Attempt { event: Arc::clone(event), stage: Stage::Unoffered, reply }));
         outcome.await.map_err(|_| webhook::shutting_down())?
     }
 }
@@ -82,29 +104,36 @@ impl Task {
 
             // The offer of a cancelled attempt expires, unless its partition's next owner adopts it.
             open.retain(|attempt| !attempt.reply.is_closed());
-            let progress = match self.inbox.store.run(|tx| self.advance(tx, &open)).await {
-                Ok(progress) => progress,
-                Err(error) => {
-                    let failed = || Progress::Ended(Err(webhook::shared(&error).into()));
-                    open.iter().map(|_| failed()).collect()
-                }
-            };
-            if progress.iter().any(|progress| !matches!(progress, Progress::Unchanged)) {
+            let collected = self.collect(&open).await;
+            let mut has_changed = self.settle_all(&mut open, collected);
+            if open.iter().any(Attempt::needs_screening) {
+                let screened = self.inbox.store.run(|tx| self.screen_and_offer(tx, &open)).await;
+                has_changed |= self.settle_all(&mut open, screened);
+            }
+            if has_changed {
                 changed_at = Instant::now();
             }
-            open = open
-                .into_iter()
-                .zip(progress)
-                .filter_map(|(attempt, progress)| self.settle(attempt, progress))
-                .collect();
         }
+    }
+
+    /// Applies each attempt's progress, and returns whether there was any. An error ends them all.
+    fn settle_all(&self, open: &mut Vec<Attempt>, step: Result<Vec<Progress>, StoreError>) -> bool {
+        let progress = step.unwrap_or_else(|error| {
+            let failed = || Progress::Ended(Err(webhook::shared(&error).into()));
+            open.iter().map(|_| failed()).collect()
+        });
+        let has_changed = progress.iter().any(|progress| !matches!(progress, Progress::Unchanged));
+
+        let attempts = std::mem::take(open).into_iter().zip(progress);
+        open.extend(attempts.filter_map(|(attempt, progress)| self.settle(attempt, progress)));
+        has_changed
     }
 
     /// Returns the attempt if it is still open.
     fn settle(&self, attempt: Attempt, progress: Progress) -> Option<Attempt> {
         match progress {
             Progress::Unchanged => Some(attempt),
-            Progress::Offered(token) => Some(Attempt { token, ..attempt }),
+            Progress::Reached(stage) => Some(Attempt { stage, ..attempt }),
             Progress::Ended(outcome) => {
                 if matches!(outcome, Ok(Answer::Applied)) {
                     self.workers.applied(&attempt.event);
@@ -115,22 +144,31 @@ impl Task {
         }
     }
 
-    /// Collects the requests that have ended, screens the events that have no request, and offers
-    /// those that are deliverable. Returns the progress of each attempt.
-    async fn advance(&self, mut tx: Tx, open: &[Attempt]) -> Result<Vec<Progress>, Fault> {
-        let mut progress = Vec::from_iter(open.iter().map(|_| Progress::Unchanged));
-        let mut collected = collect(&mut tx, open).await?;
-        let mut unoffered = Vec::new();
-        for (index, attempt) in open.iter().enumerate() {
-            let ended = |token| collected.remove(token).map(|row| ended(row, &attempt.event));
-            match attempt.token.as_ref().map(ended) {
-                None | Some(Some(Ended::Gone)) => unoffered.push(index),
-                Some(Some(Ended::Failed(failure))) => {
-                    progress[index] = Progress::Ended(Err(failure))
-                }
-                Some(None) => {}
-            }
+    /// Finds the requests that have ended, in one round trip, and returns each attempt's progress.
+    async fn collect(&self, open: &[Attempt]) -> Result<Vec<Progress>, StoreError> {
+        // The tokens are UUIDs from the database, so they need no escaping.
+        let tokens = Vec::from_iter(open.iter().filter_map(Attempt::token)).join(",");
+        let mut ended = HashMap::new();
+        if !tokens.is_empty() {
+            let query = format!(
+                "SELECT request::text, outcome, detail FROM countersign.collect_requests('{{{tokens}}}')"
+            );
+            let rows: Vec<Collected> = self.inbox.store.look_up(&query).await?.all()?;
+            ended.extend(rows.into_iter().map(|row| (row.request.clone(), row)));
         }
+
+        let progress = |attempt: &Attempt| match attempt.token().and_then(|id| ended.remove(id)) {
+            Some(row) => row.into_progress(&attempt.event),
+            None => Progress::Unchanged,
+        };
+        Ok(open.iter().map(progress).collect())
+    }
+
+    /// Screens the events that have no request, and offers those that are deliverable. Returns each
+    /// attempt's progress.
+    async fn screen_and_offer(&self, mut tx: Tx, open: &[Attempt]) -> Result<Vec<Progress>, Fault> {
+        let mut progress = Vec::from_iter(open.iter().map(|_| Progress::Unchanged));
+        let unoffered = Vec::from_iter((0..open.len()).filter(|at| open[*at].needs_screening()));
 
         let item = |index: &usize| Item {
             event: Arc::clone(&open[*index].event),
@@ -149,19 +187,24 @@ impl Task {
         }
 
         let events = Vec::from_iter(deliverable.iter().map(|index| &*open[*index].event));
-        for (index, token) in deliverable.iter().zip(self.offer_and_commit(tx, &events).await?) {
-            progress[*index] = Progress::Offered(token);
+        for (index, token) in deliverable.iter().zip(self.offer(&mut tx, &events).await?) {
+            progress[*index] = Progress::Reached(token.map_or(Stage::Unoffered, Stage::Offered));
+        }
+
+        // An offer that a crash loses is merely made again, so it need not wait for the disk. An
+        // outcome lets the subscription's position advance, so what it has stored must be durable.
+        if deliverable.len() == items.len() {
+            tx.commit_after("SET LOCAL synchronous_commit = off").await?;
+        } else {
+            tx.commit().await?;
         }
         Ok(progress)
     }
 
-    async fn offer_and_commit(
-        &self,
-        tx: Tx,
-        events: &[&Received],
-    ) -> Result<Vec<Option<String>>, Fault> {
+    /// Returns each event's token, or `None` if the event must be screened again.
+    async fn offer(&self, tx: &mut Tx, events: &[&Received]) -> Result<Vec<Option<String>>, Fault> {
         if events.is_empty() {
-            return tx.commit().await.map(|()| Vec::new());
+            return Ok(Vec::new());
         }
 
         let requests = events.iter().map(|event| self.workers.request(event));
@@ -181,15 +224,9 @@ impl Task {
             .bind(Vec::from_iter(events.iter().map(|event| event.record.twin_hash())))
             .bind(headers)
             .bind(bodies);
-        let tokens: Vec<(Option<String>,)> = tx.fetch_and_commit(offer).await?.all()?;
+        let tokens: Vec<(Option<String>,)> = tx.all(offer).await?;
         Ok(tokens.into_iter().map(|(token,)| token).collect())
     }
-}
-
-/// How a request has ended.
-enum Ended {
-    Gone,
-    Failed(FailedAttempt),
 }
 
 /// A row of `collect_requests`.
@@ -201,44 +238,35 @@ struct Collected {
 }
 from_row!(Collected: request, outcome, detail);
 
-/// The requests that have ended, by their tokens.
-async fn collect(tx: &mut Tx, open: &[Attempt]) -> Result<HashMap<String, Collected>, Fault> {
-    let tokens = Vec::from_iter(open.iter().filter_map(|attempt| attempt.token.as_deref()));
-    if tokens.is_empty() {
-        return Ok(HashMap::new());
+impl Collected {
+    fn into_progress(self, event: &Received) -> Progress {
+        let later = |reason: &str| ApplyError::Later(Later(reason.to_owned()));
+        let (cause, kind) = match self.outcome.as_str() {
+            "REJECTED" => {
+                let reason = "the worker's handler rejected the event";
+                (
+                    ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason)),
+                    Some(FailureKind::Rejected),
+                )
+            }
+            "FAILED" => (later("the worker's handler failed"), Some(FailureKind::Transient)),
+            "TIMED_OUT" => (
+                later("the worker did not finish within `timeout`; it may have crashed or hung"),
+                None,
+            ),
+            "NO_WORKER" => {
+                let contract = event.contract_id.as_str();
+                (later(&format!("no running worker has a handler for {contract}")), None)
+            }
+            _ => return Progress::Reached(Stage::Gone),
+        };
+        let response = kind.map(|kind| Response {
+            status: Response::WORKER,
+            kind,
+            excerpt: self.detail.unwrap_or_default(),
+        });
+        Progress::Ended(Err(FailedAttempt { error: cause, response }))
     }
-
-    let collect = "SELECT request::text, outcome, detail FROM countersign.collect_requests($1::text[]::uuid[])";
-    let rows: Vec<Collected> = tx.all(sqlx::query(collect).bind(tokens)).await?;
-    Ok(rows.into_iter().map(|row| (row.request.clone(), row)).collect())
-}
-
-fn ended(row: Collected, event: &Received) -> Ended {
-    let later = |reason: &str| ApplyError::Later(Later(reason.to_owned()));
-    let (cause, kind) = match row.outcome.as_str() {
-        "REJECTED" => {
-            let reason = "the worker's handler rejected the event";
-            (
-                ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason)),
-                Some(FailureKind::Rejected),
-            )
-        }
-        "FAILED" => (later("the worker's handler failed"), Some(FailureKind::Transient)),
-        "TIMED_OUT" => {
-            (later("the worker did not finish within `timeout`; it may have crashed or hung"), None)
-        }
-        "NO_WORKER" => {
-            let contract = event.contract_id.as_str();
-            (later(&format!("no running worker has a handler for {contract}")), None)
-        }
-        _ => return Ended::Gone,
-    };
-    let response = kind.map(|kind| Response {
-        status: Response::WORKER,
-        kind,
-        excerpt: row.detail.unwrap_or_default(),
-    });
-    Ended::Failed(FailedAttempt { error: cause, response })
 }
 
 /// `None` if the event is to be offered.
@@ -246,7 +274,9 @@ fn outcome_of(screening: Screening, attempt: &Attempt) -> Option<Outcome> {
     Some(match screening {
         Screening::Deliverable => return None,
         // The inbox row is that of this attempt's worker.
-        Screening::Answered(Answer::Duplicate) if attempt.token.is_some() => Ok(Answer::Applied),
+        Screening::Answered(Answer::Duplicate) if matches!(attempt.stage, Stage::Gone) => {
+            Ok(Answer::Applied)
+        }
         Screening::Answered(answer) => Ok(answer),
         Screening::Full => Err(ApplyError::Full.into()),
         Screening::Rejected(failure) => Err(ApplyError::Failed(failure).into()),

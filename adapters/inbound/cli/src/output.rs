@@ -8,15 +8,15 @@ use std::fmt::{Display, Write as _};
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-static CLOSED: AtomicBool = AtomicBool::new(false);
-static DIVERTED: AtomicBool = AtomicBool::new(false);
+static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
+static DIVERT_TO_STDERR: AtomicBool = AtomicBool::new(false);
 
 /// Runs a step that reports in prose.
 /// With `json`, its lines go to standard error, so that standard output stays JSON.
 pub async fn divert_prose<T>(json: bool, step: impl Future<Output = T>) -> T {
-    DIVERTED.store(json, Ordering::Relaxed);
+    DIVERT_TO_STDERR.store(json, Ordering::Relaxed);
     let result = step.await;
-    DIVERTED.store(false, Ordering::Relaxed);
+    DIVERT_TO_STDERR.store(false, Ordering::Relaxed);
     result
 }
 
@@ -33,7 +33,7 @@ pub fn print_line(text: impl Display) -> io::Result<()> {
 
 /// Prints users' text to standard output. On a terminal, control characters are escaped.
 pub(crate) fn print_data(text: impl Display) -> io::Result<()> {
-    if DIVERTED.load(Ordering::Relaxed) {
+    if DIVERT_TO_STDERR.load(Ordering::Relaxed) {
         print_stderr(text);
         return Ok(());
     }
@@ -48,7 +48,7 @@ pub(crate) fn print_data(text: impl Display) -> io::Result<()> {
 pub(crate) fn print_unescaped(text: impl Display) -> io::Result<()> {
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-            CLOSED.store(true, Ordering::Relaxed);
+            STDOUT_CLOSED.store(true, Ordering::Relaxed);
             Ok(())
         }
         result => result,
@@ -57,7 +57,7 @@ pub(crate) fn print_unescaped(text: impl Display) -> io::Result<()> {
 
 /// Whether the reader of standard output has gone, so that a command which only prints can stop.
 pub(crate) fn is_closed() -> bool {
-    CLOSED.load(Ordering::Relaxed)
+    STDOUT_CLOSED.load(Ordering::Relaxed)
 }
 
 /// Prints a message to standard error, prefixed with the program's name. Write errors are ignored.
@@ -75,8 +75,9 @@ pub fn print_stderr(text: impl Display) {
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.replace("\r\n", "\n").chars() {
-        let reorders = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if reorders || character.is_control() && !matches!(character, '\n' | '\t') {
+        let is_bidi_control =
+            matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if is_bidi_control || character.is_control() && !matches!(character, '\n' | '\t') {
             let _ = write!(escaped, "\\u{:04x}", u32::from(character));
         } else {
             escaped.push(character);
@@ -91,6 +92,7 @@ mod tests {
 
     #[test]
     fn escapes_terminal_controls_and_keeps_other_text() {
+        // Clear screen, a color, delete, bell, a right-to-left override and a lone carriage return.
         assert_eq!(
             escape("\u{1b}[2J\u{9b}31m\u{7f}\u{7}\u{202e}paid\rvoid"),
             r"\u001b[2J\u009b31m\u007f\u0007\u202epaid\u000dvoid"

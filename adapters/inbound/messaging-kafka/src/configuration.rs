@@ -1,4 +1,5 @@
-//! A subscription's configuration, and the librdkafka settings derived from it.
+//! A subscription's configuration, and the librdkafka settings derived from it. A *subscription*
+//! is a named consumer of one topic, and a *member* is one of its processes in the consumer group.
 //!
 //! Invariant: the timing of offset commits and the handling of out-of-range offsets are not
 //! configurable.
@@ -8,6 +9,9 @@ use library_consumer::ConfigurationError;
 use library_kafka::{Connection, Options, Security, Throttle};
 use rdkafka::config::ClientConfig;
 use std::sync::Arc;
+
+/// The room that a dead letter has for the headers which are added to its record.
+const DEAD_LETTER_HEADER_BYTES: u32 = 4_096;
 
 /// The configuration of a subscription to one topic.
 #[derive(Debug, Clone)]
@@ -40,7 +44,7 @@ pub(crate) struct ClientSettings {
     pub(crate) record_bytes: u32,
     pub(crate) eager: bool,
     pub(crate) dead_letter_security: Option<Security>,
-    /// Whether the topic is a destination of this outbox. `None` if only its records can tell.
+    /// Whether this outbox publishes to the topic. `None` if only its records can tell.
     pub(crate) is_own_destination: Option<bool>,
     /// A Kafka client id that tells this database's members from those of a copy of the database;
     /// see `ownership`.
@@ -139,9 +143,9 @@ impl ClientSettings {
         config
     }
 
+    /// The settings of the client that sends dead letters.
     pub(crate) fn producer(&self, connection: &Connection) -> ClientConfig {
-        // Leaves room for the dead-letter headers.
-        let bytes = self.record_bytes + 4_096;
+        let bytes = self.record_bytes + DEAD_LETTER_HEADER_BYTES;
         let deadline = connection.timeout * 3;
 
         let mut config = library_kafka::client_config(connection);

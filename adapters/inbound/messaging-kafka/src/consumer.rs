@@ -1,4 +1,7 @@
 //! The public consumer: its builder and its entry point.
+//!
+//! It wraps a [`Member`], one process of a subscription, which holds the handlers and the *inbox*:
+//! the database tables that record applied events, so that duplicates are discarded.
 
 use crate::configuration::{ClientSettings, Configuration};
 use crate::member::KafkaMember;
@@ -28,8 +31,8 @@ impl KafkaConsumer {
     pub fn new(configuration: Configuration, member: Member) -> Result<Self, ConfigurationError> {
         configuration.check()?;
         if member.subscription.is_empty() {
-            let nothing = "the consumer has no contracts; subscribe to at least one".to_owned();
-            return Err(ConfigurationError(vec![nothing]));
+            let finding = "the consumer has no contracts; subscribe to at least one".to_owned();
+            return Err(ConfigurationError(vec![finding]));
         }
 
         let settings = ClientSettings::new(&configuration);

@@ -10,7 +10,7 @@ use crate::configuration::ClientSettings;
 use application_core::BrokerError;
 use application_core::inbox::consume::DeadLetters;
 use application_core::inbox::ports::{Consumer, Record};
-use application_core::wire::DERIVED_HEADERS;
+use application_core::wire::{Captured, DERIVED_HEADERS};
 use domain_core::hashing::Sha256Digest;
 use domain_core::inbox::Trouble;
 use library_consumer::session::Session;
@@ -34,8 +34,13 @@ pub(crate) struct DeadLetterTopic {
     topic: String,
     consumer: Consumer,
     is_own_destination: Option<bool>,
-    /// The offset at which each partition's batch last stopped, and since when.
-    failing: Mutex<BTreeMap<i32, (i64, Instant)>>,
+    /// The record at which each partition's batch last stopped.
+    failing: Mutex<BTreeMap<i32, FailingRecord>>,
+}
+
+struct FailingRecord {
+    offset: i64,
+    since: Instant,
 }
 
 impl DeadLetterTopic {
@@ -62,13 +67,74 @@ impl DeadLetterTopic {
         }
     }
 
+    /// The record's dead-letter id. Offsets can repeat after a reset, so the id then includes the
+    /// partition's *incarnation*, which identifies the reset. Other ids stay as in earlier
+    /// releases.
+    fn id(&self, cluster: &str, record: &Record) -> String {
+        match self.session.incarnation(record.partition) {
+            Some(incarnation) => {
+                identity(&format!("{cluster}/{incarnation}"), &self.consumer, record)
+            }
+            None => identity(cluster, &self.consumer, record),
+        }
+    }
+
+    /// The time since the record first failed, if a batch has stopped at it.
+    fn time_failing(&self, record: &Record) -> Option<Duration> {
+        let failing = lock(&self.failing);
+        let failed = failing.get(&record.partition)?;
+        (failed.offset == record.offset).then(|| failed.since.elapsed())
+    }
+
+    /// The dead letter's headers: the record's own, followed by the `added` ones. A record in
+    /// another wire format keeps its `original` headers, so that it reads the same when replayed.
+    fn headers(
+        &self,
+        record: &Record,
+        original: Option<&Captured<'_>>,
+        added: &[(&str, &str)],
+    ) -> OwnedHeaders {
+        let mut headers = OwnedHeaders::new();
+        if let Some(original) = original {
+            let kept = original
+                .headers
+                .iter()
+                .filter_map(|(name, value)| Some((std::str::from_utf8(name).ok()?, *value)))
+                .filter(|(name, _)| !DERIVED_HEADERS.contains(name) && !self.omits(record, name))
+                .filter(|(name, _)| added.iter().all(|(other, _)| other != name));
+            for (key, value) in kept {
+                headers = headers.insert(Header { key, value });
+            }
+        } else {
+            let own = &record.headers;
+            for (key, value) in [
+                (header::ID, own.id.as_deref()),
+                (header::CONTRACT_ID, own.contract_id.as_deref()),
+                (header::PAYLOAD_VERSION, own.payload_version.as_deref()),
+                (header::TRACEPARENT, own.traceparent.as_deref()),
+                (header::TRACESTATE, own.tracestate.as_deref()),
+            ] {
+                if let Some(value) = value {
+                    headers = headers.insert(Header { key, value: Some(value.as_bytes()) });
+                }
+            }
+        }
+
+        for &(key, value) in added {
+            headers = headers.insert(Header { key, value: Some(value.as_bytes()) });
+        }
+        headers
+    }
+
+    /// Whether the header is a credential in a record of this outbox.
     fn omits(&self, record: &Record, header: &str) -> bool {
         let is_ours = self.is_own_destination.unwrap_or(record.headers.contract_id.is_some());
         is_ours && CREDENTIAL_HEADERS.iter().any(|name| name.eq_ignore_ascii_case(header))
     }
 }
 
-/// A dead letter's id: unique per source record and consumer, and stable across resends.
+/// A dead letter's id: unique per source record and consumer, and stable across resends. A replay
+/// that reprocesses events has a new *effect generation*, and so counts as another consumer.
 fn identity(cluster: &str, consumer: &Consumer, record: &Record) -> String {
     let id = &consumer.id;
     let effect_generation = consumer.effect_generation;
@@ -84,8 +150,9 @@ fn identity(cluster: &str, consumer: &Consumer, record: &Record) -> String {
 impl DeadLetters for DeadLetterTopic {
     fn failing(&self, record: &Record) {
         let mut failing = lock(&self.failing);
-        if failing.get(&record.partition).is_none_or(|(offset, _)| *offset != record.offset) {
-            failing.insert(record.partition, (record.offset, Instant::now()));
+        if failing.get(&record.partition).is_none_or(|failed| failed.offset != record.offset) {
+            let failed = FailingRecord { offset: record.offset, since: Instant::now() };
+            failing.insert(record.partition, failed);
         }
     }
 
@@ -95,14 +162,10 @@ impl DeadLetters for DeadLetterTopic {
         failure: &Trouble,
         failing_for: Duration,
     ) -> Result<(), BrokerError> {
-        let failing_since = lock(&self.failing)
-            .get(&record.partition)
-            .copied()
-            .filter(|(offset, _)| *offset == record.offset);
-        let last = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let first =
-            last.saturating_sub(failing_since.map_or(failing_for, |(_, since)| since.elapsed()));
-        let [first, last] = [first, last].map(|time| time.as_millis().to_string());
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let first_failure = now.saturating_sub(self.time_failing(record).unwrap_or(failing_for));
+        let first_failure_ms = first_failure.as_millis().to_string();
+        let last_failure_ms = now.as_millis().to_string();
 
         let explain = |reason: &str| format!("dead-letter topic {}: {reason}", self.topic);
         let cluster = self.session.stamp.identity.cluster_id.as_deref().ok_or_else(|| {
@@ -111,53 +174,19 @@ impl DeadLetters for DeadLetterTopic {
             )
         })?;
 
-        // Offsets can repeat after a reset, so the id then includes the reset.
-        // Other ids stay as in earlier releases.
-        let id = match self.session.incarnation(record.partition) {
-            Some(incarnation) => {
-                identity(&format!("{cluster}/{incarnation}"), &self.consumer, record)
-            }
-            None => identity(cluster, &self.consumer, record),
-        };
-
+        let id = self.id(cluster, record);
         let source = format!("{}/{}/{}", record.topic, record.partition, record.offset);
-        let consumer = self.consumer.id.as_str();
         let failure = failure.to_string();
-        let own = &record.headers;
-        let original = record.captured();
-
-        let known = [
-            (header::ID, own.id.as_deref()),
-            (header::CONTRACT_ID, own.contract_id.as_deref()),
-            (header::PAYLOAD_VERSION, own.payload_version.as_deref()),
-            (header::TRACEPARENT, own.traceparent.as_deref()),
-            (header::TRACESTATE, own.tracestate.as_deref()),
-        ];
-
         let added = [
-            (header::DEAD_LETTER_ID, Some(id.as_str())),
-            (header::DEAD_LETTER_SOURCE, Some(&source)),
-            (header::DEAD_LETTER_CONSUMER, Some(consumer)),
-            (header::DEAD_LETTER_TROUBLE, Some(&failure)),
-            (header::DEAD_LETTER_FIRST_FAILURE, Some(&first)),
-            (header::DEAD_LETTER_LAST_FAILURE, Some(&last)),
+            (header::DEAD_LETTER_ID, id.as_str()),
+            (header::DEAD_LETTER_SOURCE, source.as_str()),
+            (header::DEAD_LETTER_CONSUMER, self.consumer.id.as_str()),
+            (header::DEAD_LETTER_TROUBLE, failure.as_str()),
+            (header::DEAD_LETTER_FIRST_FAILURE, first_failure_ms.as_str()),
+            (header::DEAD_LETTER_LAST_FAILURE, last_failure_ms.as_str()),
         ];
-
-        // A record in another wire format keeps its value and its headers, so it reads the same
-        // when replayed.
-        let kept = original
-            .iter()
-            .flat_map(|original| &original.headers)
-            .filter_map(|(name, value)| Some((std::str::from_utf8(name).ok()?, *value)))
-            .filter(|(name, _)| !DERIVED_HEADERS.contains(name) && !self.omits(record, name))
-            .filter(|(name, _)| added.iter().all(|(other, _)| other != name));
-
-        let known = known.into_iter().filter(|_| original.is_none());
-        let own =
-            known.chain(added).filter_map(|(name, value)| Some((name, Some(value?.as_bytes()))));
-        let headers = kept
-            .chain(own)
-            .fold(OwnedHeaders::new(), |all, (key, value)| all.insert(Header { key, value }));
+        let original = record.captured();
+        let headers = self.headers(record, original.as_ref(), &added);
 
         let letter = || FutureRecord {
             payload: original.as_ref().map_or(Some(&record.value[..]), |original| original.value),
@@ -193,6 +222,7 @@ mod tests {
         let first = identity("c", &consumer("a", 0), &record(7));
         assert_eq!(first, identity("c", &consumer("a", 0), &record(7)));
 
+        // Each case changes one part: the cluster, the consumer, its generation, or the offset.
         for other in [
             identity("d", &consumer("a", 0), &record(7)),
             identity("c", &consumer("b", 0), &record(7)),

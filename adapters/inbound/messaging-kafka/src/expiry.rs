@@ -15,9 +15,9 @@ use std::convert::Infallible;
 use std::sync::Weak;
 use std::time::{Duration, UNIX_EPOCH};
 
-const INTERVAL: Duration = Duration::from_mins(5);
+const CHECK_INTERVAL: Duration = Duration::from_mins(5);
 /// The delay after a failed check, which leaves the last result in place.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Offsets by partition.
 type Offsets = BTreeMap<i32, i64>;
@@ -35,6 +35,7 @@ pub(crate) async fn watch(
     }
 
     loop {
+        // A checkpoint is the offset, saved in the database, at which the subscription resumes.
         let partitions = lock(&session.state).partitions.clone().into_iter();
         let positions: Offsets = partitions
             .filter_map(|(partition, state)| Some((partition, state.checkpoint?)))
@@ -43,7 +44,7 @@ pub(crate) async fn watch(
         let (client, settings) = (client.clone(), settings.clone());
         let check = move || expiring(&*client.upgrade()?, &settings, &positions);
         let Ok(Some(partitions)) = tokio::task::spawn_blocking(check).await else {
-            Sleep.sleep(RETRY).await;
+            Sleep.sleep(RETRY_DELAY).await;
             continue;
         };
 
@@ -56,7 +57,7 @@ pub(crate) async fn watch(
             )
         });
         member.note_incident(code::PAUSE_NEARS_RETENTION, detail.as_deref()).await;
-        Sleep.sleep(INTERVAL).await;
+        Sleep.sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -65,14 +66,17 @@ pub(crate) async fn watch(
 fn expiring(client: &Client, settings: &ClientSettings, positions: &Offsets) -> Option<Vec<i32>> {
     let topic = &*client.context().shared.topic;
     let timeout = settings.connection.timeout;
-    let settings =
+    let topic_settings =
         settings.options.inspect_settings(client.client(), topic, timeout).ok()?.settings;
-    let deletes = settings.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
-    let limit =
-        |name: &str| settings.get(name)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0);
+    let deletes =
+        topic_settings.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+    // A negative limit means that there is none.
+    let retention_limit = |name: &str| {
+        topic_settings.get(name)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0)
+    };
 
     // A partition without a record after the given time is left out.
-    let list = |at: Offset| -> Option<Offsets> {
+    let offsets_at = |at: Offset| -> Option<Offsets> {
         let mut request = TopicPartitionList::new();
         for partition in positions.keys() {
             request.add_partition_offset(topic, *partition, at).ok()?;
@@ -87,12 +91,13 @@ fn expiring(client: &Client, settings: &ClientSettings, positions: &Offsets) -> 
         }
         Some(offsets)
     };
-    let starts = list(Offset::Beginning)?;
 
-    let ends = list(Offset::End)?;
+    let starts = offsets_at(Offset::Beginning)?;
+    let ends = offsets_at(Offset::End)?;
     let now = i64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
-    let young = match limit("retention.ms") {
-        Some(millis) => list(Offset::Offset((now - millis / 2).max(0)))?,
+    // The first record of each partition that is younger than half of `retention.ms`.
+    let first_young = match retention_limit("retention.ms") {
+        Some(millis) => offsets_at(Offset::Offset((now - millis / 2).max(0)))?,
         None => starts.clone(),
     };
 
@@ -100,10 +105,10 @@ fn expiring(client: &Client, settings: &ClientSettings, positions: &Offsets) -> 
     for (partition, next) in positions {
         let start = *starts.get(partition)?;
         let end = *ends.get(partition)?;
-        let is_shortened = start > 0 && limit("retention.bytes").is_some();
-        if next < young.get(partition).unwrap_or(&end)
-            || is_shortened && *next < start.midpoint(end)
-        {
+        let is_shortened = start > 0 && retention_limit("retention.bytes").is_some();
+        let is_old = next < first_young.get(partition).unwrap_or(&end);
+        let is_in_older_half = *next < start.midpoint(end);
+        if is_old || (is_shortened && is_in_older_half) {
             expiring.push(*partition);
         }
     }

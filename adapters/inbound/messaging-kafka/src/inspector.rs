@@ -67,7 +67,8 @@ impl Inspector {
         self.describe().await.map_err(|error| error.to_string())
     }
 
-    /// Like [`Self::identify`]. A topic is `Missing` only if the previous call did not succeed.
+    /// Like [`Self::identify`]. A topic is `Missing` only if the previous call did not succeed,
+    /// because a call after a success skips the extra request that detects it.
     pub(crate) async fn describe(&self) -> Result<(TopicIdentity, i32), SourceError> {
         let shared = Arc::clone(&self.shared);
         let is_connected = self.connected.load(Ordering::Relaxed);
@@ -75,21 +76,20 @@ impl Inspector {
         let request = self.ask(move |client, topic, timeout| {
             let is_missing = !is_connected && is_missing(client, topic, timeout)?;
 
-            let found = identify(
-                client.client(),
-                topic,
-                if is_connected { SHORT_TIMEOUT } else { timeout },
-            )
-            .and_then(|found| client.verify(topic, &[]).map(|_| found))
-            .map_err(|failure| {
-                let reason = failure.to_string();
-                if is_missing {
-                    SourceError::Missing { reason }
-                } else {
-                    SourceError::Unavailable { reason }
-                }
-            })?;
-            if let Some(id) = &found.0.topic_id {
+            // `verify` checks that the answer came from the right cluster.
+            let timeout = if is_connected { SHORT_TIMEOUT } else { timeout };
+            let found = identify(client.client(), topic, timeout)
+                .and_then(|found| client.verify(topic, &[]).map(|_| found))
+                .map_err(|failure| {
+                    let reason = failure.to_string();
+                    if is_missing {
+                        SourceError::Missing { reason }
+                    } else {
+                        SourceError::Unavailable { reason }
+                    }
+                })?;
+            let (identity, _partitions) = &found;
+            if let Some(id) = &identity.topic_id {
                 shared.note_topic_id(client, topic, id);
             }
             Ok(found)
@@ -157,6 +157,7 @@ impl Inspector {
         let is_connected = self.connected.load(Ordering::Relaxed);
         let request = self.ask(move |client, topic, timeout| {
             bounds(client, topic, &partitions, timeout).map_err(|error| {
+                // If the cluster still answers, the client has lost only the partitions' leaders.
                 if is_connected && client.fetch_metadata(Some(topic), SHORT_TIMEOUT).is_ok() {
                     shared.note_leader_failure(client);
                 }
@@ -166,7 +167,8 @@ impl Inspector {
         request.await
     }
 
-    /// Runs a blocking request with the shared client, the topic and the timeout.
+    /// Runs a blocking request with the shared client, the topic and the timeout. If it fails, a
+    /// rejected login or a diagnosed connection problem replaces its less specific error.
     pub(crate) async fn ask<T: Send + 'static>(
         &self,
         request: impl FnOnce(&WatchedConsumer, &str, Duration) -> Result<T, SourceError>
@@ -232,7 +234,11 @@ fn unreadable(topic: &str, error: &impl std::fmt::Display) -> String {
     format!("cannot read the offsets of topic {topic}: {error}")
 }
 
-fn list(topic: &str, partitions: &[i32], offset: Offset) -> KafkaResult<TopicPartitionList> {
+fn partition_list(
+    topic: &str,
+    partitions: &[i32],
+    offset: Offset,
+) -> KafkaResult<TopicPartitionList> {
     let mut list = TopicPartitionList::with_capacity(partitions.len());
     for partition in partitions {
         list.add_partition_offset(topic, *partition, offset)?;
@@ -246,7 +252,11 @@ fn commits(
     partitions: &[i32],
     timeout: Duration,
 ) -> KafkaResult<BTreeMap<i32, Option<Commit>>> {
-    let found = client.fetch_commits(topic, list(topic, partitions, Offset::Invalid)?, timeout)?;
+    let found = client.fetch_commits(
+        topic,
+        partition_list(topic, partitions, Offset::Invalid)?,
+        timeout,
+    )?;
     found
         .elements()
         .iter()
@@ -261,7 +271,8 @@ fn bounds(
     timeout: Duration,
 ) -> KafkaResult<BTreeMap<i32, PartitionOffsets>> {
     // ListOffsets takes the two logical offsets in place of a timestamp.
-    let look_up = |end| client.list_offsets(topic, list(topic, partitions, end)?, timeout);
+    let look_up =
+        |end| client.list_offsets(topic, partition_list(topic, partitions, end)?, timeout);
     let starts = look_up(Offset::Beginning)?;
     let ends = look_up(Offset::End)?;
     let bound = |found: &TopicPartitionListElem<'_>| match found.error().map(|()| found.offset())? {
@@ -281,6 +292,8 @@ fn bounds(
     Ok(offsets)
 }
 
+/// A partition's committed offset, with the *stamp* in its metadata, which identifies the topic
+/// that it was committed for.
 pub(crate) fn commit_of(found: &TopicPartitionListElem<'_>) -> Option<Commit> {
     match found.offset() {
         Offset::Offset(offset) => {

@@ -1,4 +1,4 @@
-//! A member of a consumer group on Kafka.
+//! Adds Kafka's client settings to a [`Member`], which is one process of a subscription.
 
 use crate::configuration::ClientSettings;
 use crate::inspector::Inspector;
@@ -11,7 +11,7 @@ use library_consumer::member::Member;
 pub(crate) struct KafkaMember {
     pub(crate) member: Member,
     pub(crate) settings: ClientSettings,
-    /// Set if the store chooses the group, in place of the member's.
+    /// If set, the database chooses the consumer group, instead of `member.group`.
     pub(crate) default_group: Option<DefaultGroup>,
     /// The previous topics that the application has declared, oldest first.
     pub(crate) moved_from: Vec<String>,

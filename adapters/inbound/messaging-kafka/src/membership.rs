@@ -37,7 +37,9 @@ const OFFSET_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// last ones.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(15);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(200);
+/// The timeout of one request for the committed offsets, and the delay before the next.
+const OFFSET_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const OFFSET_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(crate) type Client = BaseConsumer<Membership>;
 
@@ -45,13 +47,15 @@ pub(crate) type Client = BaseConsumer<Membership>;
 pub(crate) struct Membership {
     pub(crate) shared: Arc<Shared>,
     pub(crate) origin: Origin,
+    /// Detects that the client has lost its cluster, or has reached another (*foreign*) one.
     pub(crate) watch: Arc<ClientWatch>,
     pub(crate) throttle: Arc<Throttle>,
     pub(crate) runtime: Handle,
     pub(crate) client: OnceLock<Weak<Client>>,
     pub(crate) workers: Mutex<BTreeMap<i32, Worker>>,
     pub(crate) prefetcher: Prefetcher<Self>,
-    /// Shows that the polling thread is running.
+    /// The polling thread's heartbeat, which `Liveness::stamp` renews. An *unwatched* call may
+    /// block for any time.
     pub(crate) liveness: Liveness,
     /// Set once that thread has hung. If it continues after all, another member has its partitions.
     pub(crate) abandoned: AtomicBool,
@@ -90,7 +94,8 @@ impl Membership {
         self.abandoned.load(Ordering::Acquire)
     }
 
-    fn begin(&self, partition: i32, first: Offset) {
+    /// Starts the prefetching and the worker of an assigned partition.
+    fn start_partition(&self, partition: i32, first: Offset) {
         let client = self.client.get().and_then(Weak::upgrade);
         let Some(client) = client.filter(|_| !self.is_abandoned()) else {
             // The client is being closed.
@@ -138,6 +143,7 @@ impl Membership {
             self.liveness.unwatched_blocking(|| self.commit(client, mode));
         }
 
+        // Release the partitions last, because only an owned partition's offset is committed.
         for (partition, _) in revoked {
             self.prefetcher.remove(client, partition);
             checkpoints.revoke(partition);
@@ -173,7 +179,9 @@ impl Membership {
         }
     }
 
-    fn first(&self, partition: i32) -> Offset {
+    /// Where a partition without a saved position starts. A replay skips the partitions that are
+    /// not in its range.
+    fn default_offset(&self, partition: i32) -> Offset {
         let Some(replay) = &self.shared.replay else {
             return Offset::Beginning;
         };
@@ -191,15 +199,15 @@ impl Membership {
                 return;
             }
 
-            let asked = client.committed_offsets(partitions.clone(), Duration::from_secs(5));
+            let fetched = client.committed_offsets(partitions.clone(), OFFSET_REQUEST_TIMEOUT);
             self.liveness.stamp();
-            match asked {
+            match fetched {
                 _ if self.watch.is_foreign(client.client()) => {
                     return self.shared.session.end();
                 }
                 Ok(committed) if is_complete(&committed) => break committed,
                 // An authorization error returns immediately, so pause before retrying.
-                _ if Instant::now() < until => std::thread::park_timeout(PAUSE),
+                _ if Instant::now() < until => std::thread::park_timeout(OFFSET_RETRY_DELAY),
                 // The client would use the committed offsets without checking their stamps.
                 _ => return self.shared.session.end(),
             }
@@ -211,7 +219,7 @@ impl Membership {
 
         for (partition, next) in offsets {
             self.shared.session.assign(partition, next);
-            let offset = next.map_or_else(|| self.first(partition), Offset::Offset);
+            let offset = next.map_or_else(|| self.default_offset(partition), Offset::Offset);
             let placed = partitions.set_partition_offset(&self.shared.topic, partition, offset);
             debug_assert!(placed.is_ok(), "the list has the partitions that were asked for");
         }
@@ -288,7 +296,7 @@ impl ClientContext for Membership {
     fn error(&self, error: KafkaError, reason: &str) {
         tracing::debug!(%error, reason, "Kafka client error");
         match error.rdkafka_error_code() {
-            // The partition's feed reports these.
+            // The prefetcher receives these with the partition's records.
             None | Some(Code::AutoOffsetReset | Code::PartitionEOF) => {}
             Some(code) => {
                 // The group rejects this member until its settings or the broker's change.
@@ -314,16 +322,16 @@ impl ConsumerContext for Membership {
         code: RDKafkaRespErr,
         partitions: &mut TopicPartitionList,
     ) {
-        let numbers: Vec<_> =
+        let partition_ids: Vec<_> =
             partitions.elements().iter().map(|element| element.partition()).collect();
         let cooperative = matches!(client.rebalance_protocol(), RebalanceProtocol::Cooperative);
 
         let done = if code == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS {
             self.shared.consume.observer.rebalanced();
-            tracing::info!(partitions = ?numbers, "partitions assigned");
+            tracing::info!(partitions = ?partition_ids, "partitions assigned");
             self.seek(client, partitions);
             for element in partitions.elements() {
-                self.begin(element.partition(), element.offset());
+                self.start_partition(element.partition(), element.offset());
             }
 
             if cooperative {
@@ -333,9 +341,9 @@ impl ConsumerContext for Membership {
             }
         } else {
             let lost = client.assignment_lost();
-            tracing::info!(partitions = ?numbers, lost, "partitions revoked");
+            tracing::info!(partitions = ?partition_ids, lost, "partitions revoked");
             if cooperative {
-                self.end(client, Some(&numbers), lost);
+                self.end(client, Some(&partition_ids), lost);
                 client.incremental_unassign(partitions)
             } else {
                 self.end(client, None, lost);
@@ -344,9 +352,10 @@ impl ConsumerContext for Membership {
         };
 
         if let Err(error) = done {
+            let refused = true;
             self.shared.status.client_error(
                 format!("cannot apply the consumer group's partition assignment: {error}"),
-                true,
+                refused,
             );
         }
     }

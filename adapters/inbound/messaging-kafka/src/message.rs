@@ -1,4 +1,7 @@
 //! Copies a Kafka message into the inbox's record.
+//!
+//! An *envelope* is the JSON document in which the relay sends an event. A message in any other
+//! format is copied with all of its headers, and is decoded later.
 
 use application_core::inbox::ports::{Headers, Record};
 use application_core::wire::{Captured, ORIGIN_HEADER, metadata};
@@ -46,7 +49,8 @@ pub(crate) fn copy(message: MessageRef<'_>, origin: &Origin) -> Copied {
         timestamp: message.timestamp(),
     };
 
-    // The relay's envelopes need no further inspection.
+    // The relay's envelopes need no further inspection. Their headers name a contract, and have
+    // no sequence.
     let is_envelope =
         names_contract(&record.headers) && message.last_header(metadata::SEQUENCE.header).is_none();
     if is_envelope && !origin.forwards_headers && !Captured::is_packed(&record.value) {

@@ -30,7 +30,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 /// The timeout of one poll, and therefore the interval of offset commits.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long the polling thread may go without finishing a call. The waits for handlers and for a
 /// synchronous commit do not count, and every other call has a timeout of at most 15 seconds.
 const HANG_LIMIT: Duration = Duration::from_secs(60);
@@ -72,15 +72,18 @@ pub(crate) async fn run(
         abandoned: AtomicBool::new(false),
     };
     let client = connection.create(&config, membership, Client::client).map_err(client_error)?;
-    let known = client.context().client.set(Arc::downgrade(&client));
-    debug_assert!(known.is_ok(), "it is set once");
+    // The rebalance callback needs a handle to the client that owns its context.
+    let linked = client.context().client.set(Arc::downgrade(&client));
+    debug_assert!(linked.is_ok(), "it is set once");
     let security = connection.security.clone();
 
-    let stopping = StopOnDrop::default();
-    let flag = stopping.flag();
-    let (ending, ended) = oneshot::channel();
-    let mut ended = pin!(thread_end(ended, &watchdog, Arc::clone(client.context())));
-    let (closing, closed) = oneshot::channel::<()>();
+    // The polling thread reports twice: its result when it stops polling, and then that it has
+    // closed the client.
+    let stop_guard = StopOnDrop::default();
+    let stop_flag = stop_guard.flag();
+    let (result_sender, result_receiver) = oneshot::channel();
+    let mut ended = pin!(thread_end(result_receiver, &watchdog, Arc::clone(client.context())));
+    let (closed_sender, closed) = oneshot::channel::<()>();
     let outdated = watch.outdated(Arc::downgrade(&client), Client::client, &member.topic);
     let expiry = expiry::watch(member, settings, Arc::downgrade(&client), session);
 
@@ -92,11 +95,13 @@ pub(crate) async fn run(
         .spawn(move || {
             let _span = tracing::info_span!("consumer", subscription).entered();
             // This thread owns the client, because closing it blocks.
-            let end = prefetching(&client, || keep_membership(&client, &security, &status, &flag));
+            let end = with_prefetcher(&client, || {
+                keep_membership(&client, &security, &status, &stop_flag)
+            });
             // The receiver is gone if the consumer's future was dropped.
-            let _ = ending.send(end);
+            let _ = result_sender.send(end);
             close(client);
-            drop(closing);
+            drop(closed_sender);
         })
         .map_err(|error| ConsumerError::Client(error.to_string()))?;
 
@@ -113,7 +118,7 @@ pub(crate) async fn run(
     }
 
     // Stop the thread, which first lets the partitions finish their batches.
-    drop(stopping);
+    drop(stop_guard);
     let end = ended.await;
 
     // A client that cannot leave its group closes in the background.
@@ -123,6 +128,7 @@ pub(crate) async fn run(
     end.map_err(ConsumerError::Client)
 }
 
+/// The consumer's settings, with fetch sizes that fit `share`, this member's part of the memory.
 fn client_config(member: &Member, settings: &ClientSettings, share: &Share) -> ClientConfig {
     let mut config = settings.consumer(&member.group);
     if let Some(client_id) = &settings.client_id {
@@ -146,7 +152,8 @@ fn client_config(member: &Member, settings: &ClientSettings, share: &Share) -> C
     config.set("queued.max.messages.kbytes", (2 * share.fetch_bytes() / 1_024).to_string());
     // A resumed partition waits for the fetch in progress, and batches empty a buffer sooner
     // than single deliveries.
-    config.set("fetch.wait.max.ms", if member.by_key.is_some() { "250" } else { "100" });
+    let delivers_singly = member.by_key.is_some();
+    config.set("fetch.wait.max.ms", if delivers_singly { "250" } else { "100" });
     config
 }
 
@@ -170,7 +177,10 @@ async fn thread_end(
 
 /// Runs the prefetcher on a second thread meanwhile, because a rebalance can block this one for
 /// many seconds.
-fn prefetching(client: &Client, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+fn with_prefetcher(
+    client: &Client,
+    work: impl FnOnce() -> Result<(), String>,
+) -> Result<(), String> {
     let Membership { shared, runtime, prefetcher, .. } = &**client.context();
     let span = tracing::Span::current();
     std::thread::scope(|scope| {
@@ -199,7 +209,7 @@ fn keep_membership(
 
     while end.is_ok() && !stop.load(Ordering::Acquire) {
         membership.liveness.stamp();
-        match client.poll(POLL) {
+        match client.poll(POLL_TIMEOUT) {
             None => {}
             // Most errors are transient, and the client's context receives all of them.
             Some(Err(_)) => {
@@ -224,7 +234,9 @@ fn keep_membership(
         }
     }
 
-    membership.end(client, None, false);
+    // Stop all partitions. They are still assigned, so their offsets are committed.
+    let lost = false;
+    membership.end(client, None, lost);
     debug_assert!(lock(&membership.workers).is_empty());
     end
 }

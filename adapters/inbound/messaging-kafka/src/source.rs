@@ -1,5 +1,6 @@
-//! Kafka as a member's source. A client that fetches no records answers the questions about the
-//! topic (`inspector`), and one that joins the group reads it (`poll_loop`).
+//! Implements [`TopicSource`] for Kafka, from which a *member* (one process of a subscription) gets
+//! its records. A client that fetches no records looks up the topic's identity, offsets and
+//! retention (`inspector`), and one that joins the group reads it (`poll_loop`).
 
 use crate::configuration::ClientSettings;
 use crate::dead_letters::DeadLetterTopic;
@@ -103,12 +104,12 @@ fn retention(
     client: &WatchedConsumer,
     topics: &[String],
     options: &Options,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Option<Duration>, SourceError> {
     let mut longest = Duration::ZERO;
     for name in topics {
         let topic = options
-            .inspect_settings(client.client(), name, within)
+            .inspect_settings(client.client(), name, timeout)
             .map_err(SourceError::unavailable)?;
 
         // Without `delete`, `retention.ms` does not apply.
@@ -123,6 +124,7 @@ fn retention(
                  declare its value in the configuration"
             ))
         })?;
+        // A negative value means that there is no limit.
         let Ok(millis) = u64::try_from(millis) else {
             return Ok(None);
         };

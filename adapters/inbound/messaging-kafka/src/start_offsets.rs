@@ -1,5 +1,8 @@
 //! Looks up and commits the offsets at which a new subscription starts.
 //!
+//! `start` is the subscription's setting for that. Its own commits carry a *stamp* in their
+//! metadata, which tells them from those of other clients.
+//!
 //! Invariant: `start` is not resolved again for a group whose commits show that it has started.
 
 use crate::configuration::ClientSettings;
@@ -57,17 +60,21 @@ impl StartOffsets {
             self.commits(&client)?.iter().flatten().any(|commit| commit.stamp.is_some());
 
         // The client reads committed records, so the end lies before any open transaction.
-        let bound = |end| self.lookup(&client, end);
+        let offsets_at = |at| self.lookup(&client, at);
+        // Both lists are indexed by partition. One without a preferred offset takes its fallback.
         let (fallback, preferred) = match start {
             Start::Latest | Start::Group(_) if was_started => {
                 return Err(Unresolved::Forgotten(self.group.clone()));
             }
-            Start::Earliest => (bound(Offset::Beginning)?, Vec::new()),
-            Start::Latest => (bound(Offset::End)?, Vec::new()),
-            Start::Group(name) => (bound(Offset::Beginning)?, self.final_offsets(name)?),
+            Start::Earliest => (offsets_at(Offset::Beginning)?, Vec::new()),
+            Start::Latest => (offsets_at(Offset::End)?, Vec::new()),
+            Start::Group(name) => (offsets_at(Offset::Beginning)?, self.final_offsets(name)?),
             Start::Time(time) => {
                 let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-                (bound(Offset::End)?, bound(Offset::Offset(millis.try_into().unwrap_or(i64::MAX)))?)
+                (
+                    offsets_at(Offset::End)?,
+                    offsets_at(Offset::Offset(millis.try_into().unwrap_or(i64::MAX)))?,
+                )
             }
             _ => return Err(Unresolved::Unsupported(start.clone())),
         };

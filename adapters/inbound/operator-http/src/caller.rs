@@ -126,7 +126,7 @@ mod tests {
 
     /// Posts an action to a server that sends these responses in turn.
     /// Returns the result and the number of attempts.
-    async fn act(responses: &[&str]) -> (Result<Value, CallError>, usize) {
+    async fn post_to_mock(responses: &[&str]) -> (Result<Value, CallError>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let caller = Caller::There {
             server: format!("http://{}", listener.local_addr().unwrap()),
@@ -158,17 +158,20 @@ mod tests {
 
     #[tokio::test]
     async fn retries_a_proxys_502_as_an_unknown_outcome() {
-        let proxy =
+        let bad_gateway =
             "HTTP/1.1 502 Bad Gateway\r\ncontent-length: 6\r\nconnection: close\r\n\r\n<html>";
-        let done = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}";
-        let other =
+        let success = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}";
+        let not_found =
             "HTTP/1.1 404 Not Found\r\ncontent-length: 6\r\nconnection: close\r\n\r\n<html>";
-        let (response, attempts) = act(&[proxy, done]).await;
+        let (response, attempts) = post_to_mock(&[bad_gateway, success]).await;
         assert!(response.is_ok() && attempts == 2, "{response:?}");
 
-        let (response, attempts) = act(&[proxy; 3]).await;
+        // The client gives up after three attempts.
+        let (response, attempts) = post_to_mock(&[bad_gateway; 3]).await;
         assert!(response.is_err_and(|error| error.is_unknown()) && attempts == 3, "{attempts}");
-        let (response, attempts) = act(&[other, done]).await;
+
+        // A 404 is a definite failure, so it is not retried.
+        let (response, attempts) = post_to_mock(&[not_found, success]).await;
         assert!(response.is_err_and(|error| !error.is_unknown()) && attempts == 1, "{attempts}");
     }
 }

@@ -18,10 +18,8 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-/// The maximum response size.
-const ANSWER_BYTES: usize = 4 * 1024 * 1024;
-/// The response timeout.
-const ANSWER_TIME: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sockets in a directory, sorted. Empty if the directory does not exist.
 ///
@@ -33,8 +31,10 @@ pub fn sockets(folder: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let paths: Result<Vec<_>, _> = entries.map(|entry| Ok(entry?.path())).collect();
-    let mut paths: Vec<PathBuf> = paths.map_err(|error: io::Error| error)?;
+    let mut paths = Vec::new();
+    for entry in entries {
+        paths.push(entry?.path());
+    }
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "sock"));
     paths.sort();
     Ok(paths)
@@ -55,12 +55,14 @@ pub async fn fetch(socket: &Path, page: &str) -> Result<Option<Response<Bytes>>,
         let (mut sender, connection) = http1::handshake(stream).await?;
         let request = Request::get(page).header(HOST, "localhost");
         let request = request.body(Empty::<Bytes>::new())?;
-        let answer = async move {
+        let read_response = async move {
             let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES).collect().await?.to_bytes();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
             Ok(Some(Response::from_parts(head, body)))
         };
-        tokio::join!(answer, connection).0
+        // The connection makes progress only while it is polled too.
+        let (response, _closed) = tokio::join!(read_response, connection);
+        response
     };
-    timeout(ANSWER_TIME, exchange).await?
+    timeout(RESPONSE_TIMEOUT, exchange).await?
 }

@@ -13,28 +13,28 @@ use tokio::time::Instant;
 pub(crate) struct EndedSessions {
     store: Arc<dyn OperatorStore>,
     /// Those that ended in this process, each with its expiry.
-    own: Mutex<Vec<(Sha256Digest, Instant)>>,
+    ended_here: Mutex<Vec<(Sha256Digest, Instant)>>,
 }
 
 impl EndedSessions {
     pub(crate) fn new(store: Arc<dyn OperatorStore>) -> Self {
-        Self { store, own: Mutex::default() }
+        Self { store, ended_here: Mutex::default() }
     }
 
     pub(crate) async fn contains(&self, session: &Session) -> bool {
-        let is_own = self.own().iter().any(|(id, _)| *id == session.id);
-        is_own || self.store.has_session_ended(session.id).await.unwrap_or(false)
+        let has_ended_here = self.ended_here().iter().any(|(id, _)| *id == session.id);
+        has_ended_here || self.store.has_session_ended(session.id).await.unwrap_or(false)
     }
 
     pub(crate) async fn end(&self, Session { id, remaining }: Session) -> Result<(), StoreError> {
         let now = Instant::now();
-        self.own().retain(|(other, expiry)| *other != id && *expiry > now);
-        self.own().push((id, now + remaining));
+        self.ended_here().retain(|(other, expiry)| *other != id && *expiry > now);
+        self.ended_here().push((id, now + remaining));
 
         self.store.end_session(id, remaining).await
     }
 
-    fn own(&self) -> MutexGuard<'_, Vec<(Sha256Digest, Instant)>> {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+    fn ended_here(&self) -> MutexGuard<'_, Vec<(Sha256Digest, Instant)>> {
+        self.ended_here.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

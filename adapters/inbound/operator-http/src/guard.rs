@@ -24,9 +24,9 @@ use tracing::Instrument as _;
 /// The maximum size of a request body.
 pub(crate) const BODY_BYTES: usize = 64 * 1024;
 /// The time limit for receiving a body.
-const BODY_TIME: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for a handler. An action may wait for open transactions.
-const ANSWER_TIME: Duration = Duration::from_secs(35);
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(35);
 /// A principal's token bucket holds the requests of this many seconds.
 const BURST_SECONDS: f64 = 4.0;
 pub(crate) const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -40,23 +40,28 @@ pub(crate) struct Guard {
     roles: Roles,
     requests_per_second: u32,
     pub(crate) rejections: RejectionLog,
-    /// Each principal's remaining requests, and when they were counted.
-    spent: Mutex<HashMap<OperatorId, (f64, Instant)>>,
+    buckets: Mutex<HashMap<OperatorId, TokenBucket>>,
+}
+
+/// The state of one principal's rate limit.
+struct TokenBucket {
+    requests_left: f64,
+    counted_at: Instant,
 }
 
 /// Gives the request an id that appears in the log and in the response.
 pub(crate) async fn assign_request_id(request: Request, next: Next) -> Response {
     let id = uuid::Uuid::new_v4().simple().to_string();
     let span = tracing::info_span!("request", id);
-    let mut answer = next.run(request).instrument(span).await;
-    if let Some(mut error) = answer.extensions_mut().remove::<ApiError>() {
+    let mut response = next.run(request).instrument(span).await;
+    if let Some(mut error) = response.extensions_mut().remove::<ApiError>() {
         error.problem.request_id.clone_from(&id);
-        answer = error.render();
+        response = error.render();
     }
     if let Ok(id) = HeaderValue::from_str(&id) {
-        answer.headers_mut().insert("x-request-id", id);
+        response.headers_mut().insert("x-request-id", id);
     }
-    answer
+    response
 }
 
 /// Authenticates the bearer token, and runs the request within the limits.
@@ -65,16 +70,16 @@ pub(crate) async fn admit(
     request: Request,
     next: Next,
 ) -> Response {
-    let answer = match guard.api_principal(request.headers()).await {
-        Ok((who, token)) => guard.pass(who, token, request, next).await,
+    let response = match guard.api_principal(request.headers()).await {
+        Ok((principal, token)) => guard.pass(principal, token, request, next).await,
         Err(_) => Err(Code::NO_TOKEN.into()),
     };
-    answer.unwrap_or_else(ApiError::into_response)
+    response.unwrap_or_else(ApiError::into_response)
 }
 
 /// Reads a whole body, within the size and time limits.
 pub(crate) async fn read_body(body: Body, max_bytes: usize) -> Result<Bytes, ApiError> {
-    match timeout(BODY_TIME, to_bytes(body, max_bytes)).await {
+    match timeout(BODY_TIMEOUT, to_bytes(body, max_bytes)).await {
         Ok(Ok(body)) => Ok(body),
         Ok(Err(_)) => Err(Code::TOO_LARGE.into()),
         Err(_) => Err(Code::TOO_SLOW.into()),
@@ -94,7 +99,7 @@ impl Guard {
             roles,
             requests_per_second,
             rejections: RejectionLog::default(),
-            spent: Mutex::default(),
+            buckets: Mutex::default(),
         })
     }
 
@@ -106,18 +111,18 @@ impl Guard {
 
     /// The principal of a valid token with which nobody has signed out.
     pub(crate) async fn verify(&self, token: &str, roles: Roles) -> Result<Principal, Rejection> {
-        let who = self.authenticator.verify(token, roles).await?;
+        let principal = self.authenticator.verify(token, roles).await?;
         match &self.ended {
             Some(ended) if ended.contains(&self.authenticator.session(token)).await => {
                 Err(Reason::SignedOut.because("its operator has signed out of the console"))
             }
-            _ => Ok(who),
+            _ => Ok(principal),
         }
     }
 
     /// The token that an SSO proxy forwarded, with or without the `Bearer` scheme.
     pub(crate) fn forwarded<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
-        let value = only(headers, self.authenticator.token_header()?)?;
+        let value = single_header(headers, self.authenticator.token_header()?)?;
         bearer(value).or((!value.is_empty() && !value.contains(' ')).then_some(value))
     }
 
@@ -134,7 +139,7 @@ impl Guard {
             );
         }
 
-        let given = only(headers, &AUTHORIZATION).and_then(bearer);
+        let given = single_header(headers, &AUTHORIZATION).and_then(bearer);
         match given.or_else(|| self.forwarded(headers)) {
             Some(token) => Ok((self.recognize(token).await?, token.into())),
             None => reject(Reason::MissingToken.because("the request has no bearer token")),
@@ -144,12 +149,12 @@ impl Guard {
     /// Runs a principal's request within the limits.
     pub(crate) async fn pass(
         self: &Arc<Self>,
-        who: Principal,
+        principal: Principal,
         token: Arc<str>,
         request: Request,
         next: Next,
     ) -> Result<Response, ApiError> {
-        if !self.spend(&who.name) {
+        if !self.take_from_bucket(&principal.name) {
             let detail = format!(
                 "The rate limit ({} requests per second per principal) was exceeded. \
                  Retry after a second.",
@@ -164,31 +169,36 @@ impl Guard {
             _ => BODY_BYTES,
         };
         let body = read_body(body, max_bytes).await?;
-        head.extensions.insert(who);
+        head.extensions.insert(principal);
         head.extensions.insert(VerifiedToken { guard: self.clone(), token });
 
         let request = Request::from_parts(head, Body::from(body));
-        let answer = timeout(ANSWER_TIME, next.run(request)).await;
-        answer.map_err(|_| Code::OUTCOME_UNKNOWN.into())
+        let response = timeout(HANDLER_TIMEOUT, next.run(request)).await;
+        response.map_err(|_| Code::OUTCOME_UNKNOWN.into())
     }
 
-    fn spend(&self, who: &OperatorId) -> bool {
+    /// Counts a request, and returns whether it is within the principal's rate limit.
+    fn take_from_bucket(&self, operator: &OperatorId) -> bool {
         let each_second = f64::from(self.requests_per_second);
         let burst = BURST_SECONDS * each_second;
         let now = Instant::now();
-        let mut spent = self.spent.lock().unwrap_or_else(PoisonError::into_inner);
+        let refilled = |bucket: &TokenBucket| {
+            bucket.requests_left + (now - bucket.counted_at).as_secs_f64() * each_second
+        };
+        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
 
         // A full bucket needs no entry.
-        spent.retain(|_, (left, since)| *left + (now - *since).as_secs_f64() * each_second < burst);
-        let (left, since) = spent.entry(who.clone()).or_insert((burst, now));
-        *left += (now - *since).as_secs_f64() * each_second;
-        *since = now;
+        buckets.retain(|_, bucket| refilled(bucket) < burst);
+        let full = TokenBucket { requests_left: burst, counted_at: now };
+        let bucket = buckets.entry(operator.clone()).or_insert(full);
+        bucket.requests_left = refilled(bucket);
+        bucket.counted_at = now;
 
-        let enough = *left >= 1.0;
-        if enough {
-            *left -= 1.0;
+        let is_allowed = bucket.requests_left >= 1.0;
+        if is_allowed {
+            bucket.requests_left -= 1.0;
         }
-        enough
+        is_allowed
     }
 }
 
@@ -207,7 +217,7 @@ pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
 }
 
 /// A header's value, unless it is missing or repeated.
-fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
+fn single_header<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     let mut values = headers.get_all(name).iter();
     match (values.next(), values.next()) {
         (Some(value), None) => value.to_str().ok(),

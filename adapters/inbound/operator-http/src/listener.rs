@@ -57,8 +57,8 @@ impl OperatorServer {
         Self::start_for_sessions(address, router, SessionLimits::default()).await
     }
 
-    /// Like [`start`](Self::start), with a further request slot for each follower above the
-    /// default, because an event stream keeps its slot.
+    /// Like [`start`](Self::start), with a further request slot for each *follower* (a WebSocket
+    /// or an event stream) above the default, because an event stream keeps its slot.
     ///
     /// # Errors
     /// The address cannot be bound.
@@ -68,8 +68,8 @@ impl OperatorServer {
         router: Router,
         limits: SessionLimits,
     ) -> io::Result<Self> {
-        let further = limits.followers.saturating_sub(SessionLimits::default().followers);
-        let slots = MAX_REQUESTS + further as usize;
+        let extra_followers = limits.followers.saturating_sub(SessionLimits::default().followers);
+        let slots = MAX_REQUESTS + extra_followers as usize;
 
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
@@ -95,6 +95,7 @@ async fn accept(mut listener: TcpListener, router: Router, slots: usize) {
     loop {
         // Unlike tokio's `accept`, axum's backs off when file descriptors run out.
         let (stream, _) = Listener::accept(&mut listener).await;
+        // Free the tasks of closed connections.
         while serving.try_join_next().is_some() {}
 
         // Nagle's algorithm would hold a small message back until the client has acknowledged the
@@ -133,7 +134,8 @@ async fn serve(
 ) {
     let streaming = Arc::new(AtomicBool::new(false));
     let streaming_flag = Arc::clone(&streaming);
-    let close = move |mut response: Response| {
+    // Notes whether the response is an event stream, and ends the connection after it.
+    let finish = move |mut response: Response| {
         let kind = response.headers().get(CONTENT_TYPE);
         let is_stream = kind.is_some_and(|kind| kind == "text/event-stream");
         streaming_flag.store(is_stream, Ordering::Relaxed);
@@ -147,12 +149,12 @@ async fn serve(
         let router = router.clone();
         let slots = slots.clone();
         let slot = slot.clone();
-        let close = close.clone();
+        let finish = finish.clone();
         async move {
             let permit = slots.acquire_owned().await;
             // A connection has one request, so the slot is set only once.
             let _ = slot.set(permit.expect("the semaphore is never closed"));
-            router.oneshot(request).await.map(close)
+            router.oneshot(request).await.map(finish)
         }
     });
 

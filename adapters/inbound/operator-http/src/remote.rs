@@ -49,9 +49,9 @@ pub(crate) async fn get(
 ) -> Result<String, Cause> {
     let request = Request::get(url).body(Vec::new())?;
     let url = request.uri().clone();
-    let answer = ask_issuer(request, max_bytes, time_limit).await?;
-    match answer.status().as_u16() {
-        200 => Ok(String::from_utf8_lossy(answer.body()).into_owned()),
+    let response = ask_issuer(request, max_bytes, time_limit).await?;
+    match response.status().as_u16() {
+        200 => Ok(String::from_utf8_lossy(response.body()).into_owned()),
         other => {
             let diagnosis = library_http::diagnosis(Service::TokenIssuer, Step::Protocol, &url, "");
             Err(format!("the server responded with HTTP status {other}: {diagnosis}").into())

@@ -29,18 +29,18 @@ pub fn surface(
     let view = Arc::clone(&api.view);
     let api = router(api).layer(Extension(findings));
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
-    let paths = api.merge(crate::sessions::sessions(sessions, SessionLimits::default()));
-    behind(guard, paths).merge(console).layer(from_fn(console::redirect_root))
+    let routes = api.merge(crate::sessions::sessions(sessions, SessionLimits::default()));
+    behind_guard(guard, routes).merge(console).layer(from_fn(console::redirect_root))
 }
 
 /// A service's own sessions, open to any valid token.
 pub fn sessions(host: Host, authenticator: Authenticator, limits: SessionLimits) -> Router {
     let guard = Guard::new(authenticator, None, Roles::Optional, limits.requests_per_second);
-    behind(guard, crate::sessions::sessions(host, limits))
+    behind_guard(guard, crate::sessions::sessions(host, limits))
 }
 
-fn behind(guard: Arc<Guard>, paths: Router) -> Router {
-    paths.layer(from_fn_with_state(guard, admit)).layer(from_fn(assign_request_id))
+fn behind_guard(guard: Arc<Guard>, routes: Router) -> Router {
+    routes.layer(from_fn_with_state(guard, admit)).layer(from_fn(assign_request_id))
 }
 
 /// The operator API for one principal within this process, without authentication.

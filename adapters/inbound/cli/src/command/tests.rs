@@ -1,3 +1,5 @@
+//! Tests the parsing of command lines: the clap definitions, aliases and conflicting arguments.
+
 use super::*;
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
@@ -16,6 +18,8 @@ impl SecretRef for String {
     }
 }
 
+/// Returns the parsed command as `Debug` text, which can be compared. In `line`, `WHY` stands for
+/// the audit flags, and the IDs are arbitrary.
 fn parse(line: &str) -> Result<String, clap::Error> {
     let line = format!("countersign {line}").replace("WHY", "--reference INC-1 --reason test");
     Cli::try_parse_from(line.split(' ')).map(|cli| format!("{cli:?}"))
@@ -53,5 +57,6 @@ fn rejects_named_targets_combined_with_all() {
         let kind = parse(line).unwrap_err().kind();
         assert_eq!(kind, ErrorKind::ArgumentConflict, "{line}");
     }
+    // `--no-input` is meant for `--all`, but it selects nothing, so it does not conflict.
     parse("events requeue e-1 --no-input WHY").unwrap();
 }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const EXIT_CODES: &str = "\
 Exit codes:
   0  success
@@ -132,29 +132,12 @@ impl<S: SecretRef> CdcCommand<S> {
             Action::Shadow(ShadowAction::Start) => return session.start_shadow(wait).await,
             Action::Shadow(ShadowAction::Compare) => return session.compare(wait).await,
             Action::Update(which) => {
-                session.poll(wait, async || cdc.update(which.role()).await, |()| true).await?;
+                session.retry(wait, async || cdc.update(which.role()).await).await?;
                 session.print("updated the connector", json!({"updated": true}))?;
             }
             Action::Backfill(request) => session.backfill(request).await?,
             Action::Remove { which, without_connect } => {
-                let role = which.role();
-                let name = cdc.store.connector(role).await?.map(|connector| connector.name);
-                let remove = async || {
-                    if without_connect { cdc.abandon(role).await } else { cdc.retire(role).await }
-                };
-                session.poll(wait, remove, |()| true).await?;
-
-                let text = match &name {
-                    None => format!("this outbox has no {role} connector"),
-                    Some(name) if without_connect => format!(
-                        "dropped slot and publication {name}; delete that connector in Kafka Connect"
-                    ),
-                    Some(name) => format!("removed connector, slot and publication {name}"),
-                };
-                session.print(&text, json!({"removed": name}))?;
-                if cdc.store.connector(role).await?.is_some() {
-                    print_stderr("a suspected data gap remains; run `countersign cdc backfill`");
-                }
+                session.remove(which.role(), without_connect, wait).await?;
             }
         }
         Ok(Exit::Done)
@@ -181,8 +164,44 @@ impl CdcSession {
             if finished || start.until(self.clock.now()) >= wait {
                 return result;
             }
-            self.timer.sleep(POLL).await;
+            self.timer.sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Repeats a call until it succeeds, it fails for good, or the time is up.
+    async fn retry(
+        &self,
+        wait: Duration,
+        call: impl AsyncFn() -> Result<(), CdcError>,
+    ) -> Result<(), CdcError> {
+        self.poll(wait, call, |()| true).await
+    }
+
+    async fn remove(
+        &self,
+        role: ConnectorRole,
+        without_connect: bool,
+        wait: Duration,
+    ) -> anyhow::Result<()> {
+        let cdc = &self.cdc;
+        let name = cdc.store.connector(role).await?.map(|connector| connector.name);
+        let remove = async || {
+            if without_connect { cdc.abandon(role).await } else { cdc.retire(role).await }
+        };
+        self.retry(wait, remove).await?;
+
+        let text = match &name {
+            None => format!("this outbox has no {role} connector"),
+            Some(name) if without_connect => format!(
+                "dropped slot and publication {name}; delete that connector in Kafka Connect"
+            ),
+            Some(name) => format!("removed connector, slot and publication {name}"),
+        };
+        self.print(&text, json!({"removed": name}))?;
+        if cdc.store.connector(role).await?.is_some() {
+            print_stderr("a suspected data gap remains; run `countersign cdc backfill`");
+        }
+        Ok(())
     }
 
     async fn status(&self, role: ConnectorRole) -> Result<CdcStatus, CdcError> {
@@ -203,9 +222,12 @@ impl CdcSession {
         let mut passed = true;
         for role in [Production, Shadow] {
             if self.cdc.verify(role).await?.is_some() {
-                let unreadable = self.cdc.confirm(role).await.err();
-                passed &= self.print_status(&self.status(role).await?)?;
-                if let Some(error) = unreadable {
+                // Confirming comes first, so that the status has current counts.
+                let confirm_error = self.cdc.confirm(role).await.err();
+                let status = self.status(role).await?;
+                self.print_status(&status)?;
+                passed &= status.is_ready();
+                if let Some(error) = confirm_error {
                     print_stderr(format_args!(
                         "cannot confirm events: {:#}",
                         anyhow::Error::new(error)
@@ -229,14 +251,12 @@ impl CdcSession {
                 )?;
             }
         }
-        Ok(exit(passed))
+        Ok(exit_code(passed))
     }
 
-    /// Returns whether the connector is ready.
-    fn print_status(&self, status: &CdcStatus) -> std::io::Result<bool> {
+    fn print_status(&self, status: &CdcStatus) -> std::io::Result<()> {
         let (text, json) = render_status(status);
-        self.print(&text, json)?;
-        Ok(status.is_ready())
+        self.print(&text, json)
     }
 
     async fn start_shadow(&self, wait: Duration) -> anyhow::Result<Exit> {
@@ -244,19 +264,23 @@ impl CdcSession {
             self.cdc.prepare(Shadow).await?;
             self.cdc.start(Shadow).await
         };
-        self.poll(wait, start, |()| true).await.context("cannot start the shadow connector")?;
+        self.retry(wait, start).await.context("cannot start the shadow connector")?;
         let settled = |status: &CdcStatus| {
             status.is_streaming() || status.failure().is_some() || status.gap().is_some()
         };
         let status = self.poll(wait, async || self.status(Shadow).await, settled).await?;
-        Ok(exit(self.print_status(&status)?))
+        self.print_status(&status)?;
+        Ok(exit_code(status.is_ready()))
     }
 
-    /// Events that are appended during the comparison do not delay it.
+    /// Compares the shadow topic with the outbox, up to the newest event that is unconfirmed at
+    /// the start. Events that are appended during the comparison do not delay it.
     async fn compare(&self, wait: Duration) -> anyhow::Result<Exit> {
-        let newest = self.status(Shadow).await?.connector.unconfirmed.map(|(_, newest)| newest);
-        let complete = |status: &CdcStatus| {
-            status.connector.unconfirmed.is_none_or(|(oldest, _)| Some(oldest) > newest)
+        // `unconfirmed` holds the outbox positions of the oldest and newest unconfirmed events.
+        let last_position =
+            self.status(Shadow).await?.connector.unconfirmed.map(|(_, newest)| newest);
+        let has_caught_up = |status: &CdcStatus| {
+            status.connector.unconfirmed.is_none_or(|(oldest, _)| Some(oldest) > last_position)
         };
         let compare = async || {
             self.cdc.confirm(Shadow).await?;
@@ -264,22 +288,23 @@ impl CdcSession {
         };
 
         let settled = |status: &CdcStatus| {
-            complete(status) || status.gap().is_some() || status.failure().is_some()
+            has_caught_up(status) || status.gap().is_some() || status.failure().is_some()
         };
         let mut status = self.poll(wait, compare, settled).await?;
         let counts = status.connector.comparison;
-        let compared = counts.matched > 0;
-        let equal = complete(&status) && counts.mismatched == 0;
+        let compared_any = counts.matched > 0;
+        let all_match = has_caught_up(&status) && counts.mismatched == 0;
 
         // Under load the newest events are always in flight, so they are counted apart from the
         // compared ones.
-        let later =
-            if equal { std::mem::take(&mut status.connector.comparison.missing) } else { 0 };
+        let appended_later =
+            if all_match { std::mem::take(&mut status.connector.comparison.missing) } else { 0 };
         let (mut text, mut json) = render_status(&status);
-        json["appendedLater"] = later.into();
-        if later > 0 {
-            text +=
-                &format!("\n  not compared: {later} events appended after the comparison began");
+        json["appendedLater"] = appended_later.into();
+        if appended_later > 0 {
+            text += &format!(
+                "\n  not compared: {appended_later} events appended after the comparison began"
+            );
         }
 
         self.print(&text, json)?;
@@ -287,16 +312,16 @@ impl CdcSession {
             print_stderr(
                 "the shadow topic has records whose key or value differs from their event",
             );
-        } else if !equal {
+        } else if !all_match {
             print_stderr(
                 "the shadow topic lacks events that were appended before the comparison began",
             );
-        } else if !compared {
+        } else if !compared_any {
             print_stderr(
                 "no event has been appended since the shadow started, so nothing was compared",
             );
         }
-        Ok(exit(status.is_ready() && compared && equal))
+        Ok(exit_code(status.is_ready() && compared_any && all_match))
     }
 
     async fn backfill(&self, request: Backfill) -> anyhow::Result<()> {
@@ -312,11 +337,10 @@ impl CdcSession {
                 .transpose()
                 .context("--approval")?,
         };
-        let done = self.cdc.backfill(&context).await?;
-        let matched = done.comparison.matched;
-
-        let resent = done.resent;
-        let lost = done.lost;
+        let outcome = self.cdc.backfill(&context).await?;
+        let matched = outcome.comparison.matched;
+        let resent = outcome.resent;
+        let lost = outcome.lost;
         let text = format!(
             "{matched} events are in their topics; {resent} missing events were queued for the relay"
         );
@@ -334,12 +358,13 @@ impl CdcSession {
 /// A status as text and as JSON.
 fn render_status(status: &CdcStatus) -> (String, Value) {
     let connector = &status.connector;
-    let phase = match (connector.role, connector.active, connector.epoch) {
+    // A connector gets an epoch, a period in which it is the publisher, when it is activated.
+    let phase = match connector.role {
         _ if connector.retiring => "removed",
-        (Shadow, ..) => "shadowing",
-        (_, true, _) => "active",
-        (_, _, Some(_)) => "inactive",
-        (_, _, None) => "prepared",
+        Shadow => "shadowing",
+        _ if connector.active => "active",
+        _ if connector.epoch.is_some() => "inactive",
+        _ => "prepared",
     };
 
     let [slot_lsn, connect_lsn] =
@@ -380,6 +405,6 @@ fn render_status(status: &CdcStatus) -> (String, Value) {
     (text, json)
 }
 
-fn exit(passed: bool) -> Exit {
+fn exit_code(passed: bool) -> Exit {
     if passed { Exit::Done } else { Exit::NotReady }
 }

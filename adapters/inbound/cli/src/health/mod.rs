@@ -6,7 +6,7 @@ use domain_core::severity::code;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-/// Prints the descriptor of the process behind each socket.
+/// Prints the *descriptor* of the process behind each socket: its JSON report on its own state.
 /// `fetch` returns `None` for a stale socket.
 ///
 /// # Errors
@@ -24,7 +24,7 @@ pub async fn describe<B: AsRef<[u8]>>(
             Ok(None) => continue,
             Ok(Some(body)) => {
                 let descriptor: Value = serde_json::from_slice(body.as_ref())?;
-                ready &= descriptor["ready"] == true && is_accounted_for(&descriptor);
+                ready &= descriptor["ready"] == true && is_reconciled(&descriptor);
                 if json { print_line(&descriptor)? } else { print_line(render(&descriptor))? }
             }
             // One hung process must not hide the others.
@@ -49,13 +49,13 @@ pub async fn describe<B: AsRef<[u8]>>(
     Ok(if ready { Exit::Done } else { Exit::NotReady })
 }
 
-/// Whether reconciliation reports no problem.
-/// One fails this command but not readiness, as a restart would not fix it.
-fn is_accounted_for(descriptor: &Value) -> bool {
+/// Whether *reconciliation*, which compares the outbox with topics and inboxes, reports no problem.
+/// Such a problem fails this command but not readiness, as a restart would not fix it.
+fn is_reconciled(descriptor: &Value) -> bool {
     let mut reasons = descriptor["reasons"].as_array().into_iter().flatten();
     !reasons.any(|reason| {
         matches!(
-            text(&reason["code"]),
+            text_or_unknown(&reason["code"]),
             code::EVENTS_MISSING | code::UNEXPLAINED_RECORDS | code::RECONCILIATION_STALLED
         )
     })
@@ -63,7 +63,7 @@ fn is_accounted_for(descriptor: &Value) -> bool {
 
 /// Tolerates missing fields, because the process may run another version.
 fn render(descriptor: &Value) -> String {
-    let field = |name: &str| text(&descriptor[name]);
+    let field = |name: &str| text_or_unknown(&descriptor[name]);
     let list = |name: &str| descriptor[name].as_array().into_iter().flatten();
     let map = |name: &str| descriptor[name].as_object().into_iter().flatten();
 
@@ -92,10 +92,10 @@ fn render(descriptor: &Value) -> String {
     lines.extend(list("reasons").map(|reason| {
         format!(
             "! {} for {} s: {}: {}",
-            text(&reason["code"]),
+            text_or_unknown(&reason["code"]),
             reason["seconds"],
-            text(&reason["about"]),
-            text(&reason["text"])
+            text_or_unknown(&reason["about"]),
+            text_or_unknown(&reason["text"])
         )
     }));
 
@@ -112,7 +112,10 @@ fn render(descriptor: &Value) -> String {
         format!("topic {topic}: settings declared in the profile but not verified: {settings}")
     }));
     lines.extend(map("clientCertificates").map(|(key, validity)| {
-        format!("{key}: the client certificate expires at {}", text(&validity["expiresAt"]))
+        format!(
+            "{key}: the client certificate expires at {}",
+            text_or_unknown(&validity["expiresAt"])
+        )
     }));
 
     if descriptor["operatorEndpoint"] == false {
@@ -127,6 +130,6 @@ fn render(descriptor: &Value) -> String {
     lines.join("\n  ")
 }
 
-fn text(value: &Value) -> &str {
+fn text_or_unknown(value: &Value) -> &str {
     value.as_str().unwrap_or("?")
 }

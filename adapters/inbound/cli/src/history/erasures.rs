@@ -1,5 +1,8 @@
 //! `countersign events erase` and `countersign erasures`: erases an aggregate or a tenant, with two
 //! operators.
+//!
+//! An erasure first counts what it would delete. It is then approved and applied, and deletes in
+//! batches.
 
 use crate::operator::action::{Justification, after_acceptance, review, with_retry_hint};
 use crate::operator::session::{Session, segment};
@@ -15,8 +18,9 @@ use library_operator_api::verification::PageQuery;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause between two steps, which lock every lane.
-const STEP_PAUSE: Duration = application_core::jobs::BULK_STEP_PAUSE;
+/// The pause between two batches, each of which locks every lane (a partition's part of the
+/// outbox).
+const BATCH_PAUSE: Duration = application_core::jobs::BULK_STEP_PAUSE;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("subject").required(true).multiple(true)))]
@@ -85,8 +89,16 @@ pub struct Step {
     why: Justification,
 }
 
+/// Whether a request allows the erasure of events that have not been delivered.
+#[derive(PartialEq, Eq)]
+enum Undelivered {
+    Keep,
+    Discard,
+}
+
 impl Erase {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        // The request's idempotency key becomes the erasure's ID.
         let id = self.why.key();
         let request = EraseRequest {
             aggregate: self.aggregate,
@@ -112,11 +124,13 @@ impl Erasures {
                 Ok(Exit::Done)
             }
             Self::Show { id } => session.show(&path(&id), details).await,
-            Self::Approve(step) => step.run(session, ErasureStep::Approve, false).await,
+            Self::Approve(step) => step.run(session, ErasureStep::Approve, Undelivered::Keep).await,
             Self::Apply { step, discard_undelivered } => {
-                step.run(session, ErasureStep::Apply, discard_undelivered).await
+                let undelivered =
+                    if discard_undelivered { Undelivered::Discard } else { Undelivered::Keep };
+                step.run(session, ErasureStep::Apply, undelivered).await
             }
-            Self::Cancel(step) => step.run(session, ErasureStep::Cancel, false).await,
+            Self::Cancel(step) => step.run(session, ErasureStep::Cancel, Undelivered::Keep).await,
             Self::Follow { id } => follow(session, &id).await,
             Self::Offsets { id, limit } => {
                 let path = path(&id) + "/offsets";
@@ -128,11 +142,13 @@ impl Erasures {
 }
 
 impl Step {
+    /// Shows the erasure for confirmation unless it is being cancelled, requests the step, and
+    /// waits for the result.
     async fn run(
         self,
         session: &Session,
         step: ErasureStep,
-        discard_undelivered: bool,
+        undelivered: Undelivered,
     ) -> anyhow::Result<Exit> {
         if step != ErasureStep::Cancel
             && let Ok(erasure) = session.get::<Erasure>(&path(&self.id)).await
@@ -145,7 +161,7 @@ impl Step {
         let key = self.why.key();
         let request = ErasureStepRequest {
             step: step.to_string(),
-            discard_undelivered,
+            discard_undelivered: undelivered == Undelivered::Discard,
             ..self.why.request()
         };
         with_retry_hint(session.post(&path, &key, &request).await, None, &key)?;
@@ -159,7 +175,7 @@ fn path(id: &str) -> String {
 
 /// Waits until the erasure needs an operator or has ended, and prints it.
 async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
-    let mut reported = None;
+    let mut reported_cause = None;
     loop {
         let erasure: Erasure = session.get(&path(id)).await?;
         if !matches!(erasure.state.as_str(), "COUNTING" | "RUNNING") {
@@ -170,16 +186,19 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
             });
         }
 
-        if let Some(cause) = erasure.waiting_for.filter(|cause| Some(cause) != reported.as_ref()) {
+        if let Some(cause) =
+            erasure.waiting_for.filter(|cause| Some(cause) != reported_cause.as_ref())
+        {
             print_stderr(format_args!("the erasure is waiting for {cause}"));
-            reported = Some(cause);
+            reported_cause = Some(cause);
         }
 
-        let more = match &session.erasures {
+        // Without a server, this process does the erasure's work itself.
+        let has_more_work = match &session.erasures {
             Some(store) => store.advance(Some(&CommandId::parse(id)?)).await?,
             None => false,
         };
-        session.timer.sleep(if more { STEP_PAUSE } else { POLL_INTERVAL }).await;
+        session.timer.sleep(if has_more_work { BATCH_PAUSE } else { POLL_INTERVAL }).await;
     }
 }
 

@@ -1,4 +1,5 @@
-//! `countersign events history` and `countersign events tail`.
+//! `countersign events history`, which searches the stored events, and `countersign events tail`,
+//! which prints new events as they are committed.
 
 use crate::operator::render;
 use crate::operator::session::{Session, query_string};
@@ -11,7 +12,7 @@ use library_operator_api::history::{HistoryPage, HistoryQuery, TailPage, TailQue
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// While more events are ready. It keeps the command below the API's rate limit.
+/// The pause while more events are ready. It keeps the command below the API's rate limit.
 const BUSY_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Debug, Args)]
@@ -82,12 +83,12 @@ impl History {
             ..HistoryQuery::default()
         };
 
-        let mut erased = false;
+        let mut found_erasure = false;
         let mut scheduled = Vec::new();
         let print = |page| {
             let page: HistoryPage = serde_json::from_value(page)?;
             for erasure in &page.erasures {
-                erased = true;
+                found_erasure = true;
                 print_stderr(format_args!(
                     "erased events are not listed: {} erased at {}; see `{}`",
                     erasure.events,
@@ -105,14 +106,14 @@ impl History {
         let listed = session.pages("history", &query, self.limit, print).await?;
 
         for event in &scheduled {
-            // Each line of JSON is a stored event.
+            // With --json, standard output has only stored events, so that its lines are uniform.
             if session.json {
                 print_stderr(format_args!("not in the outbox yet: {}", scheduled::line(event)));
             } else {
                 print_line(scheduled::line(event))?;
             }
         }
-        if listed == 0 && scheduled.is_empty() && !erased && !session.json {
+        if listed == 0 && scheduled.is_empty() && !found_erasure && !session.json {
             print_stderr(
                 "no stored event matches; IDs must match exactly, and retention deletes old events",
             );
@@ -132,7 +133,7 @@ impl Tail {
             last: Some(self.last),
         };
 
-        let mut failing = false;
+        let mut outage_reported = false;
         while !is_closed() {
             let path = format!("history/tail?{}", query_string(&query)?);
             let mut pause = POLL_INTERVAL;
@@ -144,11 +145,13 @@ impl Tail {
                     if page.more {
                         pause = BUSY_INTERVAL;
                     }
-                    (query.cursor, failing) = (Some(page.next_cursor), false);
+                    query.cursor = Some(page.next_cursor);
+                    outage_reported = false;
                 }
                 // The cursor stays valid, so an outage loses nothing.
                 Err(error) if query.cursor.is_some() && is_transient(&error) => {
-                    if !std::mem::replace(&mut failing, true) {
+                    if !outage_reported {
+                        outage_reported = true;
                         print_stderr(format_args!("retrying after an error: {error}"));
                     }
                 }
@@ -160,6 +163,7 @@ impl Tail {
     }
 }
 
+/// Whether a read is worth repeating: the server is busy or unavailable, or the outcome is unknown.
 pub(crate) fn is_transient(error: &CallError) -> bool {
     let busy = matches!(error, CallError::Refused(problem) if matches!(problem.status, 429 | 503));
     busy || error.is_unknown()

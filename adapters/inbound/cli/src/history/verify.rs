@@ -44,6 +44,7 @@ pub struct Verify {
 
 impl Verify {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        // The command line has either --report, for an earlier verification, or --destination.
         let id = (self.report).unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
         if let Some(destination) = self.destination {
             let request = VerifyRequest {
@@ -69,9 +70,9 @@ impl Verify {
         }
 
         session.print(&report, summary)?;
-        let unexplained = list_unexplained(session, &report.destination, self.limit).await?;
+        let exit_if_intact = list_unexplained(session, &report.destination, self.limit).await?;
         if report.missing + report.different == 0 {
-            return Ok(unexplained);
+            return Ok(exit_if_intact);
         }
 
         let path = format!("{path}/events");
@@ -79,20 +80,23 @@ impl Verify {
         session.list(&path, "events", &query, self.limit, item).await?;
 
         if !session.json {
-            let outbox = |verb| {
-                suggestion::action(&format!("outbox {verb} --destination {}", report.destination))
-            };
-            let republish =
-                suggestion::action(&format!("events republish {}", option("--report", &id)));
-            let create = if report.topic_exists { "" } else { "\n  (create the topic again)" };
-            print_line(format_args!(
-                "To restore these events ahead of new ones:\n  {}{create}\n  {republish} &&\n  {}",
-                outbox("pause"),
-                outbox("unpause")
-            ))?;
+            print_restore_commands(&report, &id)?;
         }
         Ok(Exit::NotReady)
     }
+}
+
+fn print_restore_commands(report: &Verification, id: &str) -> std::io::Result<()> {
+    let outbox_command = |verb: &str| {
+        suggestion::action(&format!("outbox {verb} --destination {}", report.destination))
+    };
+    let pause = outbox_command("pause");
+    let unpause = outbox_command("unpause");
+    let republish = suggestion::action(&format!("events republish {}", option("--report", id)));
+    let create = if report.topic_exists { "" } else { "\n  (create the topic again)" };
+    print_line(format_args!(
+        "To restore these events ahead of new ones:\n  {pause}{create}\n  {republish} &&\n  {unpause}"
+    ))
 }
 
 /// Lists the destination's records that have no event, which every verification adds to
@@ -175,23 +179,21 @@ fn summary(report: &Verification) -> String {
         format!("topic {} does not exist", report.topic)
     };
 
-    for (count, always, label) in [
-        (report.found, true, "found"),
-        (report.missing, true, "missing"),
-        (report.different, true, "different"),
-        (report.expired, false, "deleted by the topic's retention"),
-        (report.compacted, false, "deleted by the topic's compaction"),
-        (report.other_topic, false, "delivered to an earlier topic"),
+    let always_shown =
+        [(report.found, "found"), (report.missing, "missing"), (report.different, "different")];
+    let shown_unless_zero = [
+        (report.expired, "deleted by the topic's retention"),
+        (report.compacted, "deleted by the topic's compaction"),
+        (report.other_topic, "delivered to an earlier topic"),
         (
             report.unknown,
-            false,
             "unknown: lost, or deleted by another producer's tombstone or a former setting",
         ),
-    ] {
-        if always || count > 0 {
-            // Writing to a string cannot fail.
-            let _ = write!(text, "\n{count:>10}  {label}");
-        }
+    ];
+    let nonzero = shown_unless_zero.into_iter().filter(|(count, _)| *count > 0);
+    for (count, label) in always_shown.into_iter().chain(nonzero) {
+        // Writing to a string cannot fail.
+        let _ = write!(text, "\n{count:>10}  {label}");
     }
     text
 }

@@ -1,4 +1,5 @@
-//! `countersign inbox list`.
+//! `countersign inbox list`: lists or counts the records that consumers could not apply. A record
+//! is either *held* until an operator acts, or *retrying* automatically.
 
 use super::render;
 use crate::Exit;
@@ -41,6 +42,8 @@ impl List {
         ]);
         filter.retain(|_, value| value.is_some());
 
+        // A server that sends no counts does not filter either, so a filtered list checks for
+        // them too.
         if self.counts || !filter.is_empty() {
             let mut page: Value =
                 session.get(&format!("{path}?limit=1&{}", query_string(&filter)?)).await?;

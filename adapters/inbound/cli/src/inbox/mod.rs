@@ -1,4 +1,4 @@
-//! The inbox: consuming, delivery by key and replays.
+//! The commands for consumers: `inbox`, `replay` and `subscriptions`.
 
 mod list;
 pub(crate) mod records;

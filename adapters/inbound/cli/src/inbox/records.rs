@@ -1,4 +1,5 @@
-//! `countersign inbox`: records that consumers could not apply.
+//! `countersign inbox`: records that consumers could not apply. Such a record is either *held*
+//! until an operator retries or skips it, or *in backoff* before its next automatic attempt.
 
 use super::render;
 use crate::Exit;
@@ -118,8 +119,9 @@ impl RecordAction {
             return self.selection.run(session, action, &self.why).await;
         }
 
+        let is_destructive = action == Resume::Skip;
         apply_to_each(
-            action == Resume::Skip,
+            is_destructive,
             &self.why,
             &self.records,
             |record| &record.id,
@@ -145,6 +147,8 @@ impl RecordAction {
             .print(&outcome, |outcome| format!("{id}: queued for retry{}", retry_warning(outcome)))
     }
 
+    /// Retries or skips one record. The request carries the record's row version, so that it is
+    /// rejected if the record changes meanwhile.
     async fn apply(
         &self,
         session: &Session,
@@ -153,6 +157,7 @@ impl RecordAction {
         action: Resume,
     ) -> anyhow::Result<()> {
         let id = &record.id;
+        // A record in backoff can be skipped too, and its version is in the list of retries.
         let version = match (record.version, action) {
             (None, Resume::Skip) => {
                 retrying(session, id).await?.and_then(|retry| retry.row_version)
@@ -163,6 +168,7 @@ impl RecordAction {
         let row_version = match version {
             Some(version) => version,
             None => match (session.get::<HeldLine>(&path(id)).await, id.parse()) {
+                // The record is not held, so it may be in backoff, which has its own request.
                 (Err(CallError::Refused(problem)), Ok(record))
                     if problem.status == 404 && action == Resume::Retry =>
                 {

@@ -1,5 +1,7 @@
 //! Text output of the `inbox`, `replay` and `subscriptions` commands.
 //! A list item's first word is its ID.
+//!
+//! A *held* record waits for an operator, and a *retrying* one for its next automatic attempt.
 
 use crate::operator::render::{INDENT, approvals, one_line, plural, prefixed};
 use crate::operator::suggestion::{action_on, action_with};
@@ -38,8 +40,8 @@ pub(super) fn held_record(held: &HeldLine) -> String {
         held.record,
         plural(held.blocks, "later record"),
         held.since,
-        prefixed("  ", details.and_then(|one| one.aggregate.as_deref()).map(one_line)),
-        prefixed("  ", details.and_then(|one| one.contract.as_deref()).map(one_line)),
+        prefixed("  ", details.and_then(|details| details.aggregate.as_deref()).map(one_line)),
+        prefixed("  ", details.and_then(|details| details.contract.as_deref()).map(one_line)),
         one_line(&held.failure)
     )
 }
@@ -130,29 +132,31 @@ pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
     )
 }
 
-pub(super) fn subscription(one: &SubscriptionLine) -> String {
-    let place = if LogTopic::parse(&one.topic).is_some() { "the log" } else { "Kafka" };
+pub(super) fn subscription(subscription: &SubscriptionLine) -> String {
+    // Without a broker, a subscription reads a log of events in the database.
+    let place = if LogTopic::parse(&subscription.topic).is_some() { "the log" } else { "Kafka" };
     let mut lines = vec![format!(
         "{}  {}  {}  lag {} ({} unread in {place}, {} stored in the database, of which {} held and {} retrying)  reported {}{}",
-        one.name,
-        one.state,
-        one.topic,
-        one.lag,
-        one.unread,
-        one.stored,
-        one.held,
-        one.retrying,
-        one.reported_at.as_deref().unwrap_or("never"),
-        if one.failing { "  failing" } else { "" }
+        subscription.name,
+        subscription.state,
+        subscription.topic,
+        subscription.lag,
+        subscription.unread,
+        subscription.stored,
+        subscription.held,
+        subscription.retrying,
+        subscription.reported_at.as_deref().unwrap_or("never"),
+        if subscription.failing { "  failing" } else { "" }
     )];
-    lines.extend(one.workers.then(|| "delivers to workers".to_owned()));
-    lines.extend(one.reason.clone());
-    lines
-        .extend(one.paused_seconds.map(|seconds| format!("paused by an operator {seconds} s ago")));
+    lines.extend(subscription.workers.then(|| "delivers to workers".to_owned()));
+    lines.extend(subscription.reason.clone());
+    lines.extend(
+        subscription.paused_seconds.map(|seconds| format!("paused by an operator {seconds} s ago")),
+    );
 
-    let filtered = one.filtered.filter(|count| *count > 0);
+    let filtered = subscription.filtered.filter(|count| *count > 0);
     lines.extend(filtered.map(|count| format!("records filtered out: {count}")));
-    lines.extend(one.oldest_retries.iter().map(|retry| {
+    lines.extend(subscription.oldest_retries.iter().map(|retry| {
         let latest = retry.details.as_ref().and_then(|details| details.failures.last());
         let cause = latest.map(|failure| format!(" ({})", one_line(&failure.reason)));
         format!(
@@ -163,17 +167,17 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
         )
     }));
 
-    let losses = one.possible_loss.iter();
+    let losses = subscription.possible_loss.iter();
     lines.extend(losses.map(|loss| format!("topic replaced: {loss}")));
     lines.join(INDENT)
 }
 
-pub(super) fn receive_only(one: &ReceiveOnlyLine) -> String {
+pub(super) fn receive_only(consumer: &ReceiveOnlyLine) -> String {
     format!(
         "{}  RECEIVE_ONLY  last receipt {}  event {}{INDENT}\
          it only calls countersign.receive; its lag, its failures and whether it is running are not monitored",
-        one_line(&one.name),
-        one.last_receipt_at,
-        one_line(&one.last_event_id)
+        one_line(&consumer.name),
+        consumer.last_receipt_at,
+        one_line(&consumer.last_event_id)
     )
 }

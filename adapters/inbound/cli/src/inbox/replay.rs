@@ -104,6 +104,7 @@ impl Replay {
 
 impl Count {
     async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        // The request's idempotency key becomes the replay's ID.
         let id = self.why.key();
         let message = format!(
             "{id}: replay created; consumer {} must be running to count the matching events in {}. \
@@ -138,6 +139,7 @@ impl Count {
 impl Step {
     async fn run(self, session: &Session, step: BulkStep) -> anyhow::Result<Exit> {
         let Self { id, why } = self;
+        // A replay that applies events a second time is shown for confirmation first.
         if matches!(step, BulkStep::Approve | BulkStep::Apply)
             && let Ok(replay) = session.get::<ReplayLine>(&path(&id)).await
             && replay.reprocesses()

@@ -58,15 +58,19 @@ pub fn init(folder: &Path, broker: Broker) -> anyhow::Result<()> {
         print_line(format_args!("wrote {}", file.display()))?;
     }
 
-    // Its report is left out, because the warnings about inferred types do not concern the example.
+    // The report of `add_sample` is left out, because its warnings about inferred types do not
+    // concern the example.
+    let payload_version = 1;
+    let destination = Some("shop-events");
+    let aggregate_type = Some("order");
     let directory = folder.join(CONTRACTS);
     contracts::command::add_sample(
         &directory,
         &[folder.join("order.json")],
         "shop.order.placed",
-        1,
-        Some("shop-events"),
-        Some("order"),
+        payload_version,
+        destination,
+        aggregate_type,
     )?;
     for name in ["shop.order.placed.v1.toml", "shop.order.placed.v1.schema.json"] {
         print_line(format_args!("Wrote {}", directory.join(name).display()))?;

@@ -87,13 +87,14 @@ impl MigrationScript {
             "--after applies only to alembic, django and flyway-java; Flyway and goose order SQL migrations by file name"
         );
 
-        let inline = (!self.packaged).then_some(statement);
+        // A packaged migration imports the SQL instead of containing it.
+        let inline_sql = (!self.packaged).then_some(statement);
         let file = match tool {
             Tool::Plain | Tool::Flyway => format!("-- {title}\n{statement};"),
             Tool::Goose => goose(&title, statement),
             Tool::FlywayJava => flyway_java(&title, version, after)?,
-            Tool::Alembic => alembic(&title, &revision, version, after, inline),
-            Tool::Django => django(&title, version, after, inline)?,
+            Tool::Alembic => alembic(&title, &revision, version, after, inline_sql),
+            Tool::Django => django(&title, version, after, inline_sql)?,
         };
         Ok(print_line(file)?)
     }
@@ -113,8 +114,8 @@ fn goose(title: &str, statement: &str) -> String {
     )
 }
 
-/// A Python assignment. Function bodies are part of the catalog digest, so the literal must keep
-/// every byte.
+/// A Python assignment. The literal must keep every byte, because function bodies are part of the
+/// digest by which the installed schema is verified.
 fn python_constant(statement: &str) -> String {
     let escaped = statement.replace('\\', r"\\").replace(r#"""""#, r#"\"\"\""#);
     format!(r#"SQL = """{escaped}""""#)
@@ -125,10 +126,10 @@ fn alembic(
     revision: &str,
     version: i64,
     after: Option<&str>,
-    inline: Option<&str>,
+    inline_sql: Option<&str>,
 ) -> String {
     let after = after.map_or("None".to_owned(), |id| json!(id).to_string());
-    let (header, upgrade) = match inline.map(python_constant) {
+    let (header, upgrade) = match inline_sql.map(python_constant) {
         None => (
             "from countersign.migrations import alembic_upgrade".to_owned(),
             format!("alembic_upgrade({version})"),
@@ -164,10 +165,10 @@ fn django(
     title: &str,
     version: i64,
     after: Option<&str>,
-    inline: Option<&str>,
+    inline_sql: Option<&str>,
 ) -> anyhow::Result<String> {
     let dependency = after.map(django_dependency).transpose()?.unwrap_or_default();
-    let (header, operation) = match inline.map(python_constant) {
+    let (header, operation) = match inline_sql.map(python_constant) {
         None => (
             "from countersign.django import MigrateOutbox\nfrom django.db import migrations"
                 .to_owned(),

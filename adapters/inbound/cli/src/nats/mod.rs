@@ -1,5 +1,8 @@
-//! `countersign operation`: starts, shows, lists and cancels the operations of a NATS contract. A
-//! *branch* is one peer's part of an operation, and its *fence* is a fencing token, not a pause.
+//! `countersign operation`: starts, shows, lists and cancels the operations of a NATS contract.
+//!
+//! An *operation* is one run of a request, an *interaction* with several peers, or a *pipeline* of
+//! steps. A *branch* is one peer's part of an operation, and its *fence* is a fencing token. An
+//! operation is *decided* once it has an outcome, and *settled* once no work on it remains.
 
 use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
@@ -126,7 +129,8 @@ impl OperationCommand {
 }
 
 impl StartArgs {
-    async fn run(self, executor: &Executor, json: bool) -> anyhow::Result<Exit> {
+    /// Reads and parses the JSON that `--input` gives or refers to.
+    fn read_input(&self) -> anyhow::Result<serde_json::Value> {
         let text = match (self.input.as_str(), self.input.strip_prefix('@')) {
             ("-", _) => OPERATION_INPUT
                 .read_from(io::stdin())
@@ -142,7 +146,11 @@ impl StartArgs {
             let why = "--input has an integer beyond 64 bits, which would be rounded; pass it as a string";
             return Err(Error::Input(why.to_owned()).into());
         }
+        Ok(input)
+    }
 
+    async fn run(self, executor: &Executor, json: bool) -> anyhow::Result<Exit> {
+        let input = self.read_input()?;
         if self.no_wait && !executor.is_durable(&self.name) {
             let why = format!(
                 "`{}` keeps state in memory, which would end with this command; remove --no-wait",
@@ -164,7 +172,7 @@ impl StartArgs {
             (id, operation)
         };
         let Some(operation) = operation else {
-            return unknown(&id, json);
+            return report_not_found(&id, json);
         };
 
         print_summary(executor, &operation, json).await?;
@@ -186,6 +194,7 @@ impl ListArgs {
         }
 
         let state = self.state.map(|state| state.to_uppercase());
+        // One extra row shows whether there is another page.
         let mut rows = executor
             .list(&ListFilter { state, unsettled: self.unsettled, after, limit: self.limit + 1 })
             .await?;
@@ -202,7 +211,7 @@ impl ListArgs {
                 print_line(format_args!(
                     "{}  {}  {:<13}  {}",
                     row.id,
-                    time(row.created_ms),
+                    format_time(row.created_ms),
                     row.state,
                     row.name
                 ))?;
@@ -222,7 +231,7 @@ impl ListArgs {
 
 async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit> {
     let Some(operation) = executor.show(id).await? else {
-        return unknown(id, json);
+        return report_not_found(id, json);
     };
 
     print_summary(executor, &operation, json).await?;
@@ -234,11 +243,11 @@ async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit>
         "  {} started by {} at {}",
         operation.name,
         operation.principal,
-        time(operation.created_ms)
+        format_time(operation.created_ms)
     ))?;
 
     if let Some(deadline) = operation.deadline_ms {
-        print_line(format_args!("  deadline: {}", time(deadline)))?;
+        print_line(format_args!("  deadline: {}", format_time(deadline)))?;
     }
     if let Some(parent) = &operation.parent {
         print_line(format_args!("  pipeline: {parent}"))?;
@@ -270,7 +279,7 @@ async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit>
 
 async fn cancel(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit> {
     let Some(operation) = executor.cancel(id).await? else {
-        return unknown(id, json);
+        return report_not_found(id, json);
     };
     print_summary(executor, &operation, json).await?;
     if operation.outcome == Some(Outcome::Cancelled) {
@@ -316,6 +325,7 @@ async fn print_summary(
     Ok(())
 }
 
+/// The part of a summary that counts an interaction's successful peers or branches.
 fn votes(operation: &Operation) -> String {
     match &operation.votes {
         None => String::new(),
@@ -328,8 +338,9 @@ fn votes(operation: &Operation) -> String {
     }
 }
 
-/// A missing record does not show that the operation never ran.
-fn unknown(id: &str, json: bool) -> anyhow::Result<Exit> {
+/// Reports an ID that has no record. The outcome is unknown, because a missing record does not show
+/// that the operation never ran.
+fn report_not_found(id: &str, json: bool) -> anyhow::Result<Exit> {
     if !is_operation_id(id) {
         print_stderr(format_args!(
             "operation {id:?} not found: an ID is `op` and 64 hex digits, and a prefix is not enough; `countersign operation list` prints full IDs"
@@ -351,7 +362,7 @@ fn is_operation_id(text: &str) -> bool {
     text.strip_prefix("op").is_some_and(|digest| digest.len() == 64 && digest.bytes().all(is_hex))
 }
 
-fn time(epoch_ms: u64) -> String {
+fn format_time(epoch_ms: u64) -> String {
     let seconds = i64::try_from(epoch_ms / 1000).unwrap_or_default();
     timestamp::format(DatabaseInstant::from_epoch_micros(seconds.saturating_mul(1_000_000)))
 }

@@ -181,13 +181,16 @@ pub(crate) fn exit_for(error: &anyhow::Error) -> Option<Exit> {
     }
 }
 
+/// The exit code of a command, given that of each of its targets.
 fn combine(exits: &[Exit]) -> Exit {
-    let any = |exit| exits.contains(&exit);
-    match (any(Exit::Done), any(Exit::Rejected)) {
-        _ if any(Exit::OutcomeUnknown) => Exit::OutcomeUnknown,
-        (true, true) => Exit::PartlyApplied,
-        (false, true) => Exit::Rejected,
-        (_, false) => Exit::Done,
+    if exits.contains(&Exit::OutcomeUnknown) {
+        Exit::OutcomeUnknown
+    } else if !exits.contains(&Exit::Rejected) {
+        Exit::Done
+    } else if exits.contains(&Exit::Done) {
+        Exit::PartlyApplied
+    } else {
+        Exit::Rejected
     }
 }
 
@@ -197,7 +200,9 @@ mod tests {
     use domain_core::identity::CommandId;
     use library_operator_api::wire::Problem;
 
-    fn rejection(code: &str) -> anyhow::Error {
+    /// The error of an action on the target `e-1@1.2` with the key `k`, to which the server
+    /// responded with this problem code.
+    fn error_with_code(code: &str) -> anyhow::Error {
         let problem = Problem { code: code.to_owned(), ..Problem::default() };
         let result = Err::<(), _>(CallError::Refused(Box::new(problem)));
         with_retry_hint(result, Some("e-1@1.2"), "k").unwrap_err()
@@ -205,9 +210,10 @@ mod tests {
 
     #[test]
     fn reports_a_rejection_only_when_no_outcome_is_unknown() {
-        let unknown = exit_for(&rejection("OUTCOME_UNKNOWN")).unwrap();
+        let unknown = exit_for(&error_with_code("OUTCOME_UNKNOWN")).unwrap();
         let bad_gateway = exit_for(&CallError::NotUnderstood(502).into()).unwrap();
-        let rejected = exit_for(&rejection("CHANGED")).unwrap();
+        let rejected = exit_for(&error_with_code("CHANGED")).unwrap();
+        // Unlike a gateway's 502, a 404 from another server is an ordinary failure.
         assert_eq!(exit_for(&CallError::NotUnderstood(404).into()), None);
 
         for (exits, exit) in [
@@ -223,7 +229,7 @@ mod tests {
 
     #[test]
     fn suggests_a_retry_only_for_an_unknown_outcome() {
-        let message = |code| format!("{:#}", rejection(code));
+        let message = |code| format!("{:#}", error_with_code(code));
         assert!(message("OUTCOME_UNKNOWN").contains("for e-1@1.2 only, with --key k"));
         assert!(!message("CHANGED").contains("--key"));
     }
@@ -233,13 +239,15 @@ mod tests {
         let exit = |status| after_acceptance(status, "bulk follow", "b-1");
         // The token expired, or the database failed over, while the server kept working.
         for code in ["NO_TOKEN", "STORE_AWAY"] {
-            assert_eq!(exit(Err(rejection(code))), Exit::OutcomeUnknown);
+            assert_eq!(exit(Err(error_with_code(code))), Exit::OutcomeUnknown);
         }
         assert_eq!(exit(Ok(Exit::PartlyApplied)), Exit::PartlyApplied);
     }
 
     #[test]
     fn derived_keys_are_valid_and_distinct() {
+        // A key has at most 128 characters. The first two names would collide if `@` were merely
+        // replaced, and the third is too long to append.
         let longest = "k".repeat(128);
         let keys = ["a@b", "a-b", &longest].map(|name| derive_key(&longest, name));
         for key in &keys {

@@ -1,4 +1,5 @@
-//! `countersign aggregates`: blocked and paused aggregates.
+//! `countersign aggregates`: lists, pauses and unpauses *aggregates*, the entities whose events are
+//! delivered in order. The API calls an aggregate a *scope*.
 
 use super::action::Justification;
 use super::outbox::set_paused;
@@ -18,10 +19,10 @@ pub enum Aggregates {
     },
     /// Pause delivery of an aggregate's events; appends continue
     #[command(name = "pause")]
-    Hold(Aggregate),
+    Pause(Aggregate),
     /// Unpause an aggregate; its pending events are delivered in order
     #[command(name = "unpause")]
-    Release(Aggregate),
+    Unpause(Aggregate),
 }
 
 #[derive(Debug, Args)]
@@ -41,8 +42,8 @@ impl Aggregates {
                 let query = AggregateQuery::default();
                 return session.list("scopes", "events", &query, limit, render::aggregate).await;
             }
-            Self::Hold(aggregate) => (aggregate, true),
-            Self::Release(aggregate) => (aggregate, false),
+            Self::Pause(aggregate) => (aggregate, true),
+            Self::Unpause(aggregate) => (aggregate, false),
         };
         let Aggregate { name, why } = aggregate;
         set_paused(session, "SCOPE", name, paused, &why).await

@@ -62,6 +62,7 @@ impl Audit {
                 let mut session = connect()?;
                 session.json = true;
                 let all = AuditSearch::default();
+                // An export is always JSON, so this is never called.
                 let render = |_: &AuditLine| String::new();
                 session.list("audit", "rows", &all, usize::MAX, render).await
             }
@@ -82,7 +83,8 @@ impl Audit {
     }
 }
 
-/// A row with its approval. Exports omit the approval, which is derived and not sealed.
+/// A row with its approval. Exports omit the approval, which is derived and not covered by the
+/// hash chain.
 #[derive(Serialize)]
 struct Listed<'a> {
     #[serde(flatten)]

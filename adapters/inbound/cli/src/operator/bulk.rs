@@ -1,4 +1,5 @@
-//! `countersign bulk`, and the preview, confirmation and progress of every bulk action.
+//! `countersign bulk`, and the preview, confirmation and progress of every *bulk action*: one
+//! operator action, such as a requeue, on all the events or records that match a filter.
 //!
 //! Invariant: a bulk action starts only after its preview exists, and the command that starts it
 //! waits for it.
@@ -113,19 +114,9 @@ pub(crate) async fn create_and_apply(
     dry_run: bool,
     no_input: bool,
 ) -> anyhow::Result<Exit> {
+    // The request's idempotency key becomes the bulk action's ID.
     let id = why.key();
-    let mut created = session.post(create_path, &id, request).await;
-    if let Err(CallError::Refused(problem)) = &mut created
-        && problem.code == "NOT_FOUND"
-        && create_path != republish::PATH
-    {
-        problem.detail = "Nothing that needs this action matches the filters, \
-                          so nothing was changed. Records already queued for retry do not match. \
-                          Check the filters with the `list` command."
-            .to_owned();
-    }
-
-    with_retry_hint(created, None, &id)?;
+    create(session, create_path, &id, request).await?;
     let bulk: BulkProgress = session.get(&path(&id)).await?;
 
     // An earlier run with the same key may have started it already.
@@ -169,6 +160,28 @@ pub(crate) async fn create_and_apply(
 
     let status = follow(session, &id).await;
     Ok(after_acceptance(status, "bulk follow", &id))
+}
+
+/// Creates a bulk action as a preview. If nothing matches, the error says what to check; a
+/// republish keeps the server's explanation.
+async fn create(
+    session: &Session,
+    create_path: &str,
+    id: &str,
+    request: &impl Serialize,
+) -> anyhow::Result<()> {
+    let mut created = session.post(create_path, id, request).await;
+    if let Err(CallError::Refused(problem)) = &mut created
+        && problem.code == "NOT_FOUND"
+        && create_path != republish::PATH
+    {
+        problem.detail = "Nothing that needs this action matches the filters, \
+                          so nothing was changed. Records already queued for retry do not match. \
+                          Check the filters with the `list` command."
+            .to_owned();
+    }
+    with_retry_hint(created, None, id)?;
+    Ok(())
 }
 
 async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Result<Exit> {
@@ -245,10 +258,13 @@ fn has_stopped(bulk: &BulkProgress) -> bool {
     is_blocked || !is_active
 }
 
+/// Waits for the bulk action and prints it. The exit code tells whether it was applied to all, none
+/// or some of its targets.
 async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
     let bulk = wait(session, id).await?;
     session.print(&bulk, render::bulk)?;
-    Ok(match (bulk.applied, bulk.matched - bulk.applied) {
+    let not_applied = bulk.matched - bulk.applied;
+    Ok(match (bulk.applied, not_applied) {
         (_, 0) => Exit::Done,
         (0, _) => Exit::Rejected,
         _ => Exit::PartlyApplied,

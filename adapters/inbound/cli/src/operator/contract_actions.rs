@@ -1,5 +1,6 @@
 //! The operator actions of the `contracts` command, such as `retire`. They are generated from their
-//! descriptors. Each takes the options of an [`Endpoint`], which the other subcommands do not.
+//! *descriptors*, which declare each action's `[group, subcommand]` name, route and options. Each
+//! takes the options of an [`Endpoint`], which the other subcommands do not.
 
 use super::described::{self, Described, descriptors};
 use super::group::{Commands, EXIT_CODES, Endpoint, Group};
@@ -15,6 +16,7 @@ use clap::{ArgMatches, Args as _, Command, Error, FromArgMatches, Subcommand};
 pub struct ContractAction<S: SecretRef>(pub Box<Group<Contracts, S>>);
 
 /// The group has only actions with a descriptor.
+// This enum lists a group's hand-written subcommands, so it is empty.
 #[derive(Debug, Subcommand)]
 pub enum Contracts {}
 

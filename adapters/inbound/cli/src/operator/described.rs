@@ -20,7 +20,10 @@ pub(super) struct Described {
 /// The actions of a command group.
 pub(super) fn descriptors(group: &str) -> impl Iterator<Item = &'static Descriptor> {
     let all = ActionKind::ALL.iter().map(|kind| kind.descriptor());
-    all.filter(move |descriptor| descriptor.command[0] == group)
+    all.filter(move |descriptor| {
+        let [descriptor_group, _] = descriptor.command;
+        descriptor_group == group
+    })
 }
 
 pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
@@ -36,6 +39,7 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
             Format::Time => "TIME",
             Format::Text => "TEXT",
             Format::Number => "NUMBER",
+            // Like every option, a flag is passed to the API as a string.
             Format::Flag => {
                 return flag
                     .num_args(0)
@@ -50,7 +54,9 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
             .allow_hyphen_values(option.format == Format::Text)
             .required(option.required)
     });
-    let command = Command::new(descriptor.command[1]).args(subject).args(options);
+
+    let [_, name] = descriptor.command;
+    let command = Command::new(name).args(subject).args(options);
     let command = Justification::augment_args(command).about(descriptor.summary);
 
     // `mut_arg` would reorder the flags in the help.
@@ -84,6 +90,7 @@ impl Described {
     }
 
     pub(super) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
+        // An action without a subject applies to the whole outbox.
         let subject = self.subject.as_deref().unwrap_or("outbox");
         let path = self.descriptor.path(&segment(subject));
         let mut request = serde_json::to_value(self.why.request::<ReasonRequest>())?;

@@ -1,4 +1,5 @@
-//! Operator actions on events, selected by ID or by filter.
+//! Operator actions on events, selected by ID or by filter. A *disposition* is an action that
+//! changes an event's state, such as a requeue or a skip.
 
 use super::action::{Justification, apply_to_each, with_retry_hint};
 use super::session::{Session, id_defect, segment};
@@ -91,7 +92,8 @@ pub(crate) enum Change<'a> {
 #[derive(Debug, Clone)]
 struct EventRef {
     id: String,
-    /// The expected delivery generation and row version. If absent, the current ones are fetched.
+    /// The expected delivery generation, which each requeue advances, and row version. If absent,
+    /// the current ones are fetched.
     version: Option<(i64, i64)>,
 }
 
@@ -154,8 +156,10 @@ impl ByIdOrFilter {
 
 impl ById {
     pub(crate) async fn run(self, session: &Session, change: Change<'_>) -> anyhow::Result<Exit> {
+        let is_destructive =
+            matches!(change, Change::State(disposition, _) if disposition.is_destructive());
         apply_to_each(
-            matches!(change, Change::State(disposition, _) if disposition.is_destructive()),
+            is_destructive,
             &self.why,
             &self.ids,
             |event| &event.id,
@@ -172,7 +176,6 @@ impl ById {
         change: Change<'_>,
     ) -> anyhow::Result<()> {
         let id = &event.id;
-        let details = async || session.get::<EventDetails>(&path(id)).await;
         let (verb, done) = match change {
             Change::State(disposition, _) => render::verb(disposition),
             Change::LegalHold(true) => ("place a legal hold on", "legal hold placed"),
@@ -180,16 +183,7 @@ impl ById {
         };
 
         if self.dry_run {
-            let EventDetails { state, blocks, .. } = details().await?;
-            let parked = render::parked(blocks);
-            print_line(format_args!("would {verb} {id}  {state}  {parked}"))?;
-            if let Change::State(Disposition::Requeue, _) = change
-                && let Some(actions) = available_actions(session, id).await
-                && let Some(reason) = actions.requeue_unavailable
-            {
-                print_stderr(format_args!("{id}: {reason}"));
-            }
-            return Ok(());
+            return print_dry_run(session, id, verb, change).await;
         }
 
         let outcome = match change {
@@ -197,7 +191,7 @@ impl ById {
                 let (delivery_generation, row_version) = match event.version {
                     Some(version) => version,
                     None => {
-                        let current = details().await?;
+                        let current = session.get::<EventDetails>(&path(id)).await?;
                         (current.delivery_generation, current.row_version)
                     }
                 };
@@ -225,6 +219,25 @@ impl ById {
             format!("{id}: {done}; see `{}`", suggestion::read_of("events show", id))
         })
     }
+}
+
+/// Prints the event that `change` would affect, and the reason if it cannot be requeued.
+async fn print_dry_run(
+    session: &Session,
+    id: &str,
+    verb: &str,
+    change: Change<'_>,
+) -> anyhow::Result<()> {
+    let EventDetails { state, blocks, .. } = session.get::<EventDetails>(&path(id)).await?;
+    let parked = render::parked(blocks);
+    print_line(format_args!("would {verb} {id}  {state}  {parked}"))?;
+    if let Change::State(Disposition::Requeue, _) = change
+        && let Some(actions) = available_actions(session, id).await
+        && let Some(reason) = actions.requeue_unavailable
+    {
+        print_stderr(format_args!("{id}: {reason}"));
+    }
+    Ok(())
 }
 
 impl From<Filter> for EventFilter {

@@ -48,12 +48,12 @@ pub struct Group<C: Commands, S: SecretRef> {
     #[command(flatten)]
     endpoint: Endpoint<S>,
     #[command(subcommand)]
-    command: Member<C>,
+    command: ParsedSubcommand<C>,
 }
 
-/// A subcommand, with the audit options that it lacks.
+/// A parsed subcommand, with the required audit options, such as `--reason`, that the user omitted.
 #[derive(Debug)]
-struct Member<C> {
+struct ParsedSubcommand<C> {
     kind: Kind<C>,
     omitted: Omitted,
 }
@@ -66,7 +66,7 @@ enum Kind<C> {
 
 impl<C: Commands, S: SecretRef> Group<C, S> {
     pub(super) fn of(endpoint: Endpoint<S>, action: Described, omitted: Omitted) -> Self {
-        Self { endpoint, command: Member { kind: Kind::Described(action), omitted } }
+        Self { endpoint, command: ParsedSubcommand { kind: Kind::Described(action), omitted } }
     }
 
     /// Runs the command. `connect` is called only if the command needs the API.
@@ -77,11 +77,13 @@ impl<C: Commands, S: SecretRef> Group<C, S> {
         self,
         connect: impl FnOnce(Endpoint<S>) -> anyhow::Result<Session>,
     ) -> anyhow::Result<Exit> {
-        let Self { endpoint, command: Member { kind, omitted } } = self;
+        let Self { endpoint, command: ParsedSubcommand { kind, omitted } } = self;
         let connect = || connect(endpoint);
         let result = if omitted.is_empty() {
             kind.execute(connect).await
         } else {
+            // On a development database the omitted options get defaults. Elsewhere they are a
+            // usage error.
             match omitted.complete(connect()).await {
                 Ok(session) => kind.execute(|| session).await,
                 Err(omitted) => {
@@ -113,13 +115,14 @@ impl<C: Commands> Kind<C> {
     }
 }
 
-impl<C: Commands> FromArgMatches for Member<C> {
+impl<C: Commands> FromArgMatches for ParsedSubcommand<C> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let (name, arguments) = matches.subcommand().unwrap_or(("", matches));
-        let kind = match descriptors(C::GROUP).find(|descriptor| descriptor.command[1] == name) {
-            Some(descriptor) => Kind::Described(Described::parse(descriptor, arguments)?),
-            None => Kind::HandWritten(C::from_arg_matches(matches)?),
-        };
+        let kind =
+            match descriptors(C::GROUP).find(|descriptor| descriptor.command == [C::GROUP, name]) {
+                Some(descriptor) => Kind::Described(Described::parse(descriptor, arguments)?),
+                None => Kind::HandWritten(C::from_arg_matches(matches)?),
+            };
         Ok(Self { kind, omitted: Omitted::of([C::GROUP, name], arguments) })
     }
 
@@ -129,7 +132,7 @@ impl<C: Commands> FromArgMatches for Member<C> {
     }
 }
 
-impl<C: Commands> Subcommand for Member<C> {
+impl<C: Commands> Subcommand for ParsedSubcommand<C> {
     fn augment_subcommands(group: Command) -> Command {
         C::augment_subcommands(group).subcommands(descriptors(C::GROUP).map(described::subcommand))
     }
@@ -140,6 +143,6 @@ impl<C: Commands> Subcommand for Member<C> {
 
     fn has_subcommand(name: &str) -> bool {
         C::has_subcommand(name)
-            || descriptors(C::GROUP).any(|descriptor| descriptor.command[1] == name)
+            || descriptors(C::GROUP).any(|descriptor| descriptor.command == [C::GROUP, name])
     }
 }

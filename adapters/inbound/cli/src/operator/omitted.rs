@@ -37,9 +37,11 @@ impl Omitted {
         }
 
         let is_destructive = DESTRUCTIVE.contains(&command) && !is_set("all");
-        let is_declared = descriptors(command[0])
-            .any(|action| action.command == command && action.needs_approval);
-        let needs_approval = (is_destructive || is_declared) && !is_set("dry_run");
+        // A generated command's descriptor declares whether it needs an approval.
+        let [group, _] = command;
+        let declares_approval =
+            descriptors(group).any(|action| action.command == command && action.needs_approval);
+        let needs_approval = (is_destructive || declares_approval) && !is_set("dry_run");
 
         let needed = [REFERENCE, REASON].into_iter().chain(needs_approval.then_some(APPROVAL));
         Self(needed.filter(|(name, _)| !has(name)).collect())
@@ -52,14 +54,15 @@ impl Omitted {
     /// A session that fills in the options if the database is for development.
     ///
     /// A command that lacks only its approval is always sent, because the API rejects it with its own
-    /// exit code.
+    /// exit code. Otherwise the outer error is the usage error. The inner result is that of
+    /// connecting, which the command reports only if it needs the API.
     pub(super) async fn complete(
         self,
         session: anyhow::Result<Session>,
     ) -> Result<anyhow::Result<Session>, Self> {
         match session {
             Ok(session) if session.client.is_development().await => {
-                let client = Box::new(Filling { client: session.client, omitted: self });
+                let client = Box::new(FillingClient { client: session.client, omitted: self });
                 Ok(Ok(Session { client, ..session }))
             }
             session if self.0 == [APPROVAL] => Ok(session),
@@ -80,13 +83,13 @@ impl fmt::Display for Omitted {
 }
 
 /// Adds the omitted options to each action.
-struct Filling {
+struct FillingClient {
     client: Box<dyn Client>,
     omitted: Omitted,
 }
 
 #[async_trait::async_trait]
-impl Client for Filling {
+impl Client for FillingClient {
     async fn send(&self, request: Request<'_>) -> Result<Value, CallError> {
         let Request::Post { path, key, body } = request else {
             return self.client.send(request).await;

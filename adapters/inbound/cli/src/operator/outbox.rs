@@ -106,9 +106,11 @@ impl Outbox {
 }
 
 async fn status(session: &Session) -> anyhow::Result<Exit> {
+    // `standing` is the API's route for the outbox's status.
     let mut status: Value = session.get("standing").await?;
 
-    // A problem has every member of a finding.
+    // The deployment's problems and notices replace the outbox's own findings, whose members they
+    // all have.
     let deployment: Value = session.get("status").await?;
     let lists = ["problems", "notices"].map(|list| deployment[list].as_array());
     status["findings"] = lists.into_iter().flatten().flatten().cloned().collect();
@@ -128,6 +130,8 @@ impl Pause {
     }
 }
 
+/// Sets or removes a pause, which the API calls a *fence*. `kind` is `EVERYTHING`, `DESTINATION` or
+/// `SCOPE`, which is one aggregate.
 pub(crate) async fn set_paused(
     session: &Session,
     kind: &str,
@@ -135,6 +139,7 @@ pub(crate) async fn set_paused(
     paused: bool,
     why: &Justification,
 ) -> anyhow::Result<Exit> {
+    // For the message, a name that is not an ordering key is taken as an aggregate's name.
     let aggregate = PartitionKey::from_stored(&name).is_err().then(|| name.clone());
     let target = PauseLine { kind: kind.to_owned(), name: name.clone(), aggregate };
     let message = if paused {

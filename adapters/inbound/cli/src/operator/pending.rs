@@ -1,4 +1,5 @@
-//! Explains why an event that is neither parked nor paused has not been sent.
+//! Explains why an event that is neither paused nor *parked* behind a failed event has not been
+//! sent.
 
 use super::session::Session;
 use super::suggestion;
@@ -18,6 +19,7 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
     }
 
     let status: DeploymentStatus = session.get("status").await.ok()?;
+    // The causes below apply only while the relay is the publisher.
     if status.authority != Authority::PollingV2.as_str() {
         return None;
     }
@@ -38,6 +40,7 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
         _ => "for a running relay to send it".to_owned(),
     };
 
+    // The problems of this destination, and those that name no destination or subscription.
     let problems = status.problems.iter().filter(|problem| {
         problem.subscription.is_none() && problem.destination.iter().all(|other| other == name)
     });

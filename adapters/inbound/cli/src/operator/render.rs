@@ -1,6 +1,7 @@
 //! Text output of the operator commands. A list item's first word is its ID, wherever it has one.
 //!
 //! "Paused" always means by an operator; "blocked" and "parked" always mean behind a failed event.
+//! An event's `blocks` is the number of later events of its aggregate that wait behind it.
 
 use super::suggestion;
 use application_core::shell::option;
@@ -73,20 +74,18 @@ fn replacement(other: &Replacement) -> String {
 
 fn timeline_entry(step: &TimelineEntry) -> String {
     let TimelineEntry { at, what, by, .. } = step;
-    match by {
-        Some(consumer) if step.stage == "subscription" => format!("{at}  {consumer}: {what}"),
-        _ => format!(
-            "{at}  {}{}{}{}",
-            if step.stage == "operator" {
-                format!("{} ({what})", step.title())
-            } else {
-                what.clone()
-            },
-            prefixed(" by ", by.as_ref()),
-            prefixed(": ", step.why.as_ref()),
-            prefixed("; ", step.approval.as_ref())
-        ),
+    if let Some(consumer) = by
+        && step.stage == "subscription"
+    {
+        return format!("{at}  {consumer}: {what}");
     }
+
+    let description =
+        if step.stage == "operator" { format!("{} ({what})", step.title()) } else { what.clone() };
+    let actor = prefixed(" by ", by.as_ref());
+    let reason = prefixed(": ", step.why.as_ref());
+    let approval = prefixed("; ", step.approval.as_ref());
+    format!("{at}  {description}{actor}{reason}{approval}")
 }
 
 pub(crate) fn parked(events: u64) -> String {
@@ -101,6 +100,7 @@ pub(crate) fn aggregate(first: &EventLine) -> String {
     let since = &first.since;
 
     match State::from_name(&first.state) {
+        // The first event has not failed, so a pause holds it back.
         Some(State::Ready) => format!(
             "{aggregate}  paused by an operator  {} pending  oldest since {since}\n  \
              reason:  {}\n  \
@@ -131,9 +131,9 @@ pub(crate) fn cause(cause: &Cause) -> String {
         cause.first
     );
 
-    for one in &cause.fields {
-        let events = plural(one.events, "event");
-        let _ = write!(text, "{INDENT}{} is {} in {events}", one.field, one.problem);
+    for field in &cause.fields {
+        let events = plural(field.events, "event");
+        let _ = write!(text, "{INDENT}{} is {} in {events}", field.field, field.problem);
     }
 
     let remedy = match cause.failure.as_deref().map(FailureClass::from_name) {
@@ -147,9 +147,10 @@ pub(crate) fn cause(cause: &Cause) -> String {
     text + INDENT + remedy
 }
 
-/// `actions` are those that can succeed, if the server listed them.
-pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails) -> String {
-    // The relay's database user inserts the replacements of a bulk compensation.
+/// The labelled lines that describe an event.
+fn event_fields(event: &EventDetails) -> String {
+    // The relay's database user inserts the replacements of a bulk compensation, so naming the
+    // user would mislead.
     let is_reappended = event.replaces.as_ref().is_some_and(|original| original.bulk_id.is_some());
     let appended = format!(
         "{}{} as {} v{}, sensitivity {}",
@@ -184,7 +185,13 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails
         ),
         ("legal hold", (event.legal_hold == Some(true)).then(|| "yes".to_owned())),
     ];
-    let mut text = format!("{}  {}{}", event.event_id, event.state, labelled(fields));
+    labelled(fields)
+}
+
+/// Renders an event with its subscriptions, timeline and next steps. `actions` are those that can
+/// succeed, if the server listed them.
+pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventDetails) -> String {
+    let mut text = format!("{}  {}{}", event.event_id, event.state, event_fields(event));
     for delivery in &event.subscriptions {
         let name = delivery.name();
         let state = &delivery.state;
@@ -229,7 +236,7 @@ pub(crate) fn labelled<const N: usize>(fields: [(&str, Option<String>); N]) -> S
 }
 
 fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<String> {
-    let no_requeue = actions.and_then(|actions| actions.requeue_unavailable.as_deref());
+    let why_no_requeue = actions.and_then(|actions| actions.requeue_unavailable.as_deref());
     let command = |verb: &str, flags: &str| {
         let id = &event.event_id;
         format!("{INDENT}{}", suggestion::action_with(&format!("events {verb}"), id, flags))
@@ -241,14 +248,17 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
             let class = event.failure.as_deref().and_then(|failure| failure.split(':').next());
             let permanent =
                 class.and_then(FailureClass::from_name).is_some_and(FailureClass::is_permanent);
-            let remedy = if actions.map_or(permanent, |_| no_requeue.is_some()) {
+            // A server that lists the actions decides. Otherwise the failure class does.
+            let cannot_requeue =
+                if actions.is_some() { why_no_requeue.is_some() } else { permanent };
+            let remedy = if cannot_requeue {
                 command("compensate", &format!("--with ID {approval}"))
             } else {
                 command("requeue", "")
             };
 
-            // The advice for any other class suggests a requeue.
-            let advice = match no_requeue {
+            // The advice for a failure that is not permanent suggests a requeue, so it is replaced.
+            let advice = match why_no_requeue {
                 Some(reason) if !permanent => {
                     format!("Requeue is unavailable: {reason}. Run one of:")
                 }
@@ -259,7 +269,7 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
         Some(State::LegacyRecordedUnverified) => Some(format!(
             "No acknowledgement is recorded. \
              Requeue the event if it is missing from the topic, otherwise accept it.{}{}",
-            no_requeue
+            why_no_requeue
                 .map_or_else(|| command("requeue", ""), |reason| format!("{INDENT}({reason})")),
             command("accept", approval)
         )),
@@ -331,7 +341,10 @@ fn bulk_verb(bulk: &BulkProgress) -> &str {
     match Disposition::from_name(&bulk.disposition) {
         _ if bulk.republish.is_some() => "republish",
         _ if bulk.retries_records() => "retry",
-        Some(disposition) => verb(disposition).0,
+        Some(disposition) => {
+            let (infinitive, _) = verb(disposition);
+            infinitive
+        }
         None => &bulk.disposition,
     }
 }
@@ -377,14 +390,14 @@ pub(crate) fn bulk(bulk: &BulkProgress) -> String {
     }
 
     lines.extend(bulk.requested.iter().map(|request| format!("requested {request}")));
-    lines.extend(bulk.list_filter().map(|filter| {
-        let flags =
-            filter.iter().map(|(name, value)| format!(" {}", option(&format!("--{name}"), value)));
-        format!(
-            "review: {}",
-            suggestion::read(&format!("events list{}", flags.collect::<String>()))
-        )
-    }));
+    if let Some(filter) = bulk.list_filter() {
+        let flags: String = filter
+            .iter()
+            .map(|(name, value)| format!(" {}", option(&format!("--{name}"), value)))
+            .collect();
+        let command = suggestion::read(&format!("events list{flags}"));
+        lines.push(format!("review: {command}"));
+    }
     if bulk.offers_export() {
         lines.push(format!(
             "keep a copy: {} > events.jsonl",
@@ -496,6 +509,7 @@ mod tests {
 
     #[test]
     fn shows_both_reasons_when_an_event_is_paused_and_parked() {
+        // `waitsFor` is the failed event that it is parked behind, and `keptBack` is the pause.
         let event = json!({
             "eventId": "e-2", "state": "READY", "blocks": 0, "appendedAt": "2026-01-31T03:00:00Z",
             "contract": "shop.order.placed", "payloadVersion": 1, "sensitivity": "INTERNAL",
@@ -510,6 +524,7 @@ mod tests {
 
     #[test]
     fn status_separates_blocked_aggregates_from_pauses() {
+        // `fences` are pauses. The API stops counting events at 10,000, and aggregates at 1,000.
         let status = json!({
             "at": "2026-01-31T03:00:00Z", "epoch": 1, "authority": "POLLING_V2", "frozen": false,
             "fences": [{ "kind": "EVERYTHING", "name": "" }],

@@ -1,5 +1,5 @@
-//! `countersign scheduled`: reads the events that enter the outbox later.
-//! `described` generates the actions on them.
+//! `countersign scheduled`: counts, lists and shows *scheduled* events, which enter the outbox when
+//! they are due. The module `described` generates the subcommands that change them.
 
 use super::action::Justification;
 use super::events::payload;
@@ -65,6 +65,7 @@ impl Scheduled {
                 let ScheduledList { count, .. } = session
                     .get(&format!("scheduled?{}&limit=1", query_string(&filter.query())?))
                     .await?;
+                // The API stops counting at `COUNTED`.
                 let prefix = if count < SchedulePage::COUNTED { "" } else { "at least " };
                 session.print(&serde_json::json!({ "count": count }), |_| {
                     format!("{prefix}{count}")
@@ -78,8 +79,9 @@ impl Scheduled {
 impl Filter {
     fn query(self) -> ScheduledQuery {
         let mut query = ScheduledQuery::default();
-        (query.event, query.aggregate, query.contract) =
-            (self.event, self.aggregate, self.contract);
+        query.event = self.event;
+        query.aggregate = self.aggregate;
+        query.contract = self.contract;
         query.schedule_key = self.schedule_key;
         query
     }

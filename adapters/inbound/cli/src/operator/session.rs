@@ -16,6 +16,8 @@ use std::sync::Arc;
 use url::form_urlencoded;
 
 const MAX_PAGE: usize = 1_000;
+/// A space, a tab, a no-break space and a byte order mark, percent-encoded.
+const ENCODED_BLANKS: [&str; 4] = ["%20", "%09", "%C2%A0", "%EF%BB%BF"];
 
 /// The ports and output format of an operator command.
 pub struct Session {
@@ -169,10 +171,7 @@ pub(crate) fn id_defect(path: &str) -> Option<&'static str> {
             "The ID has several lines. Pass only the ID; `psql -qAt` prints a result without its \
              heading.",
         ),
-        _ if ["%20", "%09", "%C2%A0", "%EF%BB%BF"]
-            .iter()
-            .any(|blank| id.starts_with(blank) || id.ends_with(blank)) =>
-        {
+        _ if ENCODED_BLANKS.iter().any(|blank| id.starts_with(blank) || id.ends_with(blank)) => {
             Some("The ID starts or ends with a space or an invisible character. Remove it.")
         }
         _ => None,

@@ -16,9 +16,12 @@ static TARGET: OnceLock<Target> = OnceLock::new();
 /// Repeats the command line's `--profile`, `--database` and `--server` in suggested commands. That
 /// includes values from the environment, which may have been set for this command alone.
 pub fn remember_target(arguments: &ArgMatches) {
+    // A flag's value at the innermost subcommand that has it.
     let value = |flag: &str| {
-        let levels = std::iter::successors(Some(arguments), |level| Some(level.subcommand()?.1));
-        let values = levels.filter_map(|level| level.try_get_raw(flag).ok()??.next());
+        let levels = std::iter::successors(Some(arguments), |level| {
+            level.subcommand().map(|(_name, inner)| inner)
+        });
+        let values = levels.filter_map(|level| level.try_get_raw(flag).ok().flatten()?.next());
         Some(values.last()?.to_string_lossy().into_owned())
     };
     let absolute =
@@ -44,17 +47,17 @@ pub fn aimed(command: &str) -> String {
     TARGET.get().map_or_else(|| command.to_owned(), |target| target.command(command))
 }
 
-/// Does that for each command that a message has in backticks.
+/// Points each command that a message has in backticks at this deployment.
 pub(crate) fn aimed_message(message: &str) -> String {
     TARGET.get().map_or_else(|| message.to_owned(), |target| target.message(message))
 }
 
-/// The command `countersign WORDS`.
+/// The read-only command `countersign WORDS`, which needs no audit flags.
 pub(crate) fn read(words: &str) -> String {
     aimed(&format!("countersign {words}"))
 }
 
-/// The command `countersign WORDS ID`.
+/// The read-only command `countersign WORDS ID`.
 pub(crate) fn read_of(words: &str, id: &str) -> String {
     aimed(&shell::command(words, id))
 }

@@ -1,4 +1,9 @@
-//! `countersign contracts` and `countersign config check`.
+//! `countersign contracts` and `countersign config check`: add, check, lock and publish
+//! *contracts*, which are named, versioned event types with a schema.
+//!
+//! To *lock* a version is to record it in `contracts.lock`, after which it must not change. To
+//! *publish* it is to store it in the database. Its *destination* is a logical name, which the
+//! *profile* (the configuration file) binds to a topic.
 
 use super::compatibility::RequiredCompatibility;
 use crate::command::{Database, SecretRef};
@@ -148,6 +153,7 @@ struct ModelSource {
     export: &'static str,
 }
 
+/// Rejects a TypeScript, JavaScript or Python file, with the call that exports its JSON Schema.
 fn refuse_model_source(file: &Path) -> Result<(), ModelSource> {
     let export = match file.extension().and_then(|extension| extension.to_str()) {
         Some("ts" | "mts" | "cts" | "tsx" | "js" | "mjs" | "cjs") => {
@@ -165,6 +171,7 @@ impl Project<'_> {
     /// # Errors
     /// An input is invalid, or the contract cannot be written.
     pub fn add(&self, add: Add) -> anyhow::Result<()> {
+        // A program with schema registry support passes these options to `add_registered` instead.
         ensure!(
             add.avro.is_empty() && add.proto.is_none() && add.subject.is_none(),
             "this program has no schema registry support"
@@ -211,13 +218,17 @@ impl Project<'_> {
     }
 
     /// Only warns, because the destination may be added to the profile later.
-    /// A profile that only consumes has none.
     fn warn_of_undefined_destinations(&self) {
+        // A profile that only consumes has no destinations.
+        if self.destinations.is_empty() {
+            return;
+        }
+
         let versions = command::list(self.contracts).unwrap_or_default();
         let mut undefined: BTreeSet<_> =
             versions.into_iter().filter_map(|version| version.destination).collect();
         undefined.retain(|name| self.destinations.iter().all(|id| id.as_str() != name));
-        for name in undefined.iter().filter(|_| !self.destinations.is_empty()) {
+        for name in undefined {
             print_stderr(format_args!(
                 "warning: the destination {name} is undefined ({}); add [destinations.{name}] with its topic, or add \
                  the contract again with another --to",
@@ -259,8 +270,8 @@ impl Project<'_> {
         Ok(())
     }
 
-    /// Runs `contracts add` for a registry schema. `derived` is the contract's schema and an
-    /// example, except for a JSON Schema.
+    /// Runs `contracts add` for a registry schema. For Avro and Protobuf, `derived` is the
+    /// contract's JSON Schema and an example payload.
     ///
     /// # Errors
     /// The contract cannot be written.
@@ -287,8 +298,10 @@ impl Project<'_> {
         )?;
 
         self.warn_of_undefined_destinations();
-        Ok(example
-            .map_or(Ok(()), |example| print_line(format_args!("Example payload:\n{example:#}")))?)
+        if let Some(example) = example {
+            print_line(format_args!("Example payload:\n{example:#}"))?;
+        }
+        Ok(())
     }
 
     /// Runs `contracts lock`.
@@ -319,8 +332,9 @@ impl Project<'_> {
         Ok(print_line(format_args!("{} is valid", self.profile.display()))?)
     }
 
-    /// Runs `contracts publish`, and reports which versions are new. `store` also returns the
-    /// versions that the database had before, each with whether it is retired.
+    /// Runs `contracts publish`, and reports which versions are new. `store` writes the contracts
+    /// to the database. It returns the bindings, and the versions that the database had before,
+    /// each with whether it is retired. With `lock`, a development profile's contracts are locked.
     ///
     /// # Errors
     /// A contract is invalid or, in production, not locked; or `store` fails.

@@ -6,15 +6,16 @@ use library_operator_api::status::{DeploymentStatus, StatusProblem};
 
 pub(super) fn status(status: &DeploymentStatus) -> String {
     let at = status.at.get(.."YYYY-MM-DDThh:mm:ss".len()).unwrap_or(&status.at).replace('T', " ");
-    let mut parts = vec![match status.problems.len() {
+    let mut verdict = match status.problems.len() {
         0 => format!("Healthy at {at} UTC."),
         count => format!("{} at {at} UTC.", plural(count as u64, "problem")),
-    }];
+    };
     if let Some(database) = &status.database {
         let environment = status.environment.as_ref().map(|name| format!(" ({name})"));
-        parts[0] = format!("{}\nDatabase: {database}{}", parts[0], environment.unwrap_or_default());
+        verdict += &format!("\nDatabase: {database}{}", environment.unwrap_or_default());
     }
 
+    let mut parts = vec![verdict];
     parts.extend(status.problems.iter().map(|line| problem('!', line)));
     parts.extend(status.notices.iter().map(|notice| problem('?', notice)));
     parts.extend(tables(status).into_iter().flatten());
@@ -122,7 +123,8 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
     ]
 }
 
-/// Aligned columns under `head`, whose names are separated by `|`. `None` if there are no rows.
+/// Aligned columns under `head`, whose names are separated by `|`. Any further columns have no
+/// name. `None` if there are no rows.
 fn table<const N: usize>(head: &str, rows: impl Iterator<Item = [String; N]>) -> Option<String> {
     let mut names = head.split('|').map(str::to_owned);
     let head = std::array::from_fn(|_| names.next().unwrap_or_default());
@@ -140,6 +142,7 @@ fn table<const N: usize>(head: &str, rows: impl Iterator<Item = [String; N]>) ->
     (rows.len() > 1).then(|| rows.iter().map(line).collect::<Vec<_>>().join("\n"))
 }
 
+/// Uses seconds below two minutes, and minutes below two hours.
 fn duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),

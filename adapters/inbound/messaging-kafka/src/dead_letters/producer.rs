@@ -22,8 +22,9 @@ pub(super) struct Producer {
 
 struct Client {
     producer: DropOffThread<FutureProducer<Diagnostics>>,
+    /// Detects that the client has lost its cluster, or has reached another (*foreign*) one.
     watch: Arc<ClientWatch>,
-    /// Lets one of several concurrent sends check the client for all.
+    /// Set once the client must be replaced. One of several concurrent sends checks that for all.
     outdated: OnceCell<()>,
 }
 
@@ -46,7 +47,7 @@ impl Producer {
     ) -> Result<(), String> {
         let start = Instant::now();
         // A rejected login would otherwise read as a timeout.
-        let rejection = || {
+        let login_rejection = || {
             let failure = self
                 .connection
                 .security
@@ -55,6 +56,8 @@ impl Producer {
             failure.map(|failure| failure.to_string())
         };
 
+        // Send, and repeat with a new client whenever the current one becomes outdated, unless
+        // the login was rejected.
         let send = async {
             loop {
                 let client = self.client().map_err(|error| creation_failure(&error).reason)?;
@@ -66,7 +69,7 @@ impl Producer {
                 tokio::select! {
                     biased;
                     Some(sent) = self.send_through(&client, letter) => return sent.map_err(|error| error.to_string()),
-                    _ = client.outdated.get_or_init(outdated) => rejection().map_or(Ok(()), Err)?,
+                    _ = client.outdated.get_or_init(outdated) => login_rejection().map_or(Ok(()), Err)?,
                 }
             }
         };
@@ -76,7 +79,7 @@ impl Producer {
         sent.unwrap_or_else(|_| {
             Err("the Kafka cluster did not acknowledge the record in time".to_owned())
         })
-        .map_err(|reason| rejection().unwrap_or_else(|| self.explain_timeout(reason)))
+        .map_err(|reason| login_rejection().unwrap_or_else(|| self.explain_timeout(reason)))
     }
 
     fn explain_timeout(&self, reason: String) -> String {
@@ -103,6 +106,7 @@ impl Producer {
         (!watch.is_foreign(producer.client())).then(|| sent.map(drop))
     }
 
+    /// The current client, or a new one if that is outdated or has failed.
     fn client(&self) -> KafkaResult<Arc<Client>> {
         let mut current = lock(&self.client);
         let is_usable = |client: &&Arc<Client>| {

@@ -83,6 +83,7 @@ impl SharedClient {
         self.replace_if(client, |_| is_outdated);
     }
 
+    /// Does nothing if `client` has been replaced already, or if no new one can be created.
     fn replace_if(&self, client: &WatchedConsumer, condition: impl FnOnce(&mut Current) -> bool) {
         let mut current = lock(&self.current);
         if std::ptr::eq(client, Arc::as_ptr(&current.client))

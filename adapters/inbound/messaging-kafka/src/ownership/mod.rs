@@ -26,9 +26,9 @@ use probe::{Members, Probe, ProbeError};
 use std::time::{Duration, Instant};
 
 /// The pause between attempts to join.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Failures shorter than this, such as a leader election, are not reported.
-const GRACE: Duration = Duration::from_secs(3);
+const FAILURE_GRACE: Duration = Duration::from_secs(3);
 /// How often a member confirms its rank in the database.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a member inspects its group while its assignment does not change.
@@ -41,11 +41,15 @@ struct Admission {
     rank: i64,
 }
 
+/// Why an attempt to join failed. Each text is a message for operators.
 enum NotAdmitted {
-    /// The message for operators.
+    /// The database is, or may be, a copy.
     Copy(String),
+    /// The brokers rejected the login, or denied access to the group.
     Denied(String),
+    /// A failure that is reported only after [`FAILURE_GRACE`].
     Transient(String),
+    /// The database rejected a request, which ends the consumer.
     Store(StoreError),
 }
 
@@ -103,11 +107,12 @@ pub(crate) async fn run(kafka: &KafkaMember, mut stop: Stopped) -> Result<(), Co
         ownership.probe = None;
 
         let inspector = admitted.inspector(&kafka.member.topic).map_err(ConsumerError::Client)?;
+        // Consume until the process stops or the admission no longer holds.
         let leave = async {
             tokio::select! {
                 () = &mut stop => {}
-                () = ownership.confirm(&admission) => {}
-                () = ownership.inspect(&admission, &inspector) => {}
+                () = ownership.watch_database(&admission) => {}
+                () = ownership.watch_group(&admission, &inspector) => {}
             }
         };
         consume(&admitted, leave).await?;
@@ -127,7 +132,7 @@ impl Ownership<'_> {
     async fn admit(&mut self) -> Result<Admission, StoreError> {
         let status = &self.kafka.member.status;
         let mut survey = GroupSurvey::new(&self.kafka.member.topic);
-        let mut since = Instant::now();
+        let mut failing_since = Instant::now();
         loop {
             match self.try_admit(&mut survey).await {
                 Ok(admission) => {
@@ -137,23 +142,24 @@ impl Ownership<'_> {
                 }
                 Err(NotAdmitted::Store(error)) => return Err(error),
                 Err(NotAdmitted::Copy(refusal)) => {
-                    since = Instant::now();
+                    failing_since = Instant::now();
                     status.topic_unavailable(None);
                     status.refused_as_copy(Some(refusal));
                 }
-                Err(NotAdmitted::Transient(_)) if since.elapsed() < GRACE => {}
+                Err(NotAdmitted::Transient(_)) if failing_since.elapsed() < FAILURE_GRACE => {}
                 Err(NotAdmitted::Denied(reason) | NotAdmitted::Transient(reason)) => {
                     status.topic_unavailable(Some(reason));
                 }
             }
-            Sleep.sleep(RETRY).await;
+            Sleep.sleep(RETRY_DELAY).await;
         }
     }
 
+    /// Makes one attempt: rules out a known copy, lists the group's members, and obtains the rank.
     async fn try_admit(&mut self, survey: &mut GroupSurvey) -> Result<Admission, NotAdmitted> {
         let store = self.store;
-        if let Some(sign) = store.enter_service().await? {
-            return Err(NotAdmitted::Copy(sign.to_string()));
+        if let Some(sign_of_copy) = store.enter_service().await? {
+            return Err(NotAdmitted::Copy(sign_of_copy.to_string()));
         }
 
         let KafkaMember { member, settings, .. } = self.kafka;
@@ -177,6 +183,8 @@ impl Ownership<'_> {
         // An ordinary start ends here, because the database has its rank already.
         let mut rank = store.check_group(check).await?;
         if rank.is_none() {
+            // Before it applies for a rank, the database also inspects its other groups, whose
+            // members could show that it is a copy.
             match &view.members {
                 Members::Listed(_) => {}
                 Members::Failed(reason) => return Err(NotAdmitted::Transient(reason.clone())),
@@ -214,7 +222,7 @@ impl Ownership<'_> {
 
     /// Returns when the database has lost the admission's rank or has a better one, or when the
     /// subscription has another group.
-    async fn confirm(&self, admission: &Admission) {
+    async fn watch_database(&self, admission: &Admission) {
         let mut changes = Changes::of(&*self.kafka.member.stores.checkpoints);
         loop {
             Sleep.sleep(CONFIRM_INTERVAL).await;
@@ -230,11 +238,11 @@ impl Ownership<'_> {
 
     /// Returns when a database with precedence has joined the group.
     /// A new member usually changes the assignment.
-    async fn inspect(&self, admission: &Admission, inspector: &Inspector) {
+    async fn watch_group(&self, admission: &Admission, inspector: &Inspector) {
         let mut assignment = Vec::new();
         let mut inspected = Instant::now();
         loop {
-            Sleep.sleep(RETRY).await;
+            Sleep.sleep(RETRY_DELAY).await;
             let previous =
                 std::mem::replace(&mut assignment, self.kafka.member.status.partitions());
             if previous == assignment && inspected.elapsed() < INSPECT_INTERVAL {
@@ -275,7 +283,8 @@ impl Ownership<'_> {
             return Some(true);
         }
 
-        // A process of 0.1.8 names the group after its own URL. Two groups would both deliver.
+        // A process of release 0.1.8 names the group after its own URL, and so can change the
+        // subscription's group. This member must follow, or both groups would deliver.
         let Some(default) = &self.kafka.default_group else {
             return Some(false);
         };

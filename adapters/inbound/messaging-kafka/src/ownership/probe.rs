@@ -55,7 +55,8 @@ pub(super) enum ProbeError {
 
 type Reply = oneshot::Sender<Result<View, ProbeError>>;
 
-struct Blocking {
+/// The state of a probe's thread, which makes the blocking requests.
+struct ProbeThread {
     connection: Connection,
     topic: String,
     group: String,
@@ -84,7 +85,7 @@ impl Probe {
     /// `topic` only limits the metadata that is fetched. It need not exist.
     pub(super) fn new(connection: Connection, topic: &str, group: &str) -> Self {
         let (sender, requests) = mpsc::channel();
-        let blocking = Blocking {
+        let probe_thread = ProbeThread {
             connection,
             topic: topic.to_owned(),
             group: group.to_owned(),
@@ -93,7 +94,7 @@ impl Probe {
 
         // If no thread can be started, every request fails and says so.
         let thread = std::thread::Builder::new().name("kafka-group-probe".to_owned());
-        let _ = thread.spawn(move || blocking.serve(&requests));
+        let _ = thread.spawn(move || probe_thread.serve(&requests));
         Self(sender)
     }
 
@@ -103,18 +104,17 @@ impl Probe {
         // A failed send drops `reply`, which is reported below.
         let _ = self.0.send(reply);
         async {
-            let stopped = "the thread that inspects the consumer group has stopped";
-            let stopped = |_| Err(ProbeError::Unavailable(stopped.to_owned()));
-            replied.await.unwrap_or_else(stopped)
+            let reason = "the thread that inspects the consumer group has stopped";
+            replied.await.unwrap_or_else(|_| Err(ProbeError::Unavailable(reason.to_owned())))
         }
     }
 }
 
-impl Blocking {
+impl ProbeThread {
     fn serve(mut self, requests: &mpsc::Receiver<Reply>) {
-        let mut kept = None;
+        let mut reusable_client = None;
         for reply in requests {
-            let client = match kept.take().map_or_else(|| self.connect(), Ok) {
+            let client = match reusable_client.take().map_or_else(|| self.connect(), Ok) {
                 Ok(client) => client,
                 Err(error) => {
                     let _ = reply.send(Err(ProbeError::Denied(creation_failure(&error).reason)));
@@ -126,7 +126,7 @@ impl Blocking {
             let _ = reply.send(view);
 
             // A client reports a denial only once, and may remember a broker that is gone.
-            kept = is_listed.then_some(client);
+            reusable_client = is_listed.then_some(client);
         }
     }
 
@@ -225,6 +225,7 @@ pub(super) async fn members(
     ask.await
 }
 
+/// The group's members that have a rank in their client id.
 fn list(client: &Client, group: &str, timeout: Duration) -> KafkaResult<Vec<RankedMember>> {
     let list = client.fetch_group_list(Some(group), timeout)?;
     let mut ranked = Vec::new();

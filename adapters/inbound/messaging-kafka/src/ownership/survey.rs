@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How long a group that could not be inspected is left alone.
-const SKIP: Duration = Duration::from_mins(1);
+const SKIP_PERIOD: Duration = Duration::from_mins(1);
 
 /// Inspects several groups in parallel.
 /// It keeps Kafka clients only for groups that may be inspected again.
@@ -49,14 +49,15 @@ impl GroupSurvey {
         login: &(dyn Fn(&str) -> Result<Connection, String> + Sync),
     ) -> Result<(), SurveyError> {
         let mut groups = store.unchecked_groups(configured).await?;
-        self.skipped.retain(|_, since| since.elapsed() < SKIP);
+        self.skipped.retain(|_, since| since.elapsed() < SKIP_PERIOD);
         groups.retain(|group| !self.skipped.contains_key(group));
 
-        let mut earlier = std::mem::take(&mut self.probes);
+        // Start all requests before awaiting any, so that they run in parallel.
+        let mut earlier_probes = std::mem::take(&mut self.probes);
         let mut requests = Vec::new();
         for group in groups {
             let create = || login(&group).map(|login| Probe::new(login, &self.topic, &group));
-            match earlier.remove(&group).map_or_else(create, Ok) {
+            match earlier_probes.remove(&group).map_or_else(create, Ok) {
                 Ok(probe) => requests.push((probe.view(), probe, group)),
                 Err(reason) => self.skip(group, &reason),
             }

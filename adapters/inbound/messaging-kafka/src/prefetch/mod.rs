@@ -37,13 +37,14 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A buffer from which no record was taken for this long may be dropped.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// How long a resumed partition has to fill its turn, before the others may use the rest.
-const RESERVATION: Duration = Duration::from_secs(1);
+const RESERVATION_TIME: Duration = Duration::from_secs(1);
 /// The most records that one round takes from the queue.
-const CHUNK: usize = 1_000;
+const RECORDS_PER_ROUND: usize = 1_000;
 
 /// The context of a group member's client.
 pub(crate) trait Context: ConsumerContext {
     fn shared(&self) -> &Shared;
+    /// Detects that the client has reached another (*foreign*) cluster.
     fn watch(&self) -> &ClientWatch;
     fn origin(&self) -> &Origin;
 }
@@ -74,6 +75,7 @@ struct Assignment<C: Context> {
 }
 
 struct Partition {
+    /// Identifies the partition, and this assignment of it.
     grant: Grant,
     buffer: Arc<Mutex<Buffer>>,
     /// Wakes the partition's worker, which takes the records from `buffer`.
@@ -84,12 +86,13 @@ struct Partition {
     /// The last record that was buffered since then.
     last_buffered: Option<Position>,
     /// When the partition's turn began.
-    /// Its allowance stays reserved until it pauses or `RESERVATION` has passed.
+    /// Its allowance stays reserved until it pauses or `RESERVATION_TIME` has passed.
     resumed_at: Option<Instant>,
     /// Fetch errors that are not reported yet, because they arrived during a pause.
     errors: Vec<Code>,
 }
 
+/// Stops the prefetcher when it is dropped.
 pub(crate) struct Stop<'a, C: Context>(&'a Prefetcher<C>);
 
 impl<C: Context> Drop for Stop<'_, C> {
@@ -200,7 +203,7 @@ impl<C: Context> Prefetcher<C> {
                 }
 
                 // A failed round may have dropped records, so no later record must be buffered.
-                if let Err(error) = serve(client, assignment, &self.wakeup) {
+                if let Err(error) = run_round(client, assignment, &self.wakeup) {
                     if !shared.session.is_ended() {
                         tracing::info!(%error, "cannot pause or rewind a partition; resuming from the saved offsets");
                     }
@@ -215,7 +218,7 @@ impl<C: Context> Prefetcher<C> {
 /// Runs one round: trims the buffers if memory is short, empties stuck ones, resumes the partitions
 /// whose turn has come, and copies queued records into the buffers. `turn` is one partition's
 /// allowance in bytes.
-fn serve<C: Context>(
+fn run_round<C: Context>(
     client: &BaseConsumer<C>,
     assignment: &mut Assignment<C>,
     wakeup: &Wakeup,
@@ -225,6 +228,7 @@ fn serve<C: Context>(
     let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
     let turn = turns::size(limit, backlogs);
 
+    // If an idle worker has no room for its turn, cut each buffer back to one turn.
     let mut usage: Vec<_> =
         partitions.iter_mut().map(|partition| partition.usage(turn, rotation)).collect();
     if turns::is_short(limit, turn, &usage) {
@@ -255,11 +259,12 @@ fn serve<C: Context>(
         rotation.resumed(partitions[index].grant.partition, Instant::now());
     }
 
-    let is_emptied = distribute(client, assignment, turn, changes.free)? < CHUNK;
+    let is_emptied = distribute(client, assignment, turn, changes.free)? < RECORDS_PER_ROUND;
     if is_emptied {
         rotate(client, assignment)?;
     }
 
+    // Run another round at once if a yielding partition may resume, or if records remain.
     let may_resume = assignment.rotation.end_wait(Instant::now());
     if may_resume || !is_emptied {
         wakeup.wake();
@@ -279,6 +284,7 @@ fn rotate<C: Context>(client: &BaseConsumer<C>, assignment: &mut Assignment<C>) 
         return Ok(());
     };
 
+    // The running partitions that have records left to fetch, by their leader broker.
     let mut behind = BTreeMap::<_, Vec<_>>::new();
     for partition in partitions.iter().filter(|partition| !lock(&partition.buffer).is_paused()) {
         let number = partition.grant.partition;
@@ -329,7 +335,7 @@ fn distribute<C: Context>(
     let Assignment { queue, partitions, rotation } = assignment;
     let limit = shared.share.prefetched();
 
-    let fetched: Vec<_> = std::iter::from_fn(|| queue.poll()).take(CHUNK).collect();
+    let fetched: Vec<_> = std::iter::from_fn(|| queue.poll()).take(RECORDS_PER_ROUND).collect();
     for run in fetched.chunk_by(are_records_of_one_partition) {
         let number = run[0].partition();
         let Some(partition) =
@@ -344,7 +350,9 @@ fn distribute<C: Context>(
             partition.report_errors(client);
         } else if !lock(&partition.buffer).is_paused() {
             let rest_of_turn = turn.saturating_sub(lock(&partition.buffer).bytes);
-            let reserved = partition.resumed_at.map_or(0, |_| rest_of_turn);
+            let reserved = if partition.resumed_at.is_some() { rest_of_turn } else { 0 };
+            // A partition may take its reservation and the spare memory, and at least the rest of
+            // a turn if that much is free.
             let room = (reserved + turns::spare(limit, free)).max(rest_of_turn.min(free));
             let added = partition.fill(client, run.iter().flat_map(Fetched::message), room)?;
             free = free.saturating_sub(added.saturating_sub(reserved));
@@ -375,6 +383,7 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition]) 
     }
 
     for Partition { grant, buffer, .. } in partitions {
+        // The offset may advance only if the worker has finished every record that it took.
         let buffer = lock(buffer);
         if buffer.is_empty()
             && !buffer.is_paused()
@@ -393,14 +402,16 @@ impl Partition {
         self.resumed_at.is_some() || buffer.is_paused() || !buffer.is_empty()
     }
 
-    /// A partition that yields asks for no turn.
+    /// Ends an expired reservation, and returns the partition's use of memory. A partition that
+    /// yields to others asks for no turn.
     fn usage(&mut self, turn: usize, rotation: &Rotation) -> Usage {
         let may_resume = !rotation.is_yielding(self.grant.partition);
-        self.resumed_at.take_if(|at| at.elapsed() > RESERVATION);
+        self.resumed_at.take_if(|at| at.elapsed() > RESERVATION_TIME);
         let buffer = lock(&self.buffer);
         let is_unused = buffer.used_at.is_some_and(|at| at.elapsed() > STUCK_AFTER);
+        let reserved = if self.resumed_at.is_some() { turn } else { 0 };
         Usage {
-            bytes: buffer.bytes.max(self.resumed_at.map_or(0, |_| turn)),
+            bytes: buffer.bytes.max(reserved),
             is_paused: buffer.is_paused() && may_resume,
             is_stuck: is_unused && buffer.bytes > 0 && buffer.out_of_range.is_none(),
             starving_since: buffer.starving_since.filter(|_| may_resume),
@@ -442,6 +453,8 @@ impl Partition {
                 .filter_map(|(record, _)| record.decoded())
                 .any(|record| shared.may_filter(record));
             let mut buffer = lock(&self.buffer);
+            // The worker may use these records only after the topic's identity has been checked
+            // again. The ticket names that check.
             let ticket = shared.session.request_check(&self.ready, may_filter);
             for (record, position) in records {
                 buffer.push(record, position, ticket, may_filter);
@@ -477,7 +490,8 @@ impl Partition {
 
             if is_out_of_range {
                 let mut buffer = lock(&self.buffer);
-                let ticket = shared.session.request_check(&self.ready, false);
+                let may_filter = false;
+                let ticket = shared.session.request_check(&self.ready, may_filter);
                 buffer.out_of_range.get_or_insert(ticket);
             } else {
                 shared
@@ -510,8 +524,9 @@ impl Partition {
         self.last_buffered = None;
 
         let mut buffer = lock(&self.buffer);
-        (buffer.paused_at, buffer.starving_since, self.resumed_at) =
-            (None, None, Some(Instant::now()));
+        buffer.paused_at = None;
+        buffer.starving_since = None;
+        self.resumed_at = Some(Instant::now());
         drop(buffer);
 
         self.report_errors(client);

@@ -17,9 +17,10 @@ use std::time::{Duration, Instant};
 /// The bounds of the time for which partitions yield without any result.
 const SHORTEST_PATIENCE: Duration = Duration::from_secs(1);
 const LONGEST_PATIENCE: Duration = Duration::from_secs(30);
-/// Within those bounds, it is the time of so many fetches.
+/// Within those bounds, they yield for as long as this many fetches take.
 const PATIENCE_FETCHES: u32 = 4;
-/// How long no partition yields to one that got nothing even so, as behind an open transaction.
+/// How long a partition is ignored if it got no records although others yielded to it, as happens
+/// behind an open transaction.
 const IGNORE_FOR: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
@@ -34,10 +35,12 @@ pub(super) struct Rotation {
     wait: Option<Wait>,
 }
 
-/// The partitions that yield, and those to which they do.
+/// A period in which some partitions yield to others.
 struct Wait {
     yielding: BTreeSet<i32>,
+    /// The partitions that have yet to get records.
     left_out: BTreeSet<i32>,
+    /// How long the wait may last after `progress_at`, when one of them last got records.
     patience: Duration,
     progress_at: Instant,
 }
@@ -55,7 +58,7 @@ impl Rotation {
         }
     }
 
-    /// The partition neither waited nor filled responses during its pause.
+    /// Forgets a resumed partition's history, so that its pause does not count as being left out.
     pub(super) fn resumed(&mut self, partition: i32, now: Instant) {
         self.served_at.insert(partition, now);
         self.filled_at.remove(&partition);
@@ -94,12 +97,14 @@ impl Rotation {
         let yielding = brokers.into_iter().filter_map(|behind| {
             let served = behind.iter().filter(|partition| recent.contains_key(partition));
             let filler = *served.max_by_key(|partition| recent[partition])?;
-            self.must_yield(filler, behind, now).then_some(filler)
+            self.start_yielding(filler, behind, now).then_some(filler)
         });
         yielding.collect()
     }
 
-    fn must_yield(&mut self, filler: i32, behind: &[i32], now: Instant) -> bool {
+    /// Notes that `filler` has filled a response. If partitions that are `behind` got nothing since
+    /// its previous one, starts or extends the wait for them and returns true.
+    fn start_yielding(&mut self, filler: i32, behind: &[i32], now: Instant) -> bool {
         let Some(previous) = self.filled_at.insert(filler, now) else {
             return false;
         };
@@ -163,6 +168,7 @@ mod tests {
         (0..1_000).map(respond).collect()
     }
 
+    /// Serves only partition 0, and nothing while that yields.
     fn first_partition(_: usize, running: &[i32]) -> Option<i32> {
         running.iter().copied().find(|partition| *partition == 0)
     }
@@ -171,6 +177,7 @@ mod tests {
     fn every_backlog_is_served_although_the_order_is_fixed() {
         let responses = responses(&[(0..12).collect()], |_, running| running.first().copied());
 
+        // Each of the 12 backlogs fills two responses before it yields, so a round takes 24.
         for partition in 0..12 {
             let waits = responses.split(|served| *served == Some(partition));
             assert!(waits.map(<[_]>::len).max() <= Some(24), "{partition}: {responses:?}");
@@ -194,6 +201,8 @@ mod tests {
     fn a_partition_that_cannot_be_fetched_costs_a_second_each_minute() {
         let responses = responses(&[vec![0, 1]], first_partition);
 
+        // The 1,000 responses take 100 s. Partition 0 yields in vain at the start and again after
+        // `IGNORE_FOR`, each time for `SHORTEST_PATIENCE`, which is 10 responses.
         let missed = responses.iter().filter(|partition| partition.is_none());
         assert_eq!(missed.count(), 20);
     }

@@ -11,6 +11,9 @@
 
 use std::time::Instant;
 
+/// The smallest turn, unless the memory limit is too low for it.
+const MIN_TURN_BYTES: usize = 2 * 1_024 * 1_024;
+
 /// A partition's use of the memory for prefetched records.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
@@ -30,15 +33,20 @@ pub(super) struct Changes {
     pub(super) free: usize,
 }
 
-/// The size of a turn while this many partitions have a backlog.
+/// The size of a turn while this many partitions have a backlog. Here and below, `limit` is the
+/// memory for all buffers, in bytes.
 pub(super) fn size(limit: usize, backlogs: usize) -> usize {
-    (limit / (backlogs + 1)).max(2 << 20).min(limit / 4)
+    (limit / (backlogs + 1)).max(MIN_TURN_BYTES).min(largest_turn(limit))
+}
+
+fn largest_turn(limit: usize) -> usize {
+    limit / 4
 }
 
 /// The part of the `free` bytes that partitions may take beyond their turns.
 /// Room for the largest turn is left.
 pub(super) fn spare(limit: usize, free: usize) -> usize {
-    free.saturating_sub(limit / 4)
+    free.saturating_sub(largest_turn(limit))
 }
 
 /// Whether a starving partition lacks room for its turn, so that the others must give back what
@@ -49,6 +57,9 @@ pub(super) fn is_short(limit: usize, turn: usize, usage: &[Usage]) -> bool {
     starving > 0 && used + starving * turn > limit
 }
 
+/// Gives turns to the paused partitions that have at most half of one buffered, starting with the
+/// one that has starved longest, until one does not fit. Stuck buffers are dropped to make room for
+/// a starving partition.
 pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
     let mut used: usize = usage.iter().map(|usage| usage.bytes).sum();
     let mut stuck = usage.iter().enumerate().filter(|(_, usage)| usage.is_stuck);
@@ -89,31 +100,44 @@ pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
 mod tests {
     use super::*;
 
+    const TURN: usize = 10;
+
     fn paused(bytes: usize) -> Usage {
         Usage { bytes, is_paused: true, ..Usage::default() }
     }
 
     #[test]
     fn rewinds_only_a_stuck_partition_and_only_for_a_starving_one() {
-        let stuck = Usage { is_stuck: true, ..paused(10) };
+        let limit = 2 * TURN;
+        let stuck = Usage { is_stuck: true, ..paused(TURN) };
         let starving = Usage { starving_since: Some(Instant::now()), ..paused(0) };
-        assert_eq!(plan(20, 10, &[stuck, stuck, paused(0)]), Changes::default());
-        assert_eq!(plan(20, 10, &[paused(10), paused(6), starving]), Changes::default());
-        let changes = plan(20, 10, &[stuck, stuck, paused(0), starving]);
+
+        let none_starving = [stuck, stuck, paused(0)];
+        assert_eq!(plan(limit, TURN, &none_starving), Changes::default());
+        let none_stuck = [paused(TURN), paused(6), starving];
+        assert_eq!(plan(limit, TURN, &none_stuck), Changes::default());
+
+        // One stuck buffer (index 0) makes enough room for the starving partition (index 3).
+        let changes = plan(limit, TURN, &[stuck, stuck, paused(0), starving]);
         assert_eq!((changes.rewind, changes.resume), (vec![0], vec![3]));
     }
 
     #[test]
     fn takes_a_surplus_back_only_for_a_starving_partition_without_room() {
+        let limit = 4 * TURN;
         let starving = Usage { starving_since: Some(Instant::now()), ..paused(0) };
-        assert!(!is_short(40, 10, &[paused(35), paused(0)]));
-        assert!(!is_short(40, 10, &[paused(30), starving]));
-        assert!(is_short(40, 10, &[paused(30), starving, starving]));
+        // There is no room for a turn, but no partition is starving.
+        assert!(!is_short(limit, TURN, &[paused(35), paused(0)]));
+        // There is room for one turn, and not for two.
+        assert!(!is_short(limit, TURN, &[paused(30), starving]));
+        assert!(is_short(limit, TURN, &[paused(30), starving, starving]));
     }
 
     #[test]
     fn resumes_a_partition_that_has_used_half_of_its_turn() {
-        let changes = plan(40, 10, &[paused(6), paused(5)]);
-        assert_eq!((changes.resume, changes.free), (vec![1], 24));
+        let limit = 4 * TURN;
+        let changes = plan(limit, TURN, &[paused(6), paused(TURN / 2)]);
+        // The first partition keeps its 6 bytes, and the second is promised a whole turn.
+        assert_eq!((changes.resume, changes.free), (vec![1], limit - 6 - TURN));
     }
 }

@@ -1,4 +1,5 @@
-//! Blocking reads of a replay's topic and offsets.
+//! Blocking reads of the topic and the offsets of a *replay*, an operator's request to consume a
+//! range of a topic again.
 //!
 //! Invariant: this client never joins a group and never commits.
 
@@ -21,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How long one poll waits for records.
-const POLL: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The timeout of the requests that measure progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -49,6 +50,7 @@ impl Reader {
         self.client.is_outdated(&self.topic)
     }
 
+    /// The log's range in each selected partition, and the offsets of the selection's times.
     pub(super) fn bounds(&self, selection: &ReplaySelection) -> KafkaResult<Vec<Bounds>> {
         let Self { client, topic, timeout, .. } = self;
         let metadata = client.fetch_metadata(Some(topic), *timeout)?;
@@ -76,6 +78,7 @@ impl Reader {
             .collect()
     }
 
+    /// Reads the ranges, and adds each record to `tally`, which counts the replay's preview.
     /// Returns early, with an incomplete tally, once `cancelled` is set.
     pub(super) fn scan(
         &self,
@@ -108,7 +111,7 @@ impl Reader {
 
         let mut unfinished: BTreeSet<_> = ends.keys().copied().collect();
         while !unfinished.is_empty() && !cancelled.load(Ordering::Acquire) {
-            let partition = match self.client.poll(POLL) {
+            let finished_partition = match self.client.poll(POLL_TIMEOUT) {
                 None => continue,
                 Some(Err(KafkaError::PartitionEOF(partition))) => partition,
                 Some(Err(error)) => return Err(error),
@@ -126,21 +129,22 @@ impl Reader {
                     partition
                 }
             };
-            unfinished.remove(&partition);
-            self.client.pause(&self.list(&[partition]))?;
+            unfinished.remove(&finished_partition);
+            self.client.pause(&self.list(&[finished_partition]))?;
         }
 
         self.client.unassign()?;
-        self.verify(&[]).map(|()| tally)
+        self.verify_cluster(&[]).map(|()| tally)
     }
 
+    /// Each partition that has a commit, with its offset and the kind of client that made it.
     pub(super) fn committed(
         &self,
         partitions: &[i32],
     ) -> KafkaResult<Vec<(i32, i64, CommitOrigin)>> {
         let partitions = self.list(partitions);
         let committed = (self.client).committed_offsets(partitions, PROGRESS_TIMEOUT)?;
-        self.verify(&[])?;
+        self.verify_cluster(&[])?;
         let offsets = committed.elements().into_iter().filter_map(|entry| match entry.offset() {
             Offset::Offset(next) => Some((entry.partition(), next, origin_of(entry.metadata()))),
             _ => None,
@@ -149,15 +153,18 @@ impl Reader {
     }
 
     pub(super) fn log_start(&self, partition: i32) -> KafkaResult<i64> {
-        Ok(self.watermarks(partition, PROGRESS_TIMEOUT)?.0)
+        let (start, _end) = self.watermarks(partition, PROGRESS_TIMEOUT)?;
+        Ok(start)
     }
 
     fn watermarks(&self, partition: i32, timeout: Duration) -> KafkaResult<(i64, i64)> {
         let watermarks = self.client.fetch_watermarks(&self.topic, partition, timeout)?;
-        self.verify(&[partition]).map(|()| watermarks)
+        self.verify_cluster(&[partition]).map(|()| watermarks)
     }
 
-    fn verify(&self, partitions: &[i32]) -> KafkaResult<()> {
+    /// Checks that the answers so far came from the right cluster, also those of the leaders of
+    /// these partitions.
+    fn verify_cluster(&self, partitions: &[i32]) -> KafkaResult<()> {
         let verified = self.client.verify(&self.topic, partitions);
         verified.map(drop).map_err(|failure| KafkaError::Subscription(failure.reason))
     }
@@ -189,7 +196,7 @@ impl Reader {
 fn decoded(subscription: &Subscription, mut record: Record) -> KafkaResult<Record> {
     loop {
         match subscription.prepare(&mut record) {
-            Preparation::Loading => std::thread::park_timeout(POLL),
+            Preparation::Loading => std::thread::park_timeout(POLL_TIMEOUT),
             Preparation::Unavailable(reason) => return Err(KafkaError::Subscription(reason)),
             Preparation::Ready | Preparation::IdentifiedByRule => return Ok(record),
         }

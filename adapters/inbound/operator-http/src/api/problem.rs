@@ -141,6 +141,8 @@ impl From<Denial> for ApiError {
     }
 }
 
+/// A *refusal* is the store's rejection of an operator action. Where it depends on the object's
+/// state, the response includes that state.
 impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> Self {
         let code = match &refusal {
@@ -313,10 +315,11 @@ impl ApiError {
     /// Builds the HTTP response.
     pub(crate) fn render(self) -> Response {
         let status = StatusCode::from_u16(self.problem.status).unwrap_or_default();
-        let kind = [(CONTENT_TYPE, "application/problem+json")];
-        let wait = self.retry_after.map(|seconds| [(RETRY_AFTER, seconds.to_string())]);
-        let challenge = (self.problem.status == 401).then_some([(WWW_AUTHENTICATE, "Bearer")]);
-        (status, wait, challenge, kind, Json(self.problem)).into_response()
+        let content_type = [(CONTENT_TYPE, "application/problem+json")];
+        let retry_after = self.retry_after.map(|seconds| [(RETRY_AFTER, seconds.to_string())]);
+        let challenge =
+            (status == StatusCode::UNAUTHORIZED).then_some([(WWW_AUTHENTICATE, "Bearer")]);
+        (status, retry_after, challenge, content_type, Json(self.problem)).into_response()
     }
 }
 

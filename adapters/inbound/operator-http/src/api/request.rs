@@ -89,10 +89,13 @@ pub(crate) fn instant(name: &str, text: Option<&str>) -> Result<Option<DatabaseI
 
 /// Reads a JSON request body.
 pub(crate) async fn read_json(request: Request) -> Result<Value, ApiError> {
-    let plain = request.headers().get(CONTENT_ENCODING).is_none();
-    let kind = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    let kind = kind.and_then(|kind| kind.split(';').next()).map(str::trim);
-    if !plain || !kind.is_some_and(|kind| kind.eq_ignore_ascii_case("application/json")) {
+    let is_uncompressed = request.headers().get(CONTENT_ENCODING).is_none();
+    let media_type =
+        request.headers().get(CONTENT_TYPE).and_then(|media_type| media_type.to_str().ok());
+    let media_type = media_type.and_then(|media_type| media_type.split(';').next()).map(str::trim);
+    if !is_uncompressed
+        || !media_type.is_some_and(|media_type| media_type.eq_ignore_ascii_case("application/json"))
+    {
         return Err(Code::NOT_JSON.into());
     }
     let bytes =
@@ -118,6 +121,7 @@ impl<T: ToSchema + DeserializeOwned> FromRequestParts<Api> for Query<T> {
         let mut values = Map::new();
         let parameters = url::form_urlencoded::parse(query.as_bytes());
         for (name, text) in parameters.filter(|(name, _)| !validate::is_ignored::<T>(name)) {
+            // A query has only text, so an integer field is converted before it is validated.
             let value = match validate::is_integer::<T>(&name).then(|| text.parse::<i64>()) {
                 Some(Ok(number)) => number.into(),
                 _ => Value::from(text.into_owned()),
@@ -161,7 +165,7 @@ impl FromRequestParts<Api> for Who {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Self, ApiError> {
-        let who = parts.extensions.get::<Principal>().cloned();
-        who.map(Self).ok_or_else(|| Code::NO_TOKEN.into())
+        let principal = parts.extensions.get::<Principal>().cloned();
+        principal.map(Self).ok_or_else(|| Code::NO_TOKEN.into())
     }
 }

@@ -57,7 +57,8 @@ fn compile(schema: Value) -> Compiled {
 /// Validates a value against a schema, and returns it with its times in RFC 3339.
 pub(crate) fn checked(compiled: &Compiled, value: &Value) -> Result<Value, Findings> {
     let value = with_normal_times(&compiled.schema, value, "");
-    check(compiled, &value)?;
+    check_schema(compiled, &value)?;
+    // `Findings` is a list of errors, and its `or` succeeds if the list is empty.
     check_time_range(&value, "").or(())?;
     Ok(value)
 }
@@ -84,12 +85,14 @@ fn check_time_range(value: &Value, pointer: &str) -> Findings {
         Some((since, until)) if since > until => {
             format!("{pointer}/until: must be later than the start of the range").into()
         }
+        // A bulk request has its filter under `events`.
         _ if value["events"].is_object() => check_time_range(&value["events"], "/events"),
         _ => Findings(Vec::new()),
     }
 }
 
-fn check(compiled: &Compiled, value: &Value) -> Result<(), Findings> {
+/// Checks the value against the schema, and then its strings for control characters.
+fn check_schema(compiled: &Compiled, value: &Value) -> Result<(), Findings> {
     let Compiled { schema, validator } = compiled;
     if !value.is_object() {
         return Err("request body: must be a JSON object".to_owned().into());
@@ -209,6 +212,8 @@ fn expected(schema: &Value) -> String {
 
 /// Spells out the patterns that the request types use.
 fn describe_pattern(pattern: &str) -> String {
+    // Splits a pattern that ends in `{MIN,MAX}$` at the comma. If `MIN` is 0, the repetition
+    // follows a first character, so the longest match has `MAX + 1`.
     let repeated = pattern
         .strip_suffix("}$")
         .and_then(|rest| rest.rsplit_once(','))
@@ -230,6 +235,7 @@ fn describe_pattern(pattern: &str) -> String {
         Some(("^[A-Za-z0-9._-]{1" | "^@?[A-Za-z0-9._-]{1", max)) => {
             format!("1 to {max} letters, digits or `._-` characters")
         }
+        // An action's numeric option has up to nine digits. Longer numbers are cursors.
         Some(("^[0-9]{1", 9)) => "a whole number of at most nine digits".to_owned(),
         Some(("^[0-9]{1", _)) => "the `next_cursor` of the previous page".to_owned(),
         _ if pattern.starts_with(r"^[^\x00-\x1f") => "a single, non-blank line".to_owned(),

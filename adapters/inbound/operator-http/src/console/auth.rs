@@ -28,7 +28,7 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; i
 
 /// Rejects cross-origin form submissions, and adds security headers to every page.
 pub(crate) async fn frame(request: Request, next: Next) -> Response {
-    let mut answer = if request.method() == Method::GET || is_same_origin(request.headers()) {
+    let mut response = if request.method() == Method::GET || is_same_origin(request.headers()) {
         next.run(request).await
     } else {
         ErrorPage::new(
@@ -46,9 +46,9 @@ pub(crate) async fn frame(request: Request, next: Next) -> Response {
         (REFERRER_POLICY, "same-origin"),
         (CACHE_CONTROL, "no-store"),
     ] {
-        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }
 
 /// Authenticates the forwarded token or the cookie.
@@ -65,18 +65,18 @@ pub(crate) async fn enter(
             // A link from a chat or an alert: `SameSite=Strict` withholds the cookie until the page
             // reloads itself.
             Some(site) if site == "cross-site" => page::redirect(""),
-            _ => sign_in_page(&guard, &wanted(request).await, None),
+            _ => sign_in_page(&guard, &return_url(request).await, None),
         };
     };
 
     match guard.recognize(&token).await {
-        Ok(who) => {
+        Ok(principal) => {
             banner::reveal_database();
             if is_forwarded {
                 request.extensions_mut().insert(Forwarded);
             }
-            let answer = guard.pass(who, token.into(), request, next).await;
-            answer.unwrap_or_else(|error| ErrorPage::from(error).into_response())
+            let response = guard.pass(principal, token.into(), request, next).await;
+            response.unwrap_or_else(|error| ErrorPage::from(error).into_response())
         }
         // The forwarded token would override any other, so signing in here cannot help.
         Err(reason) if is_forwarded => {
@@ -92,7 +92,7 @@ pub(crate) async fn enter(
             let renew = page::redirect(&page::sso_url(&request.uri().to_string()));
             (StatusCode::UNAUTHORIZED, renew).into_response()
         }
-        Err(reason) => sign_in_page(&guard, &wanted(request).await, Some(reason)),
+        Err(reason) => sign_in_page(&guard, &return_url(request).await, Some(reason)),
     }
 }
 
@@ -102,13 +102,13 @@ pub(super) fn sign_in_page(guard: &Guard, to: &str, rejected: Option<Reason>) ->
 }
 
 /// The requested URL, with any submitted form fields in its query.
-async fn wanted(request: Request) -> String {
+async fn return_url(request: Request) -> String {
     let (head, body) = request.into_parts();
     if head.method != Method::POST {
         return head.uri.to_string();
     }
-    let typed = read_body(body, BODY_BYTES).await.unwrap_or_default();
-    let params = Params::of_form(&head.uri, &typed);
+    let form = read_body(body, BODY_BYTES).await.unwrap_or_default();
+    let params = Params::of_form(&head.uri, &form);
     format!("{}?{}", head.uri.path(), params.query())
 }
 
@@ -116,8 +116,8 @@ async fn wanted(request: Request) -> String {
 pub(crate) async fn signed_in_user(guard: &Guard, headers: &HeaderMap) -> Option<Principal> {
     let forwarded = guard.forwarded(headers).map(str::to_owned);
     let token = forwarded.or_else(|| cookies::token(headers))?;
-    let who = guard.verify(&token, Roles::Optional).await.ok();
-    who.inspect(|_| banner::reveal_database())
+    let principal = guard.verify(&token, Roles::Optional).await.ok();
+    principal.inspect(|_| banner::reveal_database())
 }
 
 /// Verifies a submitted token and stores it in the cookie.

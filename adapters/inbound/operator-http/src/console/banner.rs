@@ -38,7 +38,8 @@ pub(super) async fn provide(
 ) -> Response {
     let mut installation = request.extensions().get::<Installation>().cloned().unwrap_or_default();
 
-    // The database may have been replaced since `dev` started.
+    // Development features need a database that is marked for development. It may have been
+    // replaced since `countersign dev` started.
     if let Some(development) = &installation.development
         && !development.is_marked().await.unwrap_or(false)
     {
@@ -87,7 +88,8 @@ pub(crate) fn development() -> Option<Arc<dyn DevelopmentView>> {
 
 /// The start of the tab's title, which stays visible in a narrow tab.
 pub(super) fn title_prefix() -> String {
-    match visible() {
+    let Visible { environment, location } = visible();
+    match (environment, location) {
         (Some(environment), Some((database, _))) => format!("{environment} ({database}) · "),
         (Some(environment), None) => format!("{environment} · "),
         (None, Some((database, server))) => format!("{database} on {server} · "),
@@ -97,17 +99,25 @@ pub(super) fn title_prefix() -> String {
 
 /// The banner for a page's header.
 pub(super) fn markup() -> Markup {
-    let (environment, location) = visible();
+    let Visible { environment, location } = visible();
     html! { @if environment.is_some() || location.is_some() { p.deployment {
         @if let Some(environment) = environment { span.environment { (environment) } " " }
         @if let Some((database, server)) = location { span { "Database " strong { (database) } " on " (server) } }
     } } }
 }
 
-fn visible() -> (Option<String>, Option<(String, String)>) {
+/// The parts of the banner that the current visitor may see.
+#[derive(Default)]
+struct Visible {
+    environment: Option<String>,
+    /// The database's name and its server's address.
+    location: Option<(String, String)>,
+}
+
+fn visible() -> Visible {
     let visible = BANNER.try_with(|banner| {
         let location = banner.location.clone().filter(|_| banner.signed_in.get());
-        (banner.installation.environment.clone(), location)
+        Visible { environment: banner.installation.environment.clone(), location }
     });
     visible.unwrap_or_default()
 }

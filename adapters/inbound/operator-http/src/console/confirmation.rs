@@ -35,7 +35,11 @@ pub(super) async fn provide(request: Request, next: Next) -> Response {
     // Another tab's automatic refresh must not take the message.
     let is_refresh = headers.get("sec-fetch-dest").is_some_and(|kind| kind == "empty");
     let cookie = cookies::find(headers, COOKIE).filter(|_| !is_refresh);
-    let message = cookie.and_then(|text| Some(parse(text.as_bytes()).next()?.0.into_owned()));
+    // The cookie is form-encoded, so it parses as one name without a value.
+    let message = cookie.and_then(|text| {
+        let (decoded, _) = parse(text.as_bytes()).next()?;
+        Some(decoded.into_owned())
+    });
 
     let has_message = message.is_some();
     let response = MESSAGE.scope(message, next.run(request)).await;

@@ -142,7 +142,7 @@ impl Params {
     }
 
     /// The parameters that identify a form's target: all but those that are entered in its
-    /// `fields`.
+    /// `fields`, and its hidden idempotency `key` and `seen` version.
     pub(crate) fn target(&self, fields: &[&str]) -> Self {
         let mut params = self.clone();
         let entered = |name: &str| fields.contains(&name) || ["key", "seen"].contains(&name);
@@ -189,6 +189,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Params {
 
 /// A request to show a form, or its submission.
 pub(crate) struct Form {
+    /// Whether this is the submission.
     pub(crate) sent: bool,
     /// The idempotency key, generated when the form is first shown.
     pub(crate) key: String,

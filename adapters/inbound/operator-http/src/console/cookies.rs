@@ -74,10 +74,13 @@ mod tests {
 
     #[test]
     fn a_token_of_any_allowed_size_survives_the_cookies() {
+        let secure = true;
         for bytes in [1, PART_BYTES, PART_BYTES + 1, TOKEN_BYTES] {
             let stored: String = ('a'..='z').cycle().take(bytes).collect();
+            // Act as a browser that also has another service's non-ASCII cookie: keep each cookie
+            // that is within the size limit and not deleted, and send them all back.
             let mut header = "other=café".to_owned();
-            for (_, cookie) in (0..PARTS).flat_map(|part| store_part(&stored, part, true).0) {
+            for (_, cookie) in (0..PARTS).flat_map(|part| store_part(&stored, part, secure).0) {
                 assert!(cookie.len() < 4_096);
                 if !cookie.contains("Max-Age=0") {
                     header = format!("{header}; {}", cookie.split_once(';').unwrap().0);

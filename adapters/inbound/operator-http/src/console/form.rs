@@ -19,8 +19,8 @@ pub(crate) fn buttons(base_url: &str, actions: &[Action]) -> Markup {
 
 /// Like [`buttons`], with a query string that prefills the forms.
 pub(crate) fn prefilled_buttons(base_url: &str, query: &str, actions: &[Action]) -> Markup {
-    let mark = if query.is_empty() { "" } else { "?" };
-    let form_url = |action: &Action| format!("{base_url}/{}{mark}{query}", action.word);
+    let separator = if query.is_empty() { "" } else { "?" };
+    let form_url = |action: &Action| format!("{base_url}/{}{separator}{query}", action.word);
     button_list(actions.iter().map(|action| button(&form_url(action), action)).collect())
 }
 
@@ -72,21 +72,23 @@ pub(crate) async fn serve_form(
     };
 
     let mut refused = None;
-    let mut moved = None;
+    let mut reassigned = None;
     if form.sent {
         let request = action.request(&form.params);
         match context.post(&action.path, &form.key, &request).await {
-            // A rebind moves a limited number of events. The next one needs a new key.
-            Ok(answer) if answer["more"] == true => {
-                moved = answer["moved"].as_u64();
+            // Reassigning events to new partitions moves one batch per request. The form is shown
+            // again, with a new key, for the next.
+            Ok(outcome) if outcome["more"] == true => {
+                reassigned = outcome["moved"].as_u64();
                 form.key = uuid::Uuid::new_v4().to_string();
             }
-            Ok(answer) => {
+            Ok(outcome) => {
                 let origin = form.origin_or(back);
-                let message = format!("{}{}", action.confirmation, retry_warning(&answer));
-                let read = reads::result(context, word, answer, &origin, subject);
+                let message = format!("{}{}", action.confirmation, retry_warning(&outcome));
+                // An audited read, such as of a payload, shows its result instead of redirecting.
+                let read_page = reads::result(context, word, outcome, &origin, subject);
                 let next = done.unwrap_or(&origin);
-                return Ok(read.unwrap_or_else(|| confirmation::redirect(next, &message)));
+                return Ok(read_page.unwrap_or_else(|| confirmation::redirect(next, &message)));
             }
             Err(error) => refused = Some(label_errors(error, &action)),
         }
@@ -94,7 +96,7 @@ pub(crate) async fn serve_form(
 
     suggestions::add(context, &mut action).await;
     let body = html! {
-        @if let Some(moved) = moved { p.subject { "Reassigned " (count(moved)) " events. More remain; submit the form again." } }
+        @if let Some(reassigned) = reassigned { p.subject { "Reassigned " (count(reassigned)) " events. More remain; submit the form again." } }
         (sheet(&action, &form, refused.as_ref(), back, subject))
     };
     Ok(form_page(context, &action, refused.as_ref(), &body))

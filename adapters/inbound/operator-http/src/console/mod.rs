@@ -41,7 +41,7 @@ use std::sync::Arc;
 
 /// All console routes. Each page calls `api` with the signed-in principal.
 pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView>) -> Router {
-    let inside = Router::new()
+    let authenticated = Router::new()
         .route("/console", get(overview::overview))
         .route("/console/search", get(search::search))
         .route("/console/history", get(history_search::list))
@@ -89,7 +89,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .layer(from_fn(confirmation::provide))
         .layer(from_fn_with_state(guard.clone(), auth::enter));
 
-    let open = Router::new()
+    let public = Router::new()
         .route("/console/sign-in", get(auth::link).post(auth::sign_in))
         .route("/console/sso", get(sso::begin))
         .route("/console/callback", get(sso::callback))
@@ -98,15 +98,15 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .route("/console/runbooks/{name}", get(runbook_page::show))
         .with_state(guard.clone());
 
-    let files = [
+    let assets = [
         ("style.css", "text/css", include_str!("assets/style.css")),
         ("script.js", "text/javascript", include_str!("assets/script.js")),
         ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
     ];
-    let files = files.into_iter().fold(Router::new(), |files, (name, kind, text)| {
-        files.route(&format!("/console/{name}"), get(async move || file(kind, text)))
+    let files = assets.into_iter().fold(Router::new(), |router, (name, content_type, text)| {
+        router.route(&format!("/console/{name}"), get(async move || file(content_type, text)))
     });
-    let pages = inside.merge(open).layer(from_fn(auth::frame));
+    let pages = authenticated.merge(public).layer(from_fn(auth::frame));
     pages.layer(from_fn_with_state(view, banner::provide)).merge(files)
 }
 
@@ -121,6 +121,6 @@ pub(crate) async fn redirect_root(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
-    ([(CONTENT_TYPE, kind), (CACHE_CONTROL, "max-age=300")], text)
+fn file(content_type: &'static str, text: &'static str) -> impl IntoResponse {
+    ([(CONTENT_TYPE, content_type), (CACHE_CONTROL, "max-age=300")], text)
 }

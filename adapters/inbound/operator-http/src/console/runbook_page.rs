@@ -21,6 +21,6 @@ pub(crate) async fn show(
             "There is no runbook with this name. `/console/runbooks` lists all of them.",
         )
     })?;
-    let who = signed_in_user(&guard, &headers).await;
-    Ok(layout(who.as_ref(), title, &body))
+    let principal = signed_in_user(&guard, &headers).await;
+    Ok(layout(principal.as_ref(), title, &body))
 }

@@ -1,5 +1,8 @@
 //! The runbooks, embedded at build time and rendered from Markdown.
 //!
+//! A *code*, such as `DOWN`, names a problem. One runbook can cover several codes, each in a
+//! section headed `## CODE`. A code's page shows that runbook without the other codes' sections.
+//!
 //! Invariant: a runbook is static documentation with no data of this deployment. It is served
 //! without sign-in, because some runbooks explain why signing in fails. The rendered HTML needs no
 //! exception from the content security policy.
@@ -33,6 +36,7 @@ fn excerpt(code: &str) -> Option<String> {
         title == code || !is_code(title)
     });
     let text = kept.collect::<Vec<_>>().join("\n## ");
+    // Append the code to the title, which is the first line.
     Some(text.replacen('\n', &format!(": {code}\n"), 1))
 }
 
@@ -93,6 +97,8 @@ fn url(name: &str) -> Option<String> {
     }
 }
 
+/// Takes the first top-level heading as the title, and converts the rest to HTML. Headings get
+/// anchors, links lead to console pages, and raw HTML is escaped.
 fn render(markdown: &str) -> Runbook {
     let mut events = Parser::new_ext(markdown, Options::ENABLE_TABLES);
     let mut title = String::new();
@@ -122,6 +128,7 @@ fn render(markdown: &str) -> Runbook {
                 None => unserved = Some(dest_url),
             },
             Event::End(TagEnd::Link) => {
+                // A file that the console does not serve is named after the link's text instead.
                 let end = unserved.take().map_or_else(
                     || "</a>".to_owned(),
                     |path| {
@@ -200,6 +207,7 @@ mod tests {
 
     #[test]
     fn shows_a_code_with_the_shared_steps_and_without_other_codes() {
+        // One runbook covers both DOWN and TASK_FAILED.
         let (title, html) = find(Some("DOWN.md")).unwrap();
         assert_eq!(title, "The relay is down or stuck: DOWN");
         let html = html.into_string();

@@ -35,9 +35,9 @@ pub(crate) async fn search(context: Context, params: Params) -> Result<Response,
     let text = params.get("q").unwrap_or_default();
     let mut matches = Vec::new();
     if !text.is_empty() {
-        matches = direct(&context, text).await?;
+        matches = find_by_id(&context, text).await?;
         if matches.is_empty() {
-            matches.extend(indirect(&context, text).await?);
+            matches.extend(find_indirectly(&context, text).await?);
         }
     }
 
@@ -64,25 +64,27 @@ pub(crate) async fn search(context: Context, params: Params) -> Result<Response,
     Ok(page(&context, "Search", &body))
 }
 
-async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
+/// Everything that has exactly this id or name.
+async fn find_by_id(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
     let mut matches = Vec::from_iter(aggregate(context, id, None).await?);
     // A record's id always has colons, which tells it from the other routes below `/inbox`.
     let record = Object { name: "Held record", api: "/inbox", pages: "/console/inbox" };
     let record = id.contains(':').then_some(&record);
     for Object { name, api, pages } in OBJECTS.iter().chain(record) {
         let path = format!("{api}/{}", segment(id));
-        if !probe(context, &path).await?.is_null() {
+        if !get_or_null(context, &path).await?.is_null() {
             matches.push((*name, format!("{pages}/{}", segment(id))));
         }
     }
 
-    if record.is_some()
-        && probe(context, &url("/inbox/retries", &[("record", id)])).await?["counts"]["total"] == 1
-    {
-        matches.push(("Retrying record", format!("/console/inbox/{}", segment(id))));
+    if record.is_some() {
+        let retries = get_or_null(context, &url("/inbox/retries", &[("record", id)])).await?;
+        if retries["counts"]["total"] == 1 {
+            matches.push(("Retrying record", format!("/console/inbox/{}", segment(id))));
+        }
     }
 
-    let list = probe(context, "/subscriptions").await?;
+    let list = get_or_null(context, "/subscriptions").await?;
     let subscriptions = list["subscriptions"].as_array();
     if subscriptions.is_some_and(|all| all.iter().any(|candidate| candidate["name"] == id)) {
         let page = url("/console/inbox", &[("subscription", id)]);
@@ -101,10 +103,11 @@ async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
 
 /// Matches an aggregate that is written with its type, an ordering key, or an object that only the
 /// audit log remembers.
-async fn indirect(context: &Context, text: &str) -> Result<Option<Match>, ErrorPage> {
+async fn find_indirectly(context: &Context, text: &str) -> Result<Option<Match>, ErrorPage> {
     let blocked = blocked_aggregate(context, text).await?;
-    let typed = blocked.as_deref().unwrap_or(text);
-    if let Some((aggregate_type, id)) = typed.split_once(' ')
+    // An aggregate's full name is `TYPE ID`.
+    let full_name = blocked.as_deref().unwrap_or(text);
+    if let Some((aggregate_type, id)) = full_name.split_once(' ')
         && let Some(found) = aggregate(context, id, Some(aggregate_type)).await?
     {
         return Ok(Some(found));
@@ -132,19 +135,19 @@ async fn aggregate(
     aggregate_type: Option<&str>,
 ) -> Result<Option<Match>, ErrorPage> {
     let filter = Params::default().with("aggregate", Some(id));
-    let typed = filter.with("aggregateType", aggregate_type).query();
+    let typed_query = filter.with("aggregateType", aggregate_type).query();
     // A page is filtered by type after it is read.
     let limit = if aggregate_type.is_some() { 1_000 } else { 1 };
-    let history = probe(context, &format!("/history?{typed}&limit={limit}")).await?;
+    let history = get_or_null(context, &format!("/history?{typed_query}&limit={limit}")).await?;
     if !history.is_null() {
         let has = |list: &str| !history[list][0].is_null();
         let exists =
-            has("events") || has("scheduled") || has("erasures") && aggregate_type.is_none();
-        return Ok(exists.then(|| ("Aggregate", format!("/console/history?{typed}"))));
+            has("events") || has("scheduled") || (has("erasures") && aggregate_type.is_none());
+        return Ok(exists.then(|| ("Aggregate", format!("/console/history?{typed_query}"))));
     }
 
     // A store without history still lists failed events.
-    let failed = probe(context, &format!("/outbox?{}", filter.query())).await?;
+    let failed = get_or_null(context, &format!("/outbox?{}", filter.query())).await?;
     let name = aggregate_type.map(|aggregate_type| format!("{aggregate_type} {id}"));
     let mut events = failed["events"].as_array().into_iter().flatten();
     let exists = events.any(|event| name.as_ref().is_none_or(|name| event["aggregate"] == **name));
@@ -153,32 +156,34 @@ async fn aggregate(
 
 /// The page of the event with this schedule key, or the list if several tenants use the key.
 async fn schedule_key(context: &Context, key: &str) -> Result<Option<Match>, ErrorPage> {
-    let query = [("scheduleKey", key), ("limit", "1")];
-    let found = probe(context, &url("/scheduled", &query)).await?;
+    let filter = ("scheduleKey", key);
+    let found = get_or_null(context, &url("/scheduled", &[filter, ("limit", "1")])).await?;
     let page = |id| {
         if found["count"] == 1 {
             format!("/console/scheduled/{}", segment(id))
         } else {
-            url("/console/scheduled", &query[..1])
+            url("/console/scheduled", &[filter])
         }
     };
     Ok(found["events"][0]["eventId"].as_str().map(|id| ("Schedule key", page(id))))
 }
 
+/// A match called `name` that leads to the audit log, if a row there has `text` in this `field`.
 async fn audited(
     context: &Context,
     name: &'static str,
-    filter: &str,
+    field: &str,
     text: &str,
 ) -> Result<Option<Match>, ErrorPage> {
-    let query = [(filter, text), ("limit", "1")];
-    let found = probe(context, &url("/audit", &query)).await?;
-    Ok((!found["rows"][0].is_null()).then(|| (name, url("/console/audit", &query[..1]))))
+    let filter = (field, text);
+    let found = get_or_null(context, &url("/audit", &[filter, ("limit", "1")])).await?;
+    let has_rows = !found["rows"][0].is_null();
+    Ok(has_rows.then(|| (name, url("/console/audit", &[filter]))))
 }
 
 /// A resource, or null if it is malformed, hidden or missing.
 /// An outage is an error, so that it is not reported as "no match".
-async fn probe(context: &Context, path: &str) -> Result<Value, ErrorPage> {
+async fn get_or_null(context: &Context, path: &str) -> Result<Value, ErrorPage> {
     match context.get(path).await {
         Err(error) if error.0.status < 500 => Ok(Value::Null),
         found => found,

@@ -20,7 +20,7 @@ pub(super) async fn sign_out(State(guard): State<Arc<Guard>>, headers: HeaderMap
         ended = sessions.end(guard.authenticator.session(&token)).await;
     }
 
-    let answer = match ended {
+    let response = match ended {
         Ok(()) => Redirect::to("/console").into_response(),
         Err(_) => ErrorPage::new(
             503,
@@ -29,5 +29,5 @@ pub(super) async fn sign_out(State(guard): State<Arc<Guard>>, headers: HeaderMap
         )
         .into_response(),
     };
-    (cookies::delete_token(), answer).into_response()
+    (cookies::delete_token(), response).into_response()
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// How long an operator may take at the identity provider.
 const ATTEMPT_SECONDS: u32 = 900;
 /// A longer return URL would not fit the cookie, so the sign-in returns to the overview instead.
-const RETURN_BYTES: usize = 2_400;
+const MAX_RETURN_URL_BYTES: usize = 2_400;
 
 pub(crate) async fn begin(State(guard): State<Arc<Guard>>, params: Params) -> Response {
     let to = params.get("to").unwrap_or_default();
@@ -30,8 +30,9 @@ pub(crate) async fn begin(State(guard): State<Arc<Guard>>, params: Params) -> Re
         Ok(begun) => begun,
         Err(error) => return failed(&guard, to, &Reason::SsoFailed.because(error)),
     };
-    let kept = Some(params.only(&["to"])).filter(|kept| kept.query().len() <= RETURN_BYTES);
-    let value = kept.unwrap_or_default().with("verifier", Some(&attempt.verifier)).query();
+    let saved =
+        Some(params.only(&["to"])).filter(|saved| saved.query().len() <= MAX_RETURN_URL_BYTES);
+    let value = saved.unwrap_or_default().with("verifier", Some(&attempt.verifier)).query();
     let cookie = cookie(&attempt.state, &value, ATTEMPT_SECONDS, sso.is_https());
     ([(SET_COOKIE, cookie)], Redirect::to(url.as_str())).into_response()
 }
@@ -42,10 +43,10 @@ pub(crate) async fn callback(
     params: Params,
 ) -> Response {
     let state = params.get("state").unwrap_or_default();
-    let kept = cookies::find(&headers, &cookie_name(state)).unwrap_or_default();
-    let kept = Params::read(kept.as_bytes());
-    let to = kept.get("to").unwrap_or_default();
-    let Some(verifier) = kept.get("verifier") else {
+    let saved = cookies::find(&headers, &cookie_name(state)).unwrap_or_default();
+    let saved = Params::read(saved.as_bytes());
+    let to = saved.get("to").unwrap_or_default();
+    let Some(verifier) = saved.get("verifier") else {
         let detail = "no cookie matches the callback's `state`; the sign-in took too long, was already finished, or began in another browser or at another host than operators.sso.redirect-url";
         return failed(&guard, to, &Reason::SsoStale.because(detail));
     };
@@ -64,7 +65,9 @@ pub(crate) async fn callback(
         Ok(token) => signed_in(&guard, &token, to),
         Err(rejection) => failed(&guard, to, &rejection),
     };
-    (AppendHeaders([(SET_COOKIE, cookie(state, "", 0, false))]), response).into_response()
+    let secure = false;
+    let expired_cookie = cookie(state, "", 0, secure);
+    (AppendHeaders([(SET_COOKIE, expired_cookie)]), response).into_response()
 }
 
 fn failed(guard: &Guard, to: &str, rejection: &Rejection) -> Response {

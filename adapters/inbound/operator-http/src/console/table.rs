@@ -23,7 +23,8 @@ pub(crate) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {
 /// A time for a column whose header names UTC. The script adds the reader's local time as a
 /// tooltip.
 pub(crate) fn time(at: &str) -> Markup {
-    html! { time.brief datetime=(at) { (at.get(..19).unwrap_or(at).replace('T', " ")) } }
+    let shown = at.get(.."YYYY-MM-DDThh:mm:ss".len()).unwrap_or(at).replace('T', " ");
+    html! { time.brief datetime=(at) { (shown) } }
 }
 
 /// An operator's name, which a table does not break.
@@ -52,29 +53,29 @@ pub(crate) fn checkbox(id: &str, seen: &str) -> Markup {
     html! { input type="checkbox" name={ (PREFIX) (id) } value=(seen) aria-label={ "Select " (id) }; }
 }
 
-/// The buttons above a table: `selected` for the checked rows, and `all` for everything that
+/// The buttons above a table: first those for the checked rows, then those for everything that
 /// matches `filter`.
 ///
 /// Each pair is the path of the actions' forms, and the actions.
-/// It must be inside the table's form.
+/// The toolbar must be inside the table's form.
 pub(crate) fn toolbar(
     filter: &Params,
-    selected: (&str, &[Action]),
-    all: (&str, &[Action]),
+    (selected_path, selected_actions): (&str, &[Action]),
+    (all_path, all_actions): (&str, &[Action]),
 ) -> Markup {
     html! {
         @for (name, value) in filter.with_prefix("") { input type="hidden" name=(name) value=(value); }
         div.toolbar data-most=(MAX_SELECTED) {
             div role="group" aria-label="Actions on selected rows" {
-                @for action in selected.1 {
-                    button formaction={ (selected.0) "/" (action.word) } data-destructive[action.destructive]
+                @for action in selected_actions {
+                    button formaction={ (selected_path) "/" (action.word) } data-destructive[action.destructive]
                         data-needs-selection[action.unavailable.is_none()] disabled[action.unavailable.is_some()]
                         title=(hint(action)) { (action.name) }
                 }
                 span.fine.selection role="status" {}
             }
             div role="group" aria-label="Actions on all matching rows" {
-                @for action in all.1 { (link_button(all.0, &filter.query(), action)) }
+                @for action in all_actions { (link_button(all_path, &filter.query(), action)) }
             }
         }
     }
@@ -82,12 +83,12 @@ pub(crate) fn toolbar(
 
 /// A toolbar's link to an action's form, which is below `path`. `query` selects or prefills it.
 pub(crate) fn link_button(path: &str, query: &str, action: &Action) -> Markup {
-    let mark = if query.is_empty() { "" } else { "?" };
+    let separator = if query.is_empty() { "" } else { "?" };
     html! {
         @if action.unavailable.is_some() {
             span.button aria-disabled="true" role="link" title=(hint(action)) { (action.name) }
         } @else {
-            a.button data-destructive[action.destructive] href={ (path) "/" (action.word) (mark) (query) }
+            a.button data-destructive[action.destructive] href={ (path) "/" (action.word) (separator) (query) }
                 title=(hint(action)) { (action.name) }
         }
     }
@@ -122,7 +123,7 @@ pub(crate) enum Filter {
 
 impl Filter {
     /// Its query parameter and its label.
-    fn naming(self) -> (&'static str, &'static str) {
+    fn name_and_label(self) -> (&'static str, &'static str) {
         let (Self::Text { name, label }
         | Self::Time { name, label }
         | Self::Choice { name, label, .. }) = self;
@@ -130,7 +131,7 @@ impl Filter {
     }
 
     fn input(self, params: &Params) -> Markup {
-        let (name, label) = self.naming();
+        let (name, label) = self.name_and_label();
         let value = params.get(name);
         html! {
             label {
@@ -140,7 +141,7 @@ impl Filter {
                     Self::Time { .. } => { input name=(name) value=[value] placeholder="2026-01-31 03:00:00" autocomplete="off"; }
                     Self::Choice { any, values, .. } => select name=(name) {
                         option value="" { (any) }
-                        @for one in values() { option value=(one) selected[value == Some(one)] { (words::label(one)) } }
+                        @for choice in values() { option value=(choice) selected[value == Some(choice)] { (words::label(choice)) } }
                     },
                 }
             }
@@ -150,7 +151,7 @@ impl Filter {
 
 /// A collapsed filter form, whose summary shows the values that are set.
 pub(crate) fn filter(path: &str, params: &Params, fields: &[Filter]) -> Markup {
-    let names = fields.iter().map(|field| field.naming());
+    let names = fields.iter().map(|field| field.name_and_label());
     let set = names.filter_map(|(name, label)| Some((label, params.get(name)?)));
     html! {
         details.filter {
@@ -165,7 +166,7 @@ pub(crate) fn filter(path: &str, params: &Params, fields: &[Filter]) -> Markup {
 
 /// Names the fields of a filter in an error by their labels.
 pub(crate) fn label_filter_errors(error: ErrorPage, fields: &[Filter]) -> ErrorPage {
-    error.labelled(&Vec::from_iter(fields.iter().map(|field| field.naming())))
+    error.labelled(&Vec::from_iter(fields.iter().map(|field| field.name_and_label())))
 }
 
 /// The number of rows shown, and links to the first and the next page. `noun` is in the plural.

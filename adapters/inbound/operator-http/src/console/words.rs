@@ -71,7 +71,15 @@ pub(crate) fn indented(json: &str) -> String {
 
         let opened = matches!(previous, '{' | '[');
         let closes = matches!(character, '}' | ']');
-        depth = depth + usize::from(opened) - usize::from(closes);
+        if opened {
+            depth += 1;
+        }
+        if closes {
+            depth -= 1;
+        }
+
+        // A line ends after an opening bracket or a comma, and before a closing bracket. An empty
+        // `{}` or `[]` stays on one line.
         if opened != closes || previous == ',' {
             text.push('\n');
             text.push_str(&"  ".repeat(depth.min(MAX_INDENT)));
@@ -80,7 +88,8 @@ pub(crate) fn indented(json: &str) -> String {
         }
 
         text.push(character);
-        (in_string, previous) = (character == '"', character);
+        in_string = character == '"';
+        previous = character;
     }
     text
 }
@@ -119,6 +128,7 @@ mod tests {
             assert_eq!(indented(unchanged), unchanged);
         }
 
+        // Each bracket gets a line with at most `MAX_INDENT` levels, which is under 40 bytes.
         let deep = "[".repeat(10_000) + &"]".repeat(10_000);
         assert!(indented(&deep).len() < 40 * deep.len());
     }

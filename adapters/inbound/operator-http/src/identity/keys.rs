@@ -49,7 +49,7 @@ pub(super) struct Keys {
 struct Cache {
     set: JwkSet,
     /// The time of the last load, successful or not.
-    read: Option<Instant>,
+    loaded_at: Option<Instant>,
 }
 
 impl Cache {
@@ -60,7 +60,7 @@ impl Cache {
             (Some(_), KeySource::Url(_)) => CACHE_TTL,
             _ => RELOAD_INTERVAL,
         };
-        (key, self.read.is_none_or(|at| at.elapsed() > ttl))
+        (key, self.loaded_at.is_none_or(|at| at.elapsed() > ttl))
     }
 }
 
@@ -69,7 +69,7 @@ impl Keys {
         let set = JwkSet { keys: Vec::new() };
         Self {
             source,
-            cache: Mutex::new(Cache { set, read: None }),
+            cache: Mutex::new(Cache { set, loaded_at: None }),
             reloading: tokio::sync::Mutex::default(),
             health: Weak::new(),
         }
@@ -102,7 +102,7 @@ impl Keys {
         }
 
         let mut cache = self.cache();
-        cache.read = Some(Instant::now());
+        cache.loaded_at = Some(Instant::now());
         match set {
             Ok(set) => cache.set = set,
             Err(error) => tracing::warn!(
@@ -138,7 +138,8 @@ impl Keys {
     }
 
     async fn load(&self) -> Result<JwkSet, String> {
-        // A request ends by its own limit first, with a diagnosis. A file may block too.
+        // The extra second lets a request time out first, with its own diagnosis. This timeout is
+        // for a file that blocks.
         let set = timeout(LOAD_TIMEOUT + Duration::from_secs(1), load(self.source.clone())).await;
         set.unwrap_or_else(|_| Err(format!("no response within {LOAD_TIMEOUT:?}")))
     }
@@ -182,7 +183,7 @@ mod tests {
     impl Keys {
         /// Backdates the last load.
         fn age(&self, age: Duration) {
-            self.cache().read = Instant::now().checked_sub(age);
+            self.cache().loaded_at = Instant::now().checked_sub(age);
         }
     }
 
@@ -194,6 +195,7 @@ mod tests {
         keys.cache().set = serde_json::from_str(SET).unwrap();
         keys.age(RELOAD_INTERVAL * 2);
 
+        // An unknown key id starts a reload, which hangs. The cached key is found meanwhile.
         tokio::select! {
             biased;
             _ = keys.find("another") => panic!("the issuer answered"),
@@ -211,6 +213,7 @@ mod tests {
         let keys = Keys::new(KeySource::File(path.clone()));
         assert!(keys.find("k1").await.is_none());
 
+        // A new key is found only once the reload interval has passed.
         std::fs::write(&path, SET).unwrap();
         assert!(keys.find("k1").await.is_none());
         keys.age(RELOAD_INTERVAL * 2);

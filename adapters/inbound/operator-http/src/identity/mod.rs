@@ -42,6 +42,8 @@ const RESERVED_PREFIXES: [&str; 2] = ["local:", "serve:"];
 pub(crate) const TOKEN_BYTES: usize = 32 * 1024;
 /// The size limit of an [`OperatorId`].
 const NAME_BYTES: usize = 128;
+/// The hexadecimal digits of the hash that ends a shortened name.
+const NAME_HASH_DIGITS: usize = 32;
 
 type Claims = Map<String, Value>;
 
@@ -197,6 +199,7 @@ impl Authenticator {
         token: &str,
         requirement: Roles,
     ) -> Result<Principal, Rejection> {
+        // In a cookie, the development token that the process printed is followed by a session id.
         let (printed, _session) = token.split_once(session::SEPARATOR).unwrap_or((token, ""));
         match self {
             // Comparing hashes keeps the timing from revealing the token.
@@ -313,24 +316,27 @@ impl Tokens {
         let principal = Principal::with_roles(name, roles);
 
         if requirement == Roles::Required && principal.permissions.is_empty() {
-            let elsewhere =
-                claims.get("_claim_names").and_then(|names| names.get(&self.issuer.roles_claim));
-            if elsewhere.is_some() {
-                return Err(Reason::MissingRoles.because(format!(
-                    "the provider left `{}` out of the token of {}, as Entra ID does for over 200 groups; use app roles, or send only the groups assigned to the application",
-                    self.issuer.roles_claim, principal.name
-                )));
-            }
-
-            return Err(Reason::MissingRoles.because(format!(
-                "`{}` of {} is {}, but must include one of {:?}; see operators.roles-claim",
-                self.issuer.roles_claim,
-                principal.name,
-                excerpt(granted),
-                self.issuer.roles.keys()
-            )));
+            return Err(Reason::MissingRoles.because(self.why_no_role(claims, &principal.name)));
         }
         Ok(principal)
+    }
+
+    /// Explains, for the log, why the claims grant `operator` no role.
+    fn why_no_role(&self, claims: &Claims, operator: &OperatorId) -> String {
+        let roles_claim = &self.issuer.roles_claim;
+        // `_claim_names` lists the claims that must be fetched from elsewhere.
+        let is_left_out =
+            claims.get("_claim_names").and_then(|names| names.get(roles_claim)).is_some();
+        if is_left_out {
+            return format!(
+                "the provider left `{roles_claim}` out of the token of {operator}, as Entra ID does for over 200 groups; use app roles, or send only the groups assigned to the application"
+            );
+        }
+        format!(
+            "`{roles_claim}` of {operator} is {}, but must include one of {:?}; see operators.roles-claim",
+            excerpt(claim(claims, roles_claim)),
+            self.issuer.roles.keys()
+        )
     }
 }
 
@@ -405,12 +411,9 @@ fn operator_name(subject: &Value) -> Option<OperatorId> {
     if name.len() > NAME_BYTES {
         // The two-person rule ignores case, so the hash must too.
         let digest = Sha256Digest::of(lowercase.as_bytes());
-        let hash = digest
-            .as_bytes()
-            .iter()
-            .take(16)
-            .fold(0_u128, |all, byte| (all << 8) | u128::from(*byte));
-        name = format!("{}~{hash:032x}", &name[..NAME_BYTES - 33]);
+        let suffix = format!("~{}", &digest.to_hex()[..NAME_HASH_DIGITS]);
+        name.truncate(NAME_BYTES - suffix.len());
+        name += &suffix;
     }
     OperatorId::parse(name).ok()
 }

@@ -14,8 +14,10 @@ impl Tokens {
             Some(path) => claim(claims, path),
             // In Okta's access tokens `sub` is the login, and `uid` is the ID token's `sub`.
             None if claims.contains_key("cid") => claims.get("uid"),
+            // Entra ID's object id is the same for every client.
             None => claims.get("oid"),
         };
+        // Providers name the client in different claims, so all of them together identify it.
         let client = ["aud", "azp", "appid", "cid", "client_id"].map(|name| claims.get(name));
 
         // Entra ID's subjects are always pairwise.

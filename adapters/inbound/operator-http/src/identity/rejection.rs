@@ -102,15 +102,23 @@ pub(super) fn excerpt(claim: Option<&Value>) -> String {
     }
 }
 
-/// The number of rejections so far, and when each reason was last logged.
+/// Logs rejections, each reason at most once per [`LOG_INTERVAL`].
 #[derive(Default)]
-pub(crate) struct RejectionLog(Mutex<(u64, HashMap<Reason, Instant>)>);
+pub(crate) struct RejectionLog(Mutex<LogState>);
+
+#[derive(Default)]
+struct LogState {
+    /// The number of rejections so far.
+    total: u64,
+    /// When each reason was last logged.
+    logged: HashMap<Reason, Instant>,
+}
 
 impl RejectionLog {
     /// Counts and logs a rejection, and returns its reason.
     pub(crate) fn record(&self, rejection: &Rejection) -> Reason {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (total, logged) = &mut *state;
+        let LogState { total, logged } = &mut *state;
         *total += 1;
 
         if logged.get(&rejection.reason).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {

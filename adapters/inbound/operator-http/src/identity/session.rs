@@ -8,7 +8,7 @@ use std::time::Duration;
 /// Follows a development token in a cookie, before the session's own id.
 pub(super) const SEPARATOR: char = '~';
 /// How long an ended session is remembered if its token lives longer, or never expires.
-const LONGEST: Duration = Duration::from_hours(24 * 3_650);
+const MAX_REMEMBERED: Duration = Duration::from_hours(24 * 3_650);
 
 /// A token's identity, and the time until it expires.
 pub(crate) struct Session {
@@ -29,15 +29,16 @@ impl Authenticator {
     /// The session of a verified token.
     pub(crate) fn session(&self, token: &str) -> Session {
         if self.is_for_development() {
-            return Session { id: Sha256Digest::of(token.as_bytes()), remaining: LONGEST };
+            return Session { id: Sha256Digest::of(token.as_bytes()), remaining: MAX_REMEMBERED };
         }
 
         // Anyone can turn an ECDSA signature into another valid one, so it is no part of the id.
         let (signed, _) = token.rsplit_once('.').unwrap_or_default();
         let claims = insecure_decode::<Claims>(token).ok();
         let expiry = claims.and_then(|token| token.claims.get("exp")?.as_f64()).unwrap_or_default();
+        // The current time is in whole seconds, so the token is still accepted in its last second.
         let seconds = expiry - jsonwebtoken::get_current_timestamp() as f64 + 1.0;
-        let remaining = Duration::from_secs_f64(seconds.clamp(0.0, LONGEST.as_secs_f64()));
+        let remaining = Duration::from_secs_f64(seconds.clamp(0.0, MAX_REMEMBERED.as_secs_f64()));
         Session { id: Sha256Digest::of(signed.as_bytes()), remaining }
     }
 }

@@ -30,9 +30,11 @@ use url::form_urlencoded::byte_serialize;
 
 /// How long the provider's metadata is reused, and how long a failure to load it is.
 const METADATA_TTL: Duration = Duration::from_secs(300);
-const RETRY: Duration = Duration::from_secs(10);
-const RESPONSE_TIME: Duration = Duration::from_secs(10);
+const FAILURE_TTL: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES: usize = 1024 * 1024;
+/// The random bytes in the `state` parameter.
+const STATE_BYTES: u32 = 24;
 const REDACTED: &str = "[redacted]";
 /// A longer word in a provider's error may be a token, and is redacted.
 const MAX_WORD_BYTES: usize = 66;
@@ -95,6 +97,8 @@ struct IdToken {
 
 impl ExtraTokenFields for IdToken {}
 
+/// A client whose token responses have an ID token. `Endpoint` says whether its authorization and
+/// token URLs are set.
 type Client<Endpoint> = oauth2::Client<
     BasicErrorResponse,
     StandardTokenResponse<IdToken, BasicTokenType>,
@@ -117,7 +121,7 @@ impl<'c> AsyncHttpClient<'c> for Http {
 
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         Box::pin(async move {
-            let response = remote::ask_issuer(request, RESPONSE_BYTES, RESPONSE_TIME).await?;
+            let response = remote::ask_issuer(request, RESPONSE_BYTES, RESPONSE_TIMEOUT).await?;
             Ok(response.map(|body| without_expiry(&body)))
         })
     }
@@ -172,7 +176,7 @@ impl Sso {
     pub(crate) async fn begin(&self) -> Result<(Url, Attempt), String> {
         let oauth = self.oauth(self.secret()?.as_ref()).await?;
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
-        let state = CsrfToken::new_random_len(24).into_secret();
+        let state = CsrfToken::new_random_len(STATE_BYTES).into_secret();
         let scopes = self.client.scopes.iter().filter(|scope| *scope != "openid");
         let (url, _) = oauth
             .authorize_url(|| CsrfToken::new(state.clone()))
@@ -256,15 +260,15 @@ impl Sso {
         }
 
         let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        let result = match remote::get(&url, RESPONSE_BYTES, RESPONSE_TIME).await {
+        let result = match remote::get(&url, RESPONSE_BYTES, RESPONSE_TIMEOUT).await {
             Ok(text) => Metadata::parse(&text, &self.issuer),
             Err(error) => Err(chain(&*error)),
         };
         let result = result.map_err(|error| {
             format!("cannot use the discovery document of operators.issuer: {error}")
         });
-        let keep = if result.is_ok() { METADATA_TTL } else { RETRY };
-        *cached = Some((result.clone(), Instant::now() + keep));
+        let ttl = if result.is_ok() { METADATA_TTL } else { FAILURE_TTL };
+        *cached = Some((result.clone(), Instant::now() + ttl));
         result
     }
 }
@@ -301,17 +305,19 @@ mod tests {
 
     #[test]
     fn quotes_an_error_description_without_secrets_or_line_breaks() {
+        // It has the secret in plain and URL-encoded form, and a word as long as a token.
         let description =
             format!("AADSTS1: p@ss word\r\nor p%40ss+word in {} is wrong", "e".repeat(90));
         assert_eq!(
             describe_error("invalid_client", Some(&description), &["p@ss word", ""]),
             "`invalid_client` AADSTS1: [redacted] or [redacted] in [redacted] is wrong"
         );
-        assert_eq!(describe_error("e", Some(&"a ".repeat(900)), &[]).len(), 400);
+        assert_eq!(describe_error("e", Some(&"a ".repeat(900)), &[]).len(), MAX_ERROR_CHARS);
     }
 
     #[test]
     fn rejects_metadata_of_another_issuer_or_without_tls() {
+        // The error for a document with this issuer and token endpoint; empty if it is accepted.
         let parse = |issuer: &str, token: &str| {
             let document = json!({ "issuer": issuer, "authorization_endpoint": "https://id.test/auth", "token_endpoint": token });
             Metadata::parse(&document.to_string(), "https://id.test").err().unwrap_or_default()

@@ -1,3 +1,5 @@
+//! Tests the verification of operators' tokens, with an issuer that signs them in memory.
+
 use super::*;
 use application_core::operator::Reach;
 use domain_core::permission::Permission;
@@ -6,7 +8,8 @@ use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as 
 use serde_json::json;
 use std::io::Write as _;
 
-/// An issuer with one key.
+/// An issuer with the signing key `k1`. Its key file also lists two keys that must never verify a
+/// token: the encryption key `encrypts` and the symmetric key `shared`.
 struct TestIssuer {
     pair: EcdsaKeyPair,
     file: tempfile::NamedTempFile,
@@ -29,6 +32,7 @@ impl TestIssuer {
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap();
+        // An uncompressed point is one tag byte, followed by 32 bytes each of x and y.
         let point = pair.public_key().as_ref();
         let key = json!({ "keys": [
             { "kty": "EC", "crv": "P-256", "kid": "k1", "x": encoded(&point[1..33]), "y": encoded(&point[33..]) },
@@ -68,6 +72,7 @@ impl TestIssuer {
     }
 }
 
+/// Valid claims. `on-call` is a configured role, and `baker` is not.
 fn claims() -> Value {
     json!({
         "iss": "https://login.example.com/", "aud": "countersign", "sub": "ada@example.com",
@@ -84,6 +89,7 @@ async fn a_valid_token_yields_its_subject_and_known_roles() {
     assert_eq!(ada.name.as_str(), "ada@example.com");
     assert!(ada.may(Permission::Dispose) && !ada.may(Permission::Destroy));
 
+    // The audience may be a list, and the roles a space-separated string.
     let mut others = claims();
     others["aud"] = json!(["billing", "countersign"]);
     others["roles"] = json!("baker on-call");
@@ -91,6 +97,7 @@ async fn a_valid_token_yields_its_subject_and_known_roles() {
         auth.recognize(&test_issuer.token(&header, &others)).await.unwrap().may(Permission::Read)
     );
 
+    // An object names no roles.
     others["roles"] = json!({ "on-call": true });
     assert!(
         !auth.recognize(&test_issuer.token(&header, &others)).await.unwrap().may(Permission::Read)
@@ -102,7 +109,8 @@ async fn rejects_invalid_tokens() {
     let test_issuer = TestIssuer::new();
     let auth = test_issuer.authenticator();
 
-    let good = json!({ "alg": "ES256", "kid": "k1" });
+    let valid_header = json!({ "alg": "ES256", "kid": "k1" });
+    // Each case makes one claim of a correctly signed token invalid.
     for (claim, value) in [
         ("exp", json!("1999999999")),
         ("exp", json!(now() - 2)),
@@ -128,10 +136,11 @@ async fn rejects_invalid_tokens() {
     ] {
         let mut claims = claims();
         claims[claim] = value.clone();
-        let token = test_issuer.token(&good, &claims);
+        let token = test_issuer.token(&valid_header, &claims);
         assert!(auth.recognize(&token).await.is_none(), "{claim} {value}");
     }
 
+    // Each header names a wrong algorithm, an unusable key or an unsupported extension.
     for header in [
         json!({ "alg": "none", "kid": "k1" }),
         json!({ "alg": "HS256", "kid": "k1" }),
@@ -150,9 +159,10 @@ async fn rejects_invalid_tokens() {
         assert!(auth.recognize(&token).await.is_none(), "{header}");
     }
 
-    let token = test_issuer.token(&good, &claims());
+    // Another issuer's signature, an empty or missing signature, and text that is no JWT.
+    let token = test_issuer.token(&valid_header, &claims());
     let (message, _) = token.rsplit_once('.').unwrap();
-    let other = TestIssuer::new().token(&good, &claims());
+    let other = TestIssuer::new().token(&valid_header, &claims());
     for forged in
         [other, format!("{message}."), message.to_owned(), String::new(), "x".repeat(9_000)]
     {
@@ -191,6 +201,7 @@ async fn reads_roles_from_nested_claims_and_from_names_with_dots() {
         ("realm_access.roles", true),
         ("resource_access.shop.relay.roles", true),
         ("https://example.com/roles", true),
+        // The empty claim of exactly this name wins over the nested one.
         ("both.roles", false),
         ("realm_access", false),
         ("missing.roles", false),
@@ -246,6 +257,7 @@ async fn tells_the_reasons_for_a_rejection_apart() {
         assert!(rejection.detail.contains(detail) && rejection.detail.len() < 400, "{rejection:?}");
     }
 
+    // A large token within the limit is accepted.
     let long = with(&header, "groups", json!("x".repeat(24_000)));
     assert!(authenticator.verify(&long, Roles::Required).await.is_ok());
 }
@@ -256,6 +268,8 @@ fn names_every_ordinary_subject_distinctly() {
     assert_eq!(name(json!("auth0|5f7c8e")), "auth0|5f7c8e");
     assert_eq!(name(json!("CN=Zoë Lovelace")), "CN=Zo%C3%AB%20Lovelace");
     assert_eq!(name(json!(4711)), "4711");
+
+    // A subject of the maximum 255 bytes is shortened with a hash, which ignores case.
     let long = |end: &str| name(json!("x".repeat(254) + end));
     assert_eq!(long("a").len(), NAME_BYTES);
     assert_ne!(long("a"), long("b"));
@@ -271,7 +285,7 @@ async fn names_the_operator_by_a_verified_email_address() {
         tokens
             .principal(claims.as_object().unwrap(), Roles::Optional)
             .ok()
-            .map(|who| who.name.to_string())
+            .map(|principal| principal.name.to_string())
     };
     assert_eq!(name(json!({ "sub": "1", "email": "a@b.c" })).as_deref(), Some("a@b.c"));
     assert_eq!(name(json!({ "sub": "1", "email": "a@b.c", "email_verified": false })), None);

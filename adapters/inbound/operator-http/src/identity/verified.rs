@@ -45,7 +45,7 @@ pub(crate) async fn record_identity(
     let is_step = request.method() == Method::POST
         && TWO_PERSON_PATHS.iter().any(|end| request.uri().path().ends_with(end));
     let token = request.extensions().get::<VerifiedToken>().filter(|_| is_step).cloned();
-    let name = request.extensions().get::<Principal>().map(|who| who.name.clone());
+    let name = request.extensions().get::<Principal>().map(|principal| principal.name.clone());
     let (Some((tokens, claims)), Some(name)) =
         (token.as_ref().and_then(VerifiedToken::claims), name)
     else {

@@ -1,4 +1,4 @@
-//! The inbox: consuming, delivery by key and replays.
+//! The API routes and console pages for consumers: subscriptions, failed records and replays.
 
 pub(crate) mod api;
 pub(crate) mod console;

@@ -1,4 +1,5 @@
-//! Counts the open WebSockets and event streams, and refuses those beyond the limits.
+//! Counts the *followers* of sessions, which are the open WebSockets and event streams, and rejects
+//! those beyond the limits.
 
 use crate::api::{ApiError, Code};
 use crate::limits::SessionLimits;
@@ -11,7 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(super) struct FollowerCounts(Arc<Mutex<BTreeMap<OperatorId, u32>>>);
 
 /// Counts as a follower until it is dropped.
-pub(super) struct Place(FollowerCounts, OperatorId);
+pub(super) struct Place {
+    counts: FollowerCounts,
+    principal: OperatorId,
+}
 
 impl FollowerCounts {
     pub(super) fn take_place(
@@ -30,7 +34,7 @@ impl FollowerCounts {
         }
 
         counts.insert(principal.clone(), own + 1);
-        Ok(Place(self.clone(), principal.clone()))
+        Ok(Place { counts: self.clone(), principal: principal.clone() })
     }
 
     fn counts(&self) -> MutexGuard<'_, BTreeMap<OperatorId, u32>> {
@@ -40,10 +44,10 @@ impl FollowerCounts {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut counts = self.0.counts();
-        match counts.get_mut(&self.1) {
-            Some(own @ 2..) => *own -= 1,
-            _ => drop(counts.remove(&self.1)),
+        let mut counts = self.counts.counts();
+        match counts.get_mut(&self.principal) {
+            Some(own) if *own > 1 => *own -= 1,
+            _ => drop(counts.remove(&self.principal)),
         }
     }
 }
@@ -64,6 +68,7 @@ mod tests {
         let counts = FollowerCounts::default();
         let take = |name: &str| counts.take_place(&name.parse().unwrap(), limits).ok();
 
+        // Ada's third exceeds her own limit, and Grace's second the total.
         let places = ["ada", "ada", "ada", "grace", "grace"].map(take);
         assert_eq!(places.each_ref().map(Option::is_some), [true, true, false, true, false]);
 

@@ -1,10 +1,11 @@
-//! Streams session updates over Server-Sent Events and WebSocket. A follower is handed the
-//! commits of this process, and polls for those of others.
+//! Streams a session's *updates*, the numbered entries of its history, over Server-Sent Events and
+//! WebSocket. A connection is notified of each *commit* (a transaction that adds updates) of this
+//! process, and polls for those of other processes.
 //!
 //! Invariant: a client receives every update after its starting point, in order, until the
 //! connection ends. Updates are read only when the client can accept them, so a slow client builds
-//! up no buffer. Every read or commit is authorized again. Connections have a limited lifetime, which bounds
-//! access after a token has expired.
+//! up no buffer. Every read or commit is authorized again. Connections have a limited lifetime,
+//! which bounds access after a token has expired.
 
 use super::Endpoint;
 use super::followers::Place;
@@ -30,18 +31,18 @@ use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
 /// Sessions that one WebSocket can follow. Each costs a poll.
-const SESSIONS: usize = 256;
+const MAX_FOLLOWED_SESSIONS: usize = 256;
 /// A connection's lifetime. The client must then reconnect with a valid token.
 const MAX_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// The timeout for sending one message.
-const SEND: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of updates per read.
 const BATCH_UPDATES: u32 = 20;
 
 /// Streams a session's updates as Server-Sent Events, from the start or after `Last-Event-ID`.
 pub(super) async fn follow(
     State(endpoint): State<Endpoint>,
-    Extension(who): Extension<Principal>,
+    Extension(principal): Extension<Principal>,
     Path(session): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
@@ -59,15 +60,15 @@ pub(super) async fn follow(
         }
     };
 
-    let place = endpoint.followers.take_place(&who.name, endpoint.limits)?;
+    let place = endpoint.followers.take_place(&principal.name, endpoint.limits)?;
     let commits = endpoint.host.follow(&session);
-    let events = endpoint.events(&who, &session, after, BATCH_UPDATES, None).await?;
+    let events = endpoint.events(&principal, &session, after, BATCH_UPDATES, None).await?;
     let follower = Follower {
         endpoint,
-        who,
+        principal,
         session,
         after,
-        read: events.into(),
+        unsent: events.into(),
         is_current: false,
         commits,
         timer: poll_timer(),
@@ -84,13 +85,14 @@ pub(super) async fn follow(
 }
 
 /// One Server-Sent Events stream.
-/// `after` is the last update sent, and `read` has those fetched but not yet sent.
 struct Follower {
     endpoint: Endpoint,
-    who: Principal,
+    principal: Principal,
     session: SessionId,
+    /// The sequence number of the last update sent.
     after: i64,
-    read: VecDeque<(i64, Value)>,
+    /// The updates that were read but not yet sent, with their sequence numbers.
+    unsent: VecDeque<(i64, Value)>,
     /// Whether the last read reached the session's end.
     is_current: bool,
     commits: SessionCommits,
@@ -103,7 +105,7 @@ impl Follower {
     /// The next update. `None` ends the stream, and the client resumes from its last event id.
     async fn next(&mut self) -> Option<Event> {
         loop {
-            if let Some((sequence, event)) = self.read.pop_front() {
+            if let Some((sequence, event)) = self.unsent.pop_front() {
                 self.after = sequence;
                 let event = event.to_string();
                 return Some(Event::default().id(self.after.to_string()).data(event));
@@ -120,12 +122,18 @@ impl Follower {
                 }
             }
 
+            // A commit can replace the read only if it continues directly after the last update.
             let commit = commit.as_deref().filter(|commit| commit.follows(self.after));
-            let read =
-                self.endpoint.events(&self.who, &self.session, self.after, BATCH_UPDATES, commit);
+            let read = self.endpoint.events(
+                &self.principal,
+                &self.session,
+                self.after,
+                BATCH_UPDATES,
+                commit,
+            );
             let read = read.await.inspect_err(super::log);
-            self.read = read.ok()?.into();
-            self.is_current = self.read.len() < BATCH_UPDATES as usize;
+            self.unsent = read.ok()?.into();
+            self.is_current = self.unsent.len() < BATCH_UPDATES as usize;
         }
     }
 }
@@ -134,59 +142,64 @@ impl Follower {
 /// updates.
 pub(super) async fn talk(
     State(endpoint): State<Endpoint>,
-    Extension(who): Extension<Principal>,
+    Extension(principal): Extension<Principal>,
     upgrade: WebSocketUpgrade,
 ) -> Result<Response, ApiError> {
-    let place = endpoint.followers.take_place(&who.name, endpoint.limits)?;
-    let talk = Talk { endpoint, who, followed: BTreeMap::new(), commits: SelectAll::new() };
+    let place = endpoint.followers.take_place(&principal.name, endpoint.limits)?;
+    let connection = SocketConnection {
+        endpoint,
+        principal,
+        followed: BTreeMap::new(),
+        commits: SelectAll::new(),
+    };
     let upgrade = upgrade.max_message_size(super::MESSAGE_BYTES);
     Ok(upgrade.on_upgrade(async move |socket| {
-        crate::request_scope::scope(talk.run(socket)).await;
+        crate::request_scope::scope(connection.run(socket)).await;
         drop(place);
     }))
 }
 
 /// One WebSocket connection, with the sessions that its client has opened.
-struct Talk {
+struct SocketConnection {
     endpoint: Endpoint,
-    who: Principal,
-    followed: BTreeMap<SessionId, Attachment>,
+    principal: Principal,
+    followed: BTreeMap<SessionId, FollowedSession>,
     commits: SelectAll<BoxStream<'static, (SessionId, Option<Arc<SessionCommit>>)>>,
 }
 
 /// A session that a WebSocket follows.
 /// Each has its own schedule, so activity in one does not poll the others.
-struct Attachment {
+struct FollowedSession {
     /// The last update that was sent.
     sent: i64,
     polls: Polls,
 }
 
-impl Talk {
+impl SocketConnection {
     async fn run(mut self, mut socket: WebSocket) {
         let end = Instant::now() + MAX_LIFETIME;
-        let mut second = poll_timer();
+        let mut rate_window = poll_timer();
 
-        let mut taken = 0;
-        let why = loop {
+        let mut requests_this_second = 0;
+        let close_reason = loop {
             let due = self.followed.values().map(|session| session.polls.due).min();
             let messages = tokio::select! {
                 () = sleep_until(end) => break (close_code::AWAY, "the connection reached its 10-minute limit; reconnect"),
-                _ = second.tick() => {
-                    taken = 0;
+                _ = rate_window.tick() => {
+                    requests_this_second = 0;
                     continue;
                 }
-                Some((session, commit)) = self.commits.next() => match self.hand_over(&session, commit).await {
-                    Ok(news) => news,
+                Some((session, commit)) = self.commits.next() => match self.updates_of_commit(&session, commit).await {
+                    Ok(updates) => updates,
                     Err(refusal) => break unreadable(&refusal),
                 },
-                () = wait_until(due.unwrap_or(end)) => match self.news().await {
-                    Ok(news) => news,
+                () = wait_until(due.unwrap_or(end)) => match self.poll_due_session().await {
+                    Ok(updates) => updates,
                     Err(refusal) => break unreadable(&refusal),
                 },
-                message = socket.recv(), if taken < self.endpoint.limits.requests_per_second => match message {
+                message = socket.recv(), if requests_this_second < self.endpoint.limits.requests_per_second => match message {
                     Some(Ok(Message::Text(text))) => {
-                        taken += 1;
+                        requests_this_second += 1;
                         match self.answer(text.as_bytes()).await {
                             Some(reply) => vec![reply],
                             None => break (close_code::POLICY, "each message must be one JSON document with a requestid"),
@@ -200,34 +213,38 @@ impl Talk {
 
             for message in messages {
                 let sent = socket.send(Message::text(message.to_string()));
-                if !matches!(timeout(SEND, sent).await, Ok(Ok(()))) {
+                if !matches!(timeout(SEND_TIMEOUT, sent).await, Ok(Ok(()))) {
                     return;
                 }
             }
         };
 
-        let (code, reason) = why;
+        let (code, reason) = close_reason;
         let reason = reason.into();
 
         // The close frame is best effort.
-        let _ = timeout(SEND, socket.send(Message::Close(Some(CloseFrame { code, reason })))).await;
+        let _ =
+            timeout(SEND_TIMEOUT, socket.send(Message::Close(Some(CloseFrame { code, reason }))))
+                .await;
     }
 
+    /// Answers a request, and follows the session if the request opened one. `None` if the message
+    /// has no id to reply to.
     async fn answer(&mut self, message: &[u8]) -> Option<Value> {
         let mut received = message::read(message).ok()?;
         if let Ok(Operation::Open { session_id, .. }) = &received.operation
-            && self.followed.len() >= SESSIONS
+            && self.followed.len() >= MAX_FOLLOWED_SESSIONS
             && !self.followed.keys().any(|id| id.as_str() == session_id)
         {
             received.operation = Err(Refusal::Declined {
                 code: "limit_exceeded",
                 message: format!(
-                    "a connection can follow at most {SESSIONS} sessions; open another connection"
+                    "a connection can follow at most {MAX_FOLLOWED_SESSIONS} sessions; open another connection"
                 ),
             });
         }
 
-        let reply = self.endpoint.answer(&self.who, received, None).await;
+        let reply = self.endpoint.answer(&self.principal, received, None).await;
 
         // Reopening a session keeps the client's position.
         if let Some((session, head)) = reply.opened
@@ -236,68 +253,72 @@ impl Talk {
             let id = session.clone();
             let commits = self.endpoint.host.follow(&id).map(move |commit| (id.clone(), commit));
             self.commits.push(commits.boxed());
-            self.followed.insert(session, Attachment { sent: head, polls: Polls::idle() });
+            self.followed.insert(session, FollowedSession { sent: head, polls: Polls::idle() });
         }
 
         let data = &reply.message["data"];
         if data["disposition"] == "accepted"
             && let Some(session) =
                 data["session_id"].as_str().and_then(|id| id.parse::<SessionId>().ok())
-            && let Some(attachment) = self.followed.get_mut(&session)
+            && let Some(followed_session) = self.followed.get_mut(&session)
         {
-            attachment.polls.expect_activity();
+            followed_session.polls.expect_activity();
         }
         Some(reply.message)
     }
 
     /// The updates of a local commit. After a gap there are none, and the session is polled instead.
-    async fn hand_over(
+    async fn updates_of_commit(
         &mut self,
         session: &SessionId,
         commit: Option<Arc<SessionCommit>>,
     ) -> Result<Vec<Value>, Refusal> {
-        let Some(attachment) = self.followed.get_mut(session) else {
+        let Some(followed_session) = self.followed.get_mut(session) else {
             return Ok(Vec::new());
         };
 
         match commit.as_deref() {
-            Some(commit) if commit.follows(attachment.sent) => {
-                let (who, sent) = (&self.who, attachment.sent);
-                let events = self.endpoint.events(who, session, sent, BATCH_UPDATES, Some(commit));
+            Some(commit) if commit.follows(followed_session.sent) => {
+                let (principal, sent) = (&self.principal, followed_session.sent);
+                let events =
+                    self.endpoint.events(principal, session, sent, BATCH_UPDATES, Some(commit));
                 let events = events.await?;
-                attachment.polls.after_commit(commit.waits_for);
-                return Ok(attachment.take(events));
+                followed_session.polls.after_commit(commit.waits_for);
+                return Ok(followed_session.mark_sent(events));
             }
-            Some(commit) if !commit.extends(attachment.sent) => {}
-            _ => attachment.polls.read_now(),
+            // A poll has already found this commit's updates.
+            Some(commit) if !commit.extends(followed_session.sent) => {}
+            _ => followed_session.polls.read_now(),
         }
         Ok(Vec::new())
     }
 
     /// Polls the session that is due first.
-    async fn news(&mut self) -> Result<Vec<Value>, Refusal> {
+    async fn poll_due_session(&mut self) -> Result<Vec<Value>, Refusal> {
         let first = self.followed.iter_mut().min_by_key(|(_, session)| session.polls.due);
-        let Some((session, attachment)) = first else {
+        let Some((session, followed_session)) = first else {
             return Ok(Vec::new());
         };
 
-        let events =
-            self.endpoint.events(&self.who, session, attachment.sent, BATCH_UPDATES, None).await?;
+        let events = self
+            .endpoint
+            .events(&self.principal, session, followed_session.sent, BATCH_UPDATES, None)
+            .await?;
         if !events.is_empty() {
-            attachment.polls.expect_activity();
+            followed_session.polls.expect_activity();
         }
 
-        attachment.polls.after_read();
+        followed_session.polls.after_read();
         if events.len() == BATCH_UPDATES as usize {
-            attachment.polls.read_now();
+            followed_session.polls.read_now();
         }
-        Ok(attachment.take(events))
+        Ok(followed_session.mark_sent(events))
     }
 }
 
-impl Attachment {
+impl FollowedSession {
     /// Counts the events as sent.
-    fn take(&mut self, events: Vec<(i64, Value)>) -> Vec<Value> {
+    fn mark_sent(&mut self, events: Vec<(i64, Value)>) -> Vec<Value> {
         if let Some((last, _)) = events.last() {
             self.sent = *last;
         }

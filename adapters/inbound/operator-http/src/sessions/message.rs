@@ -109,10 +109,7 @@ fn check_attributes(message: &Value) -> Result<(), &'static str> {
         return Err("/subject: must equal /data/session_id, or be omitted");
     }
 
-    let forbidden = |c: char| {
-        c.is_control() || ('\u{fdd0}'..='\u{fdef}').contains(&c) || u32::from(c) & 0xfffe == 0xfffe
-    };
-
+    let forbidden = |character: char| character.is_control() || is_noncharacter(character);
     let mut attributes = message.as_object().into_iter().flatten();
     if attributes.any(|(_, value)| value.as_str().is_some_and(|text| text.contains(forbidden))) {
         return Err(
@@ -120,6 +117,12 @@ fn check_attributes(message: &Value) -> Result<(), &'static str> {
         );
     }
     Ok(())
+}
+
+/// Unicode's noncharacters are U+FDD0 to U+FDEF, and the last two code points of each plane.
+fn is_noncharacter(character: char) -> bool {
+    let in_plane = u32::from(character) % 0x1_0000;
+    ('\u{fdd0}'..='\u{fdef}').contains(&character) || in_plane >= 0xfffe
 }
 
 #[cfg(test)]
@@ -160,6 +163,7 @@ mod tests {
 
     #[test]
     fn rejects_oversized_values_and_unsafe_numbers() {
+        // The limits are 16 levels, 1,024 items and 65,536 bytes. `deep` has exactly 16 levels.
         let deep = (1..16).fold(json!({}), |inner, _| json!({ "a": inner }));
         assert!(parse_operation(command(&deep)).is_ok());
         let members: Vec<_> = (0..1_025).collect();
@@ -205,6 +209,7 @@ mod tests {
             assert_eq!(with(name, invalid), Err("invalid_message"), "{name}");
         }
 
+        // Binary data is not supported, and an attribute's name must be lowercase.
         for name in ["data_base64", "Label"] {
             assert_eq!(with(name, json!("e30=")), Err("invalid_message"), "{name}");
         }
@@ -225,6 +230,8 @@ mod tests {
 
         wrong["type"] = json!("dasp.v2.command");
         assert_eq!(refusal(&wrong).code(), "unsupported_version");
+
+        // These have no usable request id, so they cannot be answered at all.
         for text in [
             "",
             "{\"requestid\":\"a\",\"requestid\":\"a\"}",

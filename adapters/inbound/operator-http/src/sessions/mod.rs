@@ -1,6 +1,7 @@
 //! Serves sessions in DASP, the draft session protocol, over HTTP POST, Server-Sent Events and
 //! WebSocket. An *update* is a numbered entry in a session's history, an *actor* is a kind of
-//! session, and its *profile* names its commands.
+//! session, and its *profile* names its commands. A command is *admitted* once it is stored, which
+//! its *receipt* confirms. The *host* runs the sessions, and its *source* identifies its database.
 //!
 //! Invariant: all transports make the same calls on one host, so they behave alike. Requests are
 //! authenticated before they reach this module.
@@ -29,7 +30,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use domain_core::command::Command;
+use domain_core::command::{Command, Update};
 use domain_core::identity::{ActorId, CommandId, CommandName, IdentityError, SessionId};
 use domain_core::severity::code;
 use followers::FollowerCounts;
@@ -55,7 +56,7 @@ pub(crate) fn sessions(host: Host, limits: SessionLimits) -> Router {
         last_source: Arc::new(Mutex::new(Host::UNIDENTIFIED.to_owned())),
     };
     Router::new()
-        .route(SESSIONS, post(take).get(live::talk))
+        .route(SESSIONS, post(post_message).get(live::talk))
         .route(&format!("{SESSIONS}/{{session}}"), get(live::follow))
         .with_state(endpoint)
 }
@@ -85,29 +86,31 @@ impl IntoResponse for Reply {
     }
 }
 
-async fn take(
+async fn post_message(
     State(endpoint): State<Endpoint>,
-    Extension(who): Extension<Principal>,
+    Extension(principal): Extension<Principal>,
     headers: HeaderMap,
     message: Bytes,
 ) -> Result<Response, ApiError> {
-    Ok(wait::answer(&endpoint, &who, &headers, message::read(&message)?).await)
+    Ok(wait::answer(&endpoint, &principal, &headers, message::read(&message)?).await)
 }
 
 impl Endpoint {
-    /// Answers from `commit`, if there is one, in place of a read.
+    /// Answers a request, from `commit` (updates that this process has just stored) if there is
+    /// one, and otherwise from the store.
     async fn answer(
         &self,
-        who: &Principal,
+        principal: &Principal,
         received: Received,
         commit: Option<&SessionCommit>,
     ) -> Reply {
         let Received { id, expected_source, mut operation } = received;
-        let mut request = Request::new(&self.host, who);
+        let mut request = Request::new(&self.host, principal);
         if let Some(expected) = &expected_source {
             request.expect_source(expected);
         }
 
+        // Some commands can be admitted without reading the session first.
         match admit_unread(&request, &operation).await {
             Ok(None) => {}
             Ok(Some((source, receipt))) => {
@@ -117,12 +120,15 @@ impl Endpoint {
             Err(unavailable) => operation = Err(unavailable),
         }
 
-        let session = operation.as_ref().ok().and_then(|asked| asked.session_id().parse().ok());
+        // Load the session, and check that the request is meant for this host's database.
+        let session =
+            operation.as_ref().ok().and_then(|operation| operation.session_id().parse().ok());
         let source = async {
             if let Some(commit) = commit {
                 request.use_commit(commit);
             } else if let Some(session) = &session {
-                request.prefetch(session, 0, 0).await?;
+                let (after, update_limit) = (0, 0);
+                request.prefetch(session, after, update_limit).await?;
             }
             self.source(&request).await
         };
@@ -140,7 +146,9 @@ impl Endpoint {
 
         let mut opened = None;
         let answer = match operation {
-            Ok(operation) => self.ask(who, &request, &source, operation, &mut opened).await,
+            Ok(operation) => {
+                self.execute(principal, &request, &source, operation, &mut opened).await
+            }
             Err(refusal) => Err(refusal),
         };
         let (kind, data) = answer.unwrap_or_else(|refusal| {
@@ -163,13 +171,13 @@ impl Endpoint {
     /// if there is one.
     async fn events(
         &self,
-        who: &Principal,
+        principal: &Principal,
         session: &SessionId,
         after: i64,
         limit: u32,
         commit: Option<&SessionCommit>,
     ) -> Result<Vec<(i64, Value)>, Refusal> {
-        let mut request = Request::new(&self.host, who);
+        let mut request = Request::new(&self.host, principal);
         match commit {
             Some(commit) => request.use_commit(commit),
             None => request.prefetch(session, after, limit).await?,
@@ -186,20 +194,22 @@ impl Endpoint {
         Ok(events.collect())
     }
 
-    async fn ask(
+    /// Executes an operation, and returns its reply's type and data. If it opens a session,
+    /// `opened` gets that session and its latest sequence number.
+    async fn execute(
         &self,
-        who: &Principal,
+        principal: &Principal,
         request: &Request<'_>,
         source: &str,
-        ask: Operation,
+        operation: Operation,
         opened: &mut Option<(SessionId, i64)>,
     ) -> Result<(&'static str, Value), Refusal> {
-        match ask {
+        match operation {
             Operation::Open { session_id, actor_id, profile } => {
-                let session = known(SessionId::parse(session_id))?;
-                let actor = known(ActorId::parse(actor_id))?;
+                let session = valid_id(SessionId::parse(session_id))?;
+                let actor = valid_id(ActorId::parse(actor_id))?;
                 let name = format!("{}#{}", profile.id, profile.version);
-                let head = self.host.open(who, &session, &actor, &name).await?;
+                let head = self.host.open(principal, &session, &actor, &name).await?;
                 let data = json!({
                     "session_id": session.as_str(),
                     "actor_id": actor.as_str(),
@@ -218,8 +228,8 @@ impl Endpoint {
                 }
             }
             Operation::View { session_id } => {
-                let session = known(SessionId::parse(session_id))?;
-                let view = self.host.view(who, &session).await?;
+                let session = valid_id(SessionId::parse(session_id))?;
+                let view = self.host.view(principal, &session).await?;
                 let profile = &view.session.profile;
                 let (id, version) = profile.rsplit_once('#').unwrap_or((profile, ""));
                 let data = json!({
@@ -232,21 +242,10 @@ impl Endpoint {
                 Ok(("view", data))
             }
             Operation::Updates { session_id, after, limit } => {
-                let session = known(SessionId::parse(session_id))?;
+                let session = valid_id(SessionId::parse(session_id))?;
                 let (updates, head) = request.updates(&session, after, limit).await?;
-                let mut events = Vec::new();
-                let mut next = after;
-                let mut bytes = 0;
-                for update in &updates {
-                    let event = reply::update(source, &session, update);
-                    bytes += event.to_string().len();
-                    if bytes > PAGE_BYTES && !events.is_empty() {
-                        break;
-                    }
-                    next = update.sequence;
-                    events.push(event);
-                }
-
+                let (events, last) = page_of(source, &session, &updates);
+                let next = last.unwrap_or(after);
                 let data = json!({
                     "session_id": session.as_str(),
                     "after": after,
@@ -257,8 +256,8 @@ impl Endpoint {
                 Ok(("updates", data))
             }
             Operation::Outcome { session_id, command_id } => {
-                let session = known(SessionId::parse(session_id))?;
-                let command = known(CommandId::parse(command_id))?;
+                let session = valid_id(SessionId::parse(session_id))?;
+                let command = valid_id(CommandId::parse(command_id))?;
                 let outcome = request.outcome(&session, &command).await?;
                 let ended = outcome.as_ref();
                 let data = json!({
@@ -274,7 +273,25 @@ impl Endpoint {
     }
 }
 
-/// The source and the receipt, if the operation is a command that needs no read before its admission.
+/// Renders as many updates as fit [`PAGE_BYTES`]. Also returns the last one's sequence number.
+fn page_of(source: &str, session: &SessionId, updates: &[Update]) -> (Vec<Value>, Option<i64>) {
+    let mut events = Vec::new();
+    let mut last = None;
+    let mut bytes = 0;
+    for update in updates {
+        let event = reply::update(source, session, update);
+        bytes += event.to_string().len();
+        if bytes > PAGE_BYTES && !events.is_empty() {
+            break;
+        }
+        last = Some(update.sequence);
+        events.push(event);
+    }
+    (events, last)
+}
+
+/// The source and the receipt, if the operation is a command that needs no read before its
+/// admission.
 async fn admit_unread(
     request: &Request<'_>,
     operation: &Result<Operation, Refusal>,
@@ -293,17 +310,17 @@ async fn admit_unread(
 fn command(session: &str, id: &str, name: &str, mut input: Value) -> Result<Command, Refusal> {
     input.sort_all_objects();
     Ok(Command {
-        id: known(CommandId::parse(id))?,
-        session: known(SessionId::parse(session))?,
-        name: known(CommandName::parse(name))?,
+        id: valid_id(CommandId::parse(id))?,
+        session: valid_id(SessionId::parse(session))?,
+        name: valid_id(CommandName::parse(name))?,
         input: input.to_string(),
     })
 }
 
 fn receipt(command: &Command, admitted: &Result<Admitted, Refusal>) -> Value {
     let (disposition, sequence, error) = match admitted {
-        Ok(one) if one.again => ("duplicate", Some(one.sequence), None),
-        Ok(one) => ("accepted", Some(one.sequence), None),
+        Ok(admission) if admission.again => ("duplicate", Some(admission.sequence), None),
+        Ok(admission) => ("accepted", Some(admission.sequence), None),
         Err(refusal) => ("rejected", None, Some(reply::error(refusal))),
     };
 
@@ -317,7 +334,7 @@ fn receipt(command: &Command, admitted: &Result<Admitted, Refusal>) -> Value {
 }
 
 /// An id that passed the schema must still satisfy its type's grammar.
-fn known<T>(identity: Result<T, IdentityError>) -> Result<T, Refusal> {
+fn valid_id<T>(identity: Result<T, IdentityError>) -> Result<T, Refusal> {
     identity.map_err(|error| Refusal::InvalidMessage(error.to_string()))
 }
 

@@ -1,5 +1,6 @@
-//! Decides when a follower or a waiting request reads its session. It is handed the commits of this
-//! process, so it polls only for those of others.
+//! Decides when a WebSocket or a waiting request next reads its session from the store. Both are
+//! notified of this process's commits, so they poll only for those of other processes: soon after
+//! activity, and then less and less often.
 
 use application_core::sessions::ports::WaitsFor;
 use std::time::Duration;
@@ -29,6 +30,7 @@ impl Polls {
         self.expect(WaitsFor::OtherProcess);
     }
 
+    /// Brings the next poll forward, depending on which process the session is waiting for.
     pub(super) fn expect(&mut self, waits_for: WaitsFor) {
         let pause = match waits_for {
             WaitsFor::Nothing => POLL_INTERVAL,

@@ -42,14 +42,15 @@ pub(super) fn update(source: &str, session: &SessionId, update: &Update) -> Valu
 
 /// How a command ended.
 pub(super) fn outcome(update: &Update) -> Value {
-    let (status, error) = match update.kind {
-        UpdateKind::Failed => ("failed", true),
-        UpdateKind::Uncertain => ("uncertain", true),
-        UpdateKind::Cancelled => ("cancelled", false),
-        _ => ("completed", false),
+    let status = match update.kind {
+        UpdateKind::Failed => "failed",
+        UpdateKind::Uncertain => "uncertain",
+        UpdateKind::Cancelled => "cancelled",
+        _ => "completed",
     };
 
-    let (output, error) = if error {
+    let is_error = matches!(update.kind, UpdateKind::Failed | UpdateKind::Uncertain);
+    let (output, error) = if is_error {
         (Value::Null, payload::readable_error(&update.data))
     } else {
         (data(update), Value::Null)

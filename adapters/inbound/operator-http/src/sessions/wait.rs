@@ -1,5 +1,9 @@
 //! `Prefer: wait=N` of RFC 7240: a request for an outcome or for updates waits until there is one.
 //!
+//! An *update* is a numbered entry in a session's history, and an *outcome* is the update that ends
+//! a command. A waiting request is notified of this process's *commits* of updates, and polls for
+//! those of other processes.
+//!
 //! Invariant: every answer is authorized after the wait, like that of a new request.
 
 use super::message::{Operation, Received};
@@ -16,14 +20,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const LONGEST_WAIT_SECONDS: u64 = 25;
-const BATCH: &str = "application/cloudevents-batch+json";
+const BATCH_MEDIA_TYPE: &str = "application/cloudevents-batch+json";
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 
 /// A request that waits, with what it needs to ask again.
 struct Waiter<'a> {
     endpoint: &'a Endpoint,
-    who: &'a Principal,
+    principal: &'a Principal,
     id: String,
     expected_source: Option<String>,
     /// Reads an outcome or updates.
@@ -36,15 +40,16 @@ struct Waiter<'a> {
 /// Answers a posted message, after waiting if it prefers that and is able to.
 pub(super) async fn answer(
     endpoint: &Endpoint,
-    who: &Principal,
+    principal: &Principal,
     headers: &HeaderMap,
     received: Received,
 ) -> Response {
-    let awaited = received.operation.as_ref().ok().and_then(|asked| awaited_read(asked, headers));
+    let awaited =
+        received.operation.as_ref().ok().and_then(|operation| awaited_read(operation, headers));
     let session = awaited.as_ref().and_then(|read| read.session_id().parse().ok());
     let (Some(seconds), Some(read), Some(session)) = (preferred_wait(headers), awaited, session)
     else {
-        return endpoint.answer(who, received, None).await.into_response();
+        return endpoint.answer(principal, received, None).await.into_response();
     };
 
     // A request that finds too many others waiting is answered at once.
@@ -54,7 +59,7 @@ pub(super) async fn answer(
     // It subscribes before its first read, so that it misses no commit.
     let mut waiter = Waiter {
         endpoint,
-        who,
+        principal,
         id: received.id.clone(),
         expected_source: received.expected_source.clone(),
         read,
@@ -65,7 +70,7 @@ pub(super) async fn answer(
 
     let mut response = if matches!(received.operation, Ok(Operation::Command { .. })) {
         let replies = waiter.receipt_and_outcome(received).await;
-        ([(CONTENT_TYPE, BATCH)], Value::Array(replies).to_string()).into_response()
+        ([(CONTENT_TYPE, BATCH_MEDIA_TYPE)], Value::Array(replies).to_string()).into_response()
     } else {
         waiter.polls.read_now();
         waiter.until_ready().await.into_response()
@@ -81,7 +86,7 @@ pub(super) async fn answer(
 impl Waiter<'_> {
     /// A command that is not admitted has only its first reply.
     async fn receipt_and_outcome(&mut self, command: Received) -> Vec<Value> {
-        let receipt = self.endpoint.answer(self.who, command, None).await.message;
+        let receipt = self.endpoint.answer(self.principal, command, None).await.message;
         match receipt["data"]["disposition"].as_str() {
             Some("accepted") => {}
             Some("duplicate") => self.polls.read_now(),
@@ -112,7 +117,7 @@ impl Waiter<'_> {
                 expected_source: self.expected_source.clone(),
                 operation: Ok(self.read.clone()),
             };
-            let reply = self.endpoint.answer(self.who, received, commit.as_deref()).await;
+            let reply = self.endpoint.answer(self.principal, received, commit.as_deref()).await;
 
             let data = &reply.message["data"];
             let is_empty = data["events"].as_array().is_some_and(Vec::is_empty);
@@ -156,7 +161,8 @@ fn awaited_read(operation: &Operation, headers: &HeaderMap) -> Option<Operation>
     match operation {
         Operation::Outcome { .. } | Operation::Updates { .. } => Some(operation.clone()),
         Operation::Command { session_id, command_id, .. } => {
-            list(headers, &ACCEPT).find(|kind| kind.eq_ignore_ascii_case(BATCH))?;
+            header_items(headers, &ACCEPT)
+                .find(|kind| kind.eq_ignore_ascii_case(BATCH_MEDIA_TYPE))?;
             let (session_id, command_id) = (session_id.clone(), command_id.clone());
             Some(Operation::Outcome { session_id, command_id })
         }
@@ -166,14 +172,17 @@ fn awaited_read(operation: &Operation, headers: &HeaderMap) -> Option<Operation>
 
 /// The seconds of the first `wait` preference. An invalid one is ignored, as the RFC requires.
 fn preferred_wait(headers: &HeaderMap) -> Option<u64> {
-    let mut preferences = list(headers, &PREFER).filter_map(|item| item.split_once('='));
+    let mut preferences = header_items(headers, &PREFER).filter_map(|item| item.split_once('='));
     let (_, value) = preferences.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
     let seconds: u64 = value.trim().trim_matches('"').parse().ok()?;
     Some(seconds.min(LONGEST_WAIT_SECONDS))
 }
 
 /// The items of a comma-separated header, without their parameters.
-fn list<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
+fn header_items<'h>(
+    headers: &'h HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'h str> + use<'h> {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     values
         .flat_map(|value| value.split(','))
@@ -191,7 +200,7 @@ mod tests {
             (&["wait=5"][..], Some(5)),
             (&["respond-async, Wait = \"7\"; note=1"], Some(7)),
             (&["handling=lenient", "wait=3", "wait=9"], Some(3)),
-            (&["wait=3600"], Some(25)),
+            (&["wait=3600"], Some(25)), // Capped at `LONGEST_WAIT_SECONDS`.
             (&["wait=-1"], None),
             (&["wait"], None),
             (&["await=5"], None),

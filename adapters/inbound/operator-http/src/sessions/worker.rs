@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep_until};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-struct Pause;
+struct TokioTimer;
 
 #[async_trait::async_trait]
-impl Timer for Pause {
+impl Timer for TokioTimer {
     async fn sleep(&self, duration: Duration) {
         sleep_until(Instant::now() + duration).await;
     }
@@ -27,8 +27,9 @@ pub async fn work(host: Host, longest: Duration) {
         // A new token each time, so that the lease of a command that panicked expires instead of
         // being renewed.
         let worker = ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes());
-        let work = AssertUnwindSafe(host.work(worker, longest, &Pause)).catch_unwind();
+        let work = AssertUnwindSafe(host.work(worker, longest, &TokioTimer)).catch_unwind();
         match work.await {
+            // It ran a command, so another may be waiting.
             Ok(Ok(true)) => continue,
             Ok(Ok(false)) => {}
             Ok(Err(error)) => {
@@ -38,6 +39,6 @@ pub async fn work(host: Host, longest: Duration) {
                 "a session command panicked; after its lease expires it is retried if repeatable, and otherwise reported as uncertain"
             ),
         }
-        Pause.sleep(POLL_INTERVAL).await;
+        TokioTimer.sleep(POLL_INTERVAL).await;
     }
 }

@@ -16,16 +16,16 @@ use library_operator_api::status::DeploymentStatus;
     security(("token" = ["outbox:read"])))]
 pub(crate) async fn deployment_status(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     findings: Option<Extension<Findings>>,
     installation: Option<Extension<Installation>>,
 ) -> Result<Json<DeploymentStatus>, ApiError> {
-    let local = findings.map_or_else(Vec::new, |Extension(findings)| findings()).into_iter().map(
-        |(about, finding)| {
-            ReportedFinding::new(&finding.code, &about, finding.text, finding.seconds)
-        },
-    );
-    let mut status = DeploymentStatus::from(api.status.read(&who, local.collect()).await?);
+    // The problems that this process has detected itself.
+    let findings = findings.map_or_else(Vec::new, |Extension(current)| current());
+    let local = findings.into_iter().map(|(about, finding)| {
+        ReportedFinding::new(&finding.code, &about, finding.text, finding.seconds)
+    });
+    let mut status = DeploymentStatus::from(api.status.read(&principal, local.collect()).await?);
     status.environment = installation.and_then(|Extension(installation)| installation.environment);
     let location = api.view.location();
     status.database = location.map(|(name, server)| format!("{name} on {server}"));

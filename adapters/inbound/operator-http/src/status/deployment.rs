@@ -1,4 +1,5 @@
-//! The Deployment page: relay processes, destinations, contracts and adopted tables.
+//! The Deployment page: relay processes, destinations, contracts, and *adopted* tables, which are
+//! outbox tables taken over from Debezium or a poller.
 
 use super::problems;
 use crate::console::context::{Context, url};
@@ -62,19 +63,19 @@ fn destinations(destinations: &[DestinationLine]) -> Markup {
         th.number { "Pending" } th.number { "Oldest" } th.number { "Failed" }
     };
 
-    let rows = html! { @for one in destinations {
-        @let only = [("destination", one.name.as_str())];
+    let rows = html! { @for item in destinations {
+        @let filter = [("destination", item.name.as_str())];
         tr {
-            td.name { a href=(url("/console/history", &only)) { (one.name) } }
-            td { (badge(&one.state)) }
-            td.line.wrap data-prefix="topic" { (one.topic) }
-            td.number data-label="partitions" { (one.partitions) }
-            td.number data-label="relays" { (one.relays) }
-            td.number data-label="pending" { (count(one.pending)) }
-            td.number data-prefix="oldest" { @if one.pending > 0 { (duration(one.oldest_seconds)) } }
+            td.name { a href=(url("/console/history", &filter)) { (item.name) } }
+            td { (badge(&item.state)) }
+            td.line.wrap data-prefix="topic" { (item.topic) }
+            td.number data-label="partitions" { (item.partitions) }
+            td.number data-label="relays" { (item.relays) }
+            td.number data-label="pending" { (count(item.pending)) }
+            td.number data-prefix="oldest" { @if item.pending > 0 { (duration(item.oldest_seconds)) } }
             td.number data-label="failed" {
-                @if one.failed == 0 { "0" }
-                @else { a.blocks href=(url("/console/events", &only)) aria-label={ (one.failed) " failed events" } { (count(one.failed)) } }
+                @if item.failed == 0 { "0" }
+                @else { a.blocks href=(url("/console/events", &filter)) aria-label={ (item.failed) " failed events" } { (count(item.failed)) } }
             }
         }
     } };
@@ -86,14 +87,14 @@ fn contracts(contracts: &[ContractLine]) -> Markup {
         th { "Contract" } th.number { "Version" } th { "Aggregate" } th { "Order" } th { "Sensitivity" } th { "Destination" }
     };
 
-    let rows = html! { @for one in contracts {
+    let rows = html! { @for item in contracts {
         tr {
-            td.name { a href=(url("/console/history", &[("contract", one.name.as_str())])) { (one.name) } @if one.retired { " " (badge("RETIRED")) } }
-            td.number data-prefix="version" { (one.version) }
-            td data-prefix="aggregate" { (one.aggregate_type) }
-            td { @if one.ordered { "ordered" } @else { "unordered" } }
-            td data-prefix="sensitivity" { (one.sensitivity.to_lowercase()) }
-            td.line data-prefix="to" { (one.destination) }
+            td.name { a href=(url("/console/history", &[("contract", item.name.as_str())])) { (item.name) } @if item.retired { " " (badge("RETIRED")) } }
+            td.number data-prefix="version" { (item.version) }
+            td data-prefix="aggregate" { (item.aggregate_type) }
+            td { @if item.ordered { "ordered" } @else { "unordered" } }
+            td data-prefix="sensitivity" { (item.sensitivity.to_lowercase()) }
+            td.line data-prefix="to" { (item.destination) }
         }
     } };
     table("Contracts", &head, &rows)
@@ -102,12 +103,12 @@ fn contracts(contracts: &[ContractLine]) -> Markup {
 fn adopted_tables(tables: &[AdoptedTableLine]) -> Markup {
     let head =
         html! { th { "Table" } th { "State" } th.number { "Queued" } th.number { "Quarantined" } };
-    let rows = html! { @for one in tables {
+    let rows = html! { @for item in tables {
         tr {
-            td.name { (one.table) }
-            td { (badge(&one.state)) }
-            td.number data-label="queued" { (count(one.queued)) }
-            td.number data-label="quarantined" { span.blocks[one.quarantined > 0] { (count(one.quarantined)) } }
+            td.name { (item.table) }
+            td { (badge(&item.state)) }
+            td.number data-label="queued" { (count(item.queued)) }
+            td.number data-label="quarantined" { span.blocks[item.quarantined > 0] { (count(item.quarantined)) } }
         }
     } };
     table("Adopted tables", &head, &rows)

@@ -18,28 +18,28 @@ use maud::{Markup, html};
 
 /// Renders urgent problems (severity `page`), then those that can wait (`ticket`), then notices.
 /// Empty without any.
-pub(crate) fn section(who: &Principal, status: &DeploymentStatus) -> Markup {
+pub(crate) fn section(principal: &Principal, status: &DeploymentStatus) -> Markup {
     let mut problems = Vec::from_iter(&status.problems);
     problems.sort_by_key(|problem| problem.severity.as_deref() == Some("ticket"));
     html! {
         @if !status.problems.is_empty() {
             section aria-labelledby="findings" {
                 h2 #findings { "Current problems" }
-                ol.events { @for one in problems { li.problem data-severity=[&one.severity] { (problem(one, &actions(who, status, one))) } } }
+                ol.events { @for item in problems { li.problem data-severity=[&item.severity] { (problem(item, &actions(principal, status, item))) } } }
             }
         }
         @if !status.notices.is_empty() {
             section aria-labelledby="notices" {
                 h2 #notices { "Notices" }
-                ol.events { @for one in &status.notices { li { (problem(one, &[])) } } }
+                ol.events { @for item in &status.notices { li { (problem(item, &[])) } } }
             }
         }
     }
 }
 
 fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
-    let list = list(problem);
-    let text = match list {
+    let console_link = console_link(problem);
+    let text = match console_link {
         Some(_) => without_commands(&problem.text),
         None => &problem.text,
     };
@@ -55,12 +55,12 @@ fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
             @if problem.seconds > 0 { span.fine { "for " (duration(problem.seconds)) } }
         }
         p { (prose(&sentence(text))) }
-        @if list.is_none() {
+        @if console_link.is_none() {
             @for step in &problem.next { p { (bare_command(&step.command)) " " span.fine { "(" (step.purpose) ")" } } }
         }
         p.offers {
             @for (label, form) in actions { a.button href=(form) { (label) } " " }
-            @if let Some((label, to)) = list { a href=(to) { (label) } " " }
+            @if let Some((label, to)) = console_link { a href=(to) { (label) } " " }
             span.fine { (runbooks::link(&problem.code)) }
         }
     }
@@ -69,7 +69,7 @@ fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
 /// The labels and form URLs of the actions that help with a subscription's problem, if the
 /// principal may take them.
 fn actions(
-    who: &Principal,
+    principal: &Principal,
     status: &DeploymentStatus,
     problem: &StatusProblem,
 ) -> Vec<(String, String)> {
@@ -77,12 +77,15 @@ fn actions(
         return Vec::new();
     };
 
-    let (pause, retry_now, retry_held) = match problem.code.as_str() {
-        code::SUBSCRIPTION_FAILING => (true, true, true),
-        code::DELIVERY_RETRIED | code::CONSUMER_WAITS => (true, true, false),
-        code::RECORDS_HELD => (false, false, true),
-        _ => return Vec::new(),
-    };
+    let problem_code = problem.code.as_str();
+    let is_retrying = matches!(
+        problem_code,
+        code::SUBSCRIPTION_FAILING | code::DELIVERY_RETRIED | code::CONSUMER_WAITS
+    );
+    let retry_held = matches!(problem_code, code::SUBSCRIPTION_FAILING | code::RECORDS_HELD);
+    if !is_retrying && !retry_held {
+        return Vec::new();
+    }
 
     // A subscription has a line for each of its topics.
     let lines = || status.subscriptions.iter().filter(|subscription| subscription.name == name);
@@ -90,14 +93,14 @@ fn actions(
 
     let mut actions = Vec::new();
     for (label, kind, suits) in [
-        (format!("Pause subscription {name}"), ActionKind::PauseSubscription, pause),
+        (format!("Pause subscription {name}"), ActionKind::PauseSubscription, is_retrying),
         (
             "Retry all now".to_owned(),
             ActionKind::RetryNow,
-            retry_now && lines().any(|line| line.retrying > 0),
+            is_retrying && lines().any(|line| line.retrying > 0),
         ),
     ] {
-        let LinkedAction { form_url, action } = prefilled(who, kind, &[("name", name)]);
+        let LinkedAction { form_url, action } = prefilled(principal, kind, &[("name", name)]);
         if suits && is_running && action.unavailable.is_none() {
             actions.push((label, form_url));
         }
@@ -105,7 +108,7 @@ fn actions(
 
     if retry_held
         && lines().any(|line| line.held > 0)
-        && missing(who, required_permissions(Resume::Retry)).is_none()
+        && missing(principal, required_permissions(Resume::Retry)).is_none()
     {
         let form = url("/console/select-records/retry", &[("subscription", name)]);
         actions.push(("Retry held records".to_owned(), form));
@@ -113,13 +116,16 @@ fn actions(
     actions
 }
 
-/// The page that replaces the problem's commands. `None` if the remedy is outside the console.
-fn list(problem: &StatusProblem) -> Option<(&'static str, String)> {
+/// The label and URL of the page that replaces the problem's CLI commands. `None` if the remedy is
+/// outside the console.
+fn console_link(problem: &StatusProblem) -> Option<(&'static str, String)> {
     let command = &problem.next.first()?.command;
+    // The word after `countersign`.
     let group = command.split(' ').nth(1)?;
     let subscription = problem.subscription.as_deref().unwrap_or_default();
 
     Some(match (problem.code.as_str(), group) {
+        // An operator has paused delivery.
         (code::FENCED, _) => match &problem.destination {
             Some(name) => ("Unpause", pause_url("lift", "DESTINATION", name)),
             None => ("Unpause", pause_url("lift", "EVERYTHING", "")),

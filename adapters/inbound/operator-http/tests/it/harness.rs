@@ -1,4 +1,8 @@
-//! All routes on an in-memory store that has one failed event and two parked behind it.
+//! A test harness: all routes on an in-memory store with three events of the aggregate `a`. The
+//! first has failed, and the other two are *parked* behind it.
+//!
+//! The harness plays the relay. It leases the *lanes*, the per-partition parts of the outbox, and
+//! writes the results of sends to them.
 
 use application_core::operator::ports::OperatorView as _;
 use application_core::operator::{Principal, Reach, Role};
@@ -64,6 +68,7 @@ impl ApiHarness {
     pub(crate) async fn exhaust(&self, event: &str) {
         let (lane, position) = self.lane_and_position(event).await;
         let fetch = FetchRequest { lane, records: 100, ..FetchRequest::default() };
+        // A write must name the lane's current revision.
         let read = self.store.read(&[fetch], Activity::Active).await.unwrap().lanes.remove(0);
         let entry = LaneWrite::Trouble {
             lane,
@@ -153,8 +158,9 @@ fn findings() -> Vec<(About, Finding)> {
         (About::Destination(LogicalDestinationId::parse("mail").unwrap()), "DESTINATION_CHANGED"),
         (About::Subscription("billing".to_owned()), "CONSUMER_WAITS"),
     ];
+    let age_seconds = 190;
     let found = found.into_iter().map(|(about, code)| {
-        let finding = Finding::new(code, &about, format!("{about} is unavailable"), 190);
+        let finding = Finding::new(code, &about, format!("{about} is unavailable"), age_seconds);
         (about, finding)
     });
     found.collect()

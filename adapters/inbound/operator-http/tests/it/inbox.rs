@@ -10,8 +10,10 @@ use inbound_operator_http::api::Code;
 use serde_json::{Value, json};
 
 const INBOX: &str = "/internal/operations/messaging/inbox";
+/// The id of the record that `hold` stores: `CONSUMER:TOPIC:PARTITION:OFFSET`.
 const RECORD: &str = "revenue:shop.events:0:1";
 
+/// Holds event `e-1` for the consumer `revenue`, as after a handler failure. Its row version is 1.
 async fn hold(harness: &ApiHarness) {
     let inbox = harness.store.inboxes.inbox(&consumer("revenue"), 100);
     let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
@@ -45,6 +47,8 @@ async fn lists_and_releases_a_held_record() {
         post(&path, key, decision)
     };
 
+    // A stale version, a skip without approval, an action only for events, and two unknown records.
+    // A rejection does not use up the idempotency key, so all share one.
     for (request, code) in [
         (decide(RECORD, "a", &decision("RETRY", 2)), Code::CHANGED),
         (decide(RECORD, "a", &decision("SKIP_WITH_GAP", 1)), Code::NO_APPROVAL),
@@ -57,6 +61,7 @@ async fn lists_and_releases_a_held_record() {
         assert_eq!(found, (code.status(), code.as_str()), "{problem}");
     }
 
+    // A valid retry succeeds, and repeating it returns the same response.
     let retry = || decide(RECORD, "a", &decision("RETRY", 1));
     let (status, done) = call(&router, retry()).await;
     assert_eq!((status, &done["how"]), (StatusCode::OK, &json!("RETRY")), "{done}");

@@ -3,7 +3,8 @@
 //!
 //! The steps are before and after the command is stored (`admission`, `admitted`), after a worker
 //! has leased it (`dispatched`), and before and after its outcome is saved (`printed`, `ended`). A
-//! command never prints twice: if it was leased and has no outcome, it ends as `uncertain`.
+//! test command's side effect is to *print*, which must never happen twice: if the command was
+//! leased and has no outcome, it ends as `uncertain`.
 
 use crate::sessions::client::{Events, call, message, open, print, start_request};
 use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both_stores};
@@ -19,6 +20,8 @@ use tokio::time::timeout;
 /// If set, `run_admission` runs as the service.
 /// The value holds the database, the folder and the step to block at.
 const CHILD_SETTINGS: &str = "COUNTERSIGN_TEST_SESSIONS_CHILD";
+/// The step of a service that never blocks.
+const NO_STEP: &str = "";
 /// The lease after which a killed service's command is taken over.
 const LEASE: Duration = Duration::from_secs(6);
 
@@ -53,10 +56,14 @@ impl Drop for ServiceProcess {
 
 /// Reads up to the next line that contains `marker`, and returns the text after it.
 fn read_after(stdout: &mut Lines<BufReader<ChildStdout>>, marker: &str) -> String {
-    let mut rests = stdout.map(|line| Some(line.unwrap().split_once(marker)?.1.to_owned()));
-    rests.find_map(|rest| rest).expect("the service is still running")
+    let text = stdout.find_map(|line| {
+        let line = line.unwrap();
+        line.split_once(marker).map(|(_, after)| after.to_owned())
+    });
+    text.expect("the service is still running")
 }
 
+/// Runs the service in the child process, until the parent kills it.
 async fn serve(settings: &str) {
     let [database, folder, step] = settings.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{settings}")
@@ -69,7 +76,7 @@ async fn serve(settings: &str) {
     // When blocking during admission, start no worker: it would dispatch the command before the
     // kill.
     if !["admission", "admitted"].contains(&step) {
-        let lease = if step.is_empty() { LIMIT } else { LEASE };
+        let lease = if step == NO_STEP { LIMIT } else { LEASE };
         tokio::spawn(work(service.host.clone(), lease));
     }
 
@@ -85,8 +92,8 @@ async fn history(address: SocketAddr, command: &str) -> Vec<Value> {
     let mut history = Vec::new();
     loop {
         let event = events.next().await.unwrap();
-        let of = (&event["data"]["kind"], &event["data"]["command_id"]);
-        let ended = of == (&json!("command.outcome"), &json!(command));
+        let data = &event["data"];
+        let ended = data["kind"] == "command.outcome" && data["command_id"] == command;
         history.push(event);
         if ended {
             return history;
@@ -102,25 +109,28 @@ async fn run_admission() {
 
     on_both_stores(async |storage| {
         let mut before = Vec::new();
-        for (step, ended, printed) in [
+        for (step, expected_status, expected_prints) in [
             ("admission", "completed", 1),
             ("admitted", "completed", 1),
             ("dispatched", "uncertain", 0),
             ("printed", "uncertain", 1),
             ("ended", "completed", 1),
         ] {
+            // Send a command whose id is the step's name, and kill the service at that step.
             let mut killed = ServiceProcess::start(storage, step);
             call(killed.address, "session.open", open("printing")).await;
             let command = message("command", "r1", &print(step, 1)).to_string();
-            let lost =
+            let unanswered =
                 start_request(killed.address, "POST", SESSIONS, "accept: */*", &command).await;
             read_after(&mut killed.stdout, "blocked at the step");
-            drop((killed, lost));
+            drop((killed, unanswered));
 
-            let next = ServiceProcess::start(storage, "");
+            // The client repeats the command at a new process, which accepts it only if the first
+            // had not stored it.
+            let next = ServiceProcess::start(storage, NO_STEP);
             let (_, receipt) = call(next.address, "command", print(step, 1)).await;
-            let new = step == "admission";
-            assert_eq!(receipt["disposition"], if new { "accepted" } else { "duplicate" });
+            let is_new = step == "admission";
+            assert_eq!(receipt["disposition"], if is_new { "accepted" } else { "duplicate" });
 
             let now = history(next.address, step).await;
             assert_eq!(now[..before.len()], before, "earlier updates are unchanged");
@@ -128,7 +138,11 @@ async fn run_admission() {
             assert_eq!(receipt["admission_sequence"], now[before.len()]["data"]["sequence"]);
 
             let status = &now[before.len() + 1]["data"]["payload"]["status"];
-            assert_eq!((status, storage.printed(step)), (&json!(ended), printed), "{step}");
+            assert_eq!(
+                (status, storage.printed(step)),
+                (&json!(expected_status), expected_prints),
+                "{step}"
+            );
             before = now;
         }
     })

@@ -44,7 +44,9 @@ async fn rejects_a_slow_body_or_an_invalid_content_length() {
     let server = server.await.unwrap();
 
     for (head, body, status) in [
+        // A complete body reaches the route, which rejects it for its missing fields.
         ("content-length: 2", "{}", "400"),
+        // The rest of this body never arrives.
         ("content-length: 100", "{", "408"),
         ("content-length: 2\r\ncontent-length: 3", "{}", "400"),
         ("content-length: -1", "", "400"),
@@ -59,12 +61,14 @@ async fn idle_connections_do_not_block_other_clients() {
     let harness = ApiHarness::new().await;
     let server = OperatorServer::start("127.0.0.1:0".parse().unwrap(), harness.authenticated());
     let server = server.await.unwrap();
+
+    // The server lets only 256 connections wait for their headers.
     let mut silent = Vec::new();
     for _ in 0..300 {
         silent.push(TcpStream::connect(server.address()).await.unwrap());
     }
 
-    // The response must arrive well before the first idle connection times out.
+    // The route's 400 must arrive well before the first idle connection times out.
     let response = send(&server, "content-length: 2", "{}");
     let response = timeout(Duration::from_secs(10), response).await;
     assert!(response.is_ok_and(|response| response.starts_with("HTTP/1.1 400")));

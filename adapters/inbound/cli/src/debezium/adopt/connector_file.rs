@@ -12,10 +12,13 @@ use std::collections::BTreeMap;
 
 type Properties = BTreeMap<String, String>;
 
-const CLASS: &str = "connector.class";
-const EXPECTED: &str = "expected a JSON object that registers the connector, its .properties file, a Strimzi \
+const CLASS_KEY: &str = "connector.class";
+/// The parts of a Kafka record, each of which has its own converter.
+const RECORD_PARTS: [&str; 3] = ["key", "value", "header"];
+const EXPECTED_FORMATS: &str = "expected a JSON object that registers the connector, its .properties file, a Strimzi \
                         KafkaConnector or Debezium Server's application.properties";
 
+/// The connector's settings in Kafka Connect's terms, and the syntax of the placeholders in them.
 pub(super) fn read(file: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
     let text = library_input::CONNECTOR
         .read_to_string(file)
@@ -23,50 +26,63 @@ pub(super) fn read(file: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
     parse(&file.to_lowercase(), &text).with_context(|| file.to_owned())
 }
 
-fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
-    // A pipe has no extension.
-    let is_resource = text.lines().any(|line| line.starts_with("kind:"));
+fn parse(file_name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
+    // A pipe has no extension, so the content also decides the format.
+    let is_yaml = file_name.ends_with(".yaml")
+        || file_name.ends_with(".yml")
+        || text.lines().any(|line| line.starts_with("kind:"));
+    let is_json = file_name.ends_with(".json") || text.trim_start().starts_with(['{', '[']);
 
-    let mut settings = if name.ends_with(".yaml") || name.ends_with(".yml") || is_resource {
-        select(serde_saphyr::from_multiple(text).map_err(|error| {
-            let place =
-                error.location().map(|at| format!(" at line {} column {}", at.line(), at.column()));
-            anyhow!(
-                "invalid YAML{}; check the indentation, quotes and duplicate keys, \
-                     and render a template first",
-                place.unwrap_or_default()
-            )
-        })?)?
-    } else if name.ends_with(".json") || text.trim_start().starts_with(['{', '[']) {
-        select(vec![serde_json::from_str(text).context("invalid JSON")?])?
+    let mut settings = if is_yaml {
+        select_connector(parse_yaml(text)?)?
+    } else if is_json {
+        select_connector(vec![serde_json::from_str(text).context("invalid JSON")?])?
     } else {
-        let settings = properties::parse(text)?;
-        let is_quoted = |(key, value): (&String, &String)| {
-            key.ends_with(CLASS) && value.starts_with(['"', '\''])
-        };
-        ensure!(
-            !settings.iter().any(is_quoted),
-            "{CLASS} is in quotes, which are part of a value in a .properties file; remove them"
-        );
-        settings
+        parse_properties(text)?
     };
 
-    let (settings, syntax) = if settings.keys().any(|key| key.contains("debezium.source."))
-        && !settings.contains_key(CLASS)
-    {
-        settings.extend(moved(&settings, "%prod.", ""));
+    let is_debezium_server = settings.keys().any(|key| key.contains("debezium.source."))
+        && !settings.contains_key(CLASS_KEY);
+    let (settings, syntax) = if is_debezium_server {
+        // The properties of Quarkus's `prod` profile override the plain ones.
+        settings.extend(reprefixed(&settings, "%prod.", ""));
         (from_server(&settings)?, Syntax::Server(settings))
     } else {
         (settings, Syntax::Connect)
     };
-    ensure!(settings.contains_key(CLASS), "it has no {CLASS}; {EXPECTED}");
+    ensure!(settings.contains_key(CLASS_KEY), "it has no {CLASS_KEY}; {EXPECTED_FORMATS}");
 
     Ok((ConnectorConfig(settings), syntax))
 }
 
+fn parse_yaml(text: &str) -> anyhow::Result<Vec<Value>> {
+    serde_saphyr::from_multiple(text).map_err(|error| {
+        let place =
+            error.location().map(|at| format!(" at line {} column {}", at.line(), at.column()));
+        anyhow!(
+            "invalid YAML{}; check the indentation, quotes and duplicate keys, \
+             and render a template first",
+            place.unwrap_or_default()
+        )
+    })
+}
+
+fn parse_properties(text: &str) -> anyhow::Result<Properties> {
+    let settings = properties::parse(text)?;
+    let is_quoted_class = |(key, value): (&String, &String)| {
+        key.ends_with(CLASS_KEY) && value.starts_with(['"', '\''])
+    };
+    ensure!(
+        !settings.iter().any(is_quoted_class),
+        "{CLASS_KEY} is in quotes, which are part of a value in a .properties file; remove them"
+    );
+    Ok(settings)
+}
+
 /// The settings of the only connector among the documents, or of the only one with the event
 /// router.
-fn select(documents: Vec<Value>) -> anyhow::Result<Properties> {
+fn select_connector(documents: Vec<Value>) -> anyhow::Result<Properties> {
+    // A Kubernetes list or an array holds several documents.
     let items = |document: Value| {
         document
             .get("items")
@@ -76,13 +92,13 @@ fn select(documents: Vec<Value>) -> anyhow::Result<Properties> {
             .unwrap_or_else(|| vec![document])
     };
     let documents: Vec<_> = documents.into_iter().flat_map(items).collect();
-    let settings = |document: &Value| match document["kind"].as_str() {
+    let connector_settings = |document: &Value| match document["kind"].as_str() {
         Some("KafkaConnector") => Some(from_strimzi(document, &documents)),
         None if document.is_object() => Some(flatten(document.get("config").unwrap_or(document))),
         _ => None,
     };
 
-    let mut found: Vec<_> = documents.iter().filter_map(settings).collect();
+    let mut found: Vec<_> = documents.iter().filter_map(connector_settings).collect();
     if found.len() > 1 {
         found.retain(|settings| settings.values().any(|value| value.ends_with(".EventRouter")));
         ensure!(
@@ -91,14 +107,14 @@ fn select(documents: Vec<Value>) -> anyhow::Result<Properties> {
             found.len()
         );
     }
-    found.pop().context(EXPECTED)
+    found.pop().context(EXPECTED_FORMATS)
 }
 
 /// A connector inherits converters from its `KafkaConnect` resource, if that is in the same file.
 fn from_strimzi(connector: &Value, documents: &[Value]) -> Properties {
     let mut settings = flatten(&connector["spec"]["config"]);
     if let Some(class) = connector["spec"]["class"].as_str() {
-        settings.insert(CLASS.to_owned(), class.to_owned());
+        settings.insert(CLASS_KEY.to_owned(), class.to_owned());
     }
 
     let cluster = &connector["metadata"]["labels"]["strimzi.io/cluster"];
@@ -110,7 +126,7 @@ fn from_strimzi(connector: &Value, documents: &[Value]) -> Properties {
         if worker.contains_key(converter) && !settings.contains_key(converter) {
             // Kafka Connect takes a converter's options from where it takes its class.
             settings.retain(|key, _| !key.starts_with(converter));
-            settings.extend(moved(&worker, converter, converter));
+            settings.extend(reprefixed(&worker, converter, converter));
         }
     }
     settings
@@ -122,44 +138,52 @@ fn from_server(server: &Properties) -> anyhow::Result<Properties> {
         bail!("debezium.sink.type must be kafka, because an adopted table is published to Kafka");
     }
 
-    let mut settings = moved(server, "debezium.source.", "");
-    settings.extend(moved(server, "debezium.transforms", "transforms"));
-    settings.extend(moved(server, "debezium.sink.kafka.producer.", "producer.override."));
+    let mut settings = reprefixed(server, "debezium.source.", "");
+    settings.extend(reprefixed(server, "debezium.transforms", "transforms"));
+    settings.extend(reprefixed(server, "debezium.sink.kafka.producer.", "producer.override."));
 
-    let parts = ["key", "value", "header"];
-    let mut shared = moved(server, "debezium.format.", "");
-    shared.retain(|key, _| !parts.iter().any(|part| key.starts_with(part)));
-
-    for part in parts {
-        let (format, options) = (format!("debezium.format.{part}"), format!("{part}.converter."));
-        for (key, value) in moved(&settings, "converter.", &options) {
-            settings.entry(key).or_insert(value);
-        }
-
-        settings.extend(moved(&shared, "", &options));
-        settings.extend(moved(server, &format!("{format}."), &options));
-        let class = match server.get(&format).map_or("json", |name| name.trim()) {
-            _ if settings.contains_key(&format!("{options}apicurio.registry.url")) => {
-                "ExtJsonConverter"
-            }
-            "json" | "jsonbytearray" => "JsonConverter",
-            "simplestring" => "StringConverter",
-            "binary" => "BinaryDataConverter",
-            other => other,
-        };
-        let class = settings.remove(&format!("{options}class")).unwrap_or_else(|| class.to_owned());
-        settings.insert(format!("{part}.converter"), class);
+    for part in RECORD_PARTS {
+        add_converter(&mut settings, server, part);
     }
 
-    // The sink does not pass the router's timestamp on.
+    // The `converter.` options have been copied to each converter. The sink does not pass the
+    // router's timestamp on.
     settings.retain(|key, _| {
         !key.starts_with("converter.") && !key.ends_with(".table.field.event.timestamp")
     });
     Ok(settings)
 }
 
-/// The properties that start with `from`, which `to` replaces.
-fn moved(properties: &Properties, from: &str, to: &str) -> Properties {
+/// Translates Debezium Server's format for one of the [`RECORD_PARTS`] into a converter's class
+/// and options.
+fn add_converter(settings: &mut Properties, server: &Properties, part: &str) {
+    let format_key = format!("debezium.format.{part}");
+    let prefix = format!("{part}.converter.");
+
+    // The options come from three places, in rising precedence: the source's `converter.` options,
+    // those that all formats share, and those of this part's format.
+    for (key, value) in reprefixed(settings, "converter.", &prefix) {
+        settings.entry(key).or_insert(value);
+    }
+    let mut shared = reprefixed(server, "debezium.format.", "");
+    shared.retain(|key, _| !RECORD_PARTS.iter().any(|part| key.starts_with(part)));
+    settings.extend(reprefixed(&shared, "", &prefix));
+    settings.extend(reprefixed(server, &format!("{format_key}."), &prefix));
+
+    let uses_apicurio = settings.contains_key(&format!("{prefix}apicurio.registry.url"));
+    let default_class = match server.get(&format_key).map_or("json", |name| name.trim()) {
+        _ if uses_apicurio => "ExtJsonConverter",
+        "json" | "jsonbytearray" => "JsonConverter",
+        "simplestring" => "StringConverter",
+        "binary" => "BinaryDataConverter",
+        other => other,
+    };
+    let class = settings.remove(&format!("{prefix}class"));
+    settings.insert(format!("{part}.converter"), class.unwrap_or_else(|| default_class.to_owned()));
+}
+
+/// The properties whose keys start with `from`, with that prefix replaced by `to`.
+fn reprefixed(properties: &Properties, from: &str, to: &str) -> Properties {
     let renamed = |(key, value): (&String, &String)| {
         Some((format!("{to}{}", key.strip_prefix(from)?), value.clone()))
     };
@@ -173,7 +197,9 @@ fn flatten(object: &Value) -> Properties {
     for (key, value) in object.as_object().into_iter().flatten() {
         match value {
             Value::Null => {}
-            Value::Object(_) => properties.extend(moved(&flatten(value), "", &format!("{key}."))),
+            Value::Object(_) => {
+                properties.extend(reprefixed(&flatten(value), "", &format!("{key}.")))
+            }
             Value::Array(items) => properties
                 .extend([(key.clone(), items.iter().map(text).collect::<Vec<_>>().join(","))]),
             _ => properties.extend([(key.clone(), text(value))]),

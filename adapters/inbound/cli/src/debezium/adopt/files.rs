@@ -64,42 +64,35 @@ impl AdoptFiles {
     ///
     /// # Errors
     /// A file cannot be written.
-    pub fn write(&self, plan: &Plan, new: &NewProfile<'_>) -> anyhow::Result<Vec<PathBuf>> {
-        self.write_files(plan, new, None)
+    pub fn write(&self, plan: &Plan, new_profile: &NewProfile<'_>) -> anyhow::Result<Vec<PathBuf>> {
+        self.write_files(plan, new_profile, None)
     }
 
+    /// Like [`Self::write`], and sets `partitioner` on the destinations that it adds.
     pub(super) fn write_files(
         &self,
         plan: &Plan,
-        new: &NewProfile<'_>,
+        new_profile: &NewProfile<'_>,
         partitioner: Option<&str>,
     ) -> anyhow::Result<Vec<PathBuf>> {
         let mut written = Vec::new();
-        let mut sections = String::new();
+        let mut profile_additions = String::new();
         let encoding = plan.mapping.encoding.as_ref();
         let tombstones = encoding.is_some_and(|encoding| encoding["tombstone"] == true);
 
         for (topic, contract) in &plan.mapping.topics {
             let destination = destination_of(contract);
-            let terms = format!("destination = \"{destination}\"\naggregate = \"row\"\n");
-            for (extension, text) in
-                [("toml", terms.as_str()), ("schema.json", include_str!("record.schema.json"))]
-            {
-                let file = self.contracts.join(format!("{contract}.v1.{extension}"));
-                if !file.exists() {
-                    overwrite(&file, text)?;
-                    written.push(file);
-                }
-            }
+            written.extend(self.write_missing_contract_files(contract, destination)?);
 
             if !self.destinations.contains_key(destination) {
-                sections += &format!(
+                profile_additions += &format!(
                     "\n[destinations.{destination}]\ntopic = \"{topic}\"\nformat = \"record\"\n"
                 );
                 if tombstones {
-                    sections += "compaction = \"allowed\"\n";
+                    profile_additions += "compaction = \"allowed\"\n";
                 }
-                sections.extend(partitioner.map(|name| format!("partitioner = \"{name}\"\n")));
+                profile_additions
+                    .extend(partitioner.map(|name| format!("partitioner = \"{name}\"\n")));
             } else if partitioner.is_some() {
                 crate::print_stderr(format_args!(
                     "--partitioner does not change an existing destination; set destinations.{destination}.partitioner in the profile"
@@ -108,16 +101,37 @@ impl AdoptFiles {
         }
 
         if !self.profile.exists() {
-            sections.insert_str(0, &new.text());
+            profile_additions.insert_str(0, &new_profile.text());
         }
-        if !sections.is_empty() {
-            append_to(&self.profile, &sections)?;
+        if !profile_additions.is_empty() {
+            append_to(&self.profile, &profile_additions)?;
             written.push(self.profile.clone());
         }
 
         let file = self.plan_file(&plan.table);
         overwrite(&file, &(serde_json::to_string_pretty(plan)? + "\n"))?;
         written.push(file);
+        Ok(written)
+    }
+
+    /// Writes the settings and the schema of a contract's first version, unless they exist.
+    /// Returns the new files.
+    fn write_missing_contract_files(
+        &self,
+        contract: &str,
+        destination: &str,
+    ) -> anyhow::Result<Vec<PathBuf>> {
+        let settings = format!("destination = \"{destination}\"\naggregate = \"row\"\n");
+        let schema = include_str!("record.schema.json");
+
+        let mut written = Vec::new();
+        for (extension, text) in [("toml", settings.as_str()), ("schema.json", schema)] {
+            let file = self.contracts.join(format!("{contract}.v1.{extension}"));
+            if !file.exists() {
+                overwrite(&file, text)?;
+                written.push(file);
+            }
+        }
         Ok(written)
     }
 
@@ -135,7 +149,7 @@ impl AdoptFiles {
         Ok(file)
     }
 
-    /// Not a part of the plan file, in which earlier releases reject unknown members.
+    /// The lists have their own file, because earlier releases reject unknown members in a plan.
     fn lists_file(&self, table: &str) -> PathBuf {
         self.plan_file(table).with_extension("table-lists.json")
     }

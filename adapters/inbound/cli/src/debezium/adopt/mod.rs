@@ -1,4 +1,8 @@
 //! `countersign adopt`: takes over an outbox table that applications keep inserting into.
+//!
+//! A *plan* maps the table's rows to the Kafka records that its Debezium connector produced. A
+//! *handover* moves publishing from the connector to the relay, or back. A row that cannot become
+//! an event is *quarantined*. This file declares the arguments.
 
 mod connector_file;
 mod files;

@@ -20,6 +20,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// How often a request is repeated while Kafka Connect is unavailable.
+const CONNECT_RETRIES: u32 = 10;
+const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
+
 /// The arguments of `adopt plan`.
 #[derive(Debug, Args)]
 pub struct AdoptPlan {
@@ -84,6 +88,7 @@ impl AdoptPlan {
             ..Request::default()
         };
 
+        // Gather the connector's settings: from its address or file, and then from --set.
         let mut syntax = Syntax::Connect;
         match self.connector {
             Some(address) if address.contains("://") => {
@@ -93,34 +98,40 @@ impl AdoptPlan {
             None => {}
         }
 
-        if !request.config.0.is_empty() {
+        let ConnectorConfig(settings) = &mut request.config;
+        if !settings.is_empty() {
             require_router_prefix(&self.set)?;
         }
-        request.config.0.extend(self.set);
-        let resolved = providers::resolve(&mut request.config, &syntax)?;
+        settings.extend(self.set);
+        let has_settings = !settings.is_empty();
+        let resolved_placeholders = providers::resolve(&mut request.config, &syntax)?;
+
+        // Load the existing plan, which is filed under the name that the table was adopted with.
         let adopted_as = follow_rename(tables, &mut request).await?;
         let table = tables.describe(&request.table).await?;
         let name = table.as_ref().map_or(&request.table, |table| &table.name);
         request.previous = files.read_plan(adopted_as.as_ref().unwrap_or(name))?;
         rename_columns(&mut request, &self.rename_column)?;
-        let config = request.config.clone();
         request.destinations = files.destinations.clone();
 
-        let view = self.view.map(|name| View {
+        // Draft the plan. A table that a poller publishes is planned through a view: the one that
+        // --view names or, if there are only new settings, the one in the existing plan.
+        let named_view = self.view.map(|name| View {
             name,
+            // The planner determines it.
             row_column: String::new(),
             table_column: self.id_column,
             quiet_seconds: self.quiet_seconds,
         });
-
-        // New settings for a polled table apply to the view that it has.
-        let previous = request.previous.as_ref().filter(|_| !request.config.0.is_empty());
-
-        let mut draft = match view.or_else(|| previous?.mapping.view.clone()) {
+        let plan_to_update = request.previous.as_ref().filter(|_| has_settings);
+        let view = named_view.or_else(|| plan_to_update?.mapping.view.clone());
+        let config = request.config.clone();
+        let mut draft = match view {
             Some(view) => Planner { tables }.plan_polled(request, view).await?,
             None => Planner { tables }.plan(request).await?,
         };
 
+        // Write the files. The draft has no plan if a remark blocks it.
         let brokers = &self.brokers;
         let mut written = Vec::new();
         if let Some(plan) = &mut draft.plan {
@@ -135,11 +146,12 @@ impl AdoptPlan {
             written.extend(lists.map(|lists| files.write_lists(&plan.table, &lists)).transpose()?);
         }
 
-        providers::annotate(resolved, &mut draft.remarks);
+        // Report the result.
+        providers::annotate(resolved_placeholders, &mut draft.remarks);
         if json {
             print_line(json!({ "plan": draft.plan, "remarks": draft.remarks, "files": written }))?;
         } else {
-            print(draft.plan.as_ref(), &draft.remarks, &written)?;
+            print_report(draft.plan.as_ref(), &draft.remarks, &written)?;
         }
 
         if draft.plan.is_some() {
@@ -167,12 +179,10 @@ async fn follow_rename(
     // Add the new name so that the table counts as captured: the connector was stopped before the
     // rename.
     if let Some(list) = request.config.0.get_mut("table.include.list") {
-        *list += &format!(
-            ",{}",
-            current
-                .replace('"', "")
-                .replace(|letter: char| !letter.is_alphanumeric() && letter != '_', ".")
-        );
+        // The list holds regular expressions, in which a dot matches any special character.
+        let is_special = |letter: char| !letter.is_alphanumeric() && letter != '_';
+        let pattern = current.replace('"', "").replace(is_special, ".");
+        *list += &format!(",{pattern}");
     }
 
     request.table = current;
@@ -198,7 +208,11 @@ fn rename_columns(request: &mut Request, renames: &[(String, String)]) -> anyhow
     Ok(())
 }
 
-fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::io::Result<()> {
+fn print_report(
+    plan: Option<&Plan>,
+    remarks: &[Remark],
+    written: &[PathBuf],
+) -> std::io::Result<()> {
     if let Some(Plan { table, mapping, .. }) = plan {
         let headers: Vec<_> = mapping.headers.iter().map(|header| header.name.as_str()).collect();
         print_line(format_args!("table    {table}"))?;
@@ -238,15 +252,15 @@ fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::i
     )
 }
 
-/// Retries ten times, because Kafka Connect rejects requests while its workers rebalance.
+/// Retries, because Kafka Connect rejects requests while its workers rebalance.
 async fn fetch_config(
     client: &dyn KafkaConnect,
     name: &str,
     timer: &dyn Timer,
 ) -> Result<Option<ConnectorConfig>, ConnectError> {
-    for _ in 0..10 {
+    for _ in 0..CONNECT_RETRIES {
         match client.config(name).await {
-            Err(ConnectError::Unavailable(_)) => timer.sleep(Duration::from_secs(1)).await,
+            Err(ConnectError::Unavailable(_)) => timer.sleep(CONNECT_RETRY_DELAY).await,
             result => return result,
         }
     }
@@ -285,11 +299,11 @@ async fn read_from_connect(
 /// Rejects a setting of Debezium's event router that lacks the prefix which it has in a connector.
 fn require_router_prefix(settings: &[(String, String)]) -> anyhow::Result<()> {
     for (key, _) in settings {
-        let is_routers = ["route.", "table.field", "table.expand.", "table.json."]
+        let is_router_setting = ["route.", "table.field", "table.expand.", "table.json."]
             .iter()
             .any(|start| key.starts_with(start));
         ensure!(
-            !is_routers,
+            !is_router_setting,
             "--set {key}: with --connector, write the router's prefix too, as in transforms.outbox.{key}"
         );
     }

@@ -4,6 +4,7 @@
 use anyhow::Context as _;
 use std::collections::BTreeMap;
 
+/// Java's white space: space, tab and form feed.
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 
 /// The last of two equal keys wins. An error never quotes the text.
@@ -18,21 +19,12 @@ pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
         }
 
         let mut line = first.to_owned();
-        while (line.len() - line.trim_end_matches('\\').len()) % 2 == 1 {
+        while is_continued(&line) {
             line.pop();
             line += lines.next().map_or("", |(next, _)| next);
         }
 
-        let mut escaped = false;
-        let end = line.find(|letter| {
-            let ends = !escaped && (BLANKS.contains(&letter) || matches!(letter, '=' | ':'));
-            escaped = !escaped && letter == '\\';
-            ends
-        });
-
-        let (key, rest) = line.split_at(end.unwrap_or(line.len()));
-        let rest = rest.trim_start_matches(BLANKS);
-        let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS);
+        let (key, value) = split_property(&line);
         let (key, value) = unescape(key).zip(unescape(value)).with_context(|| {
             format!(r"line {number}: \u needs four hexadecimal digits; write a backslash as \\")
         })?;
@@ -41,6 +33,29 @@ pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(properties)
 }
 
+/// Whether the line ends with a backslash that is not itself escaped.
+fn is_continued(line: &str) -> bool {
+    let trailing_backslashes = line.len() - line.trim_end_matches('\\').len();
+    trailing_backslashes % 2 == 1
+}
+
+/// The key and the value, both still escaped. The key ends at the first unescaped blank, `=` or
+/// `:`.
+fn split_property(line: &str) -> (&str, &str) {
+    let mut escaped = false;
+    let key_end = line.find(|letter: char| {
+        let ends_key = !escaped && (BLANKS.contains(&letter) || matches!(letter, '=' | ':'));
+        escaped = !escaped && letter == '\\';
+        ends_key
+    });
+
+    let (key, rest) = line.split_at(key_end.unwrap_or(line.len()));
+    let rest = rest.trim_start_matches(BLANKS);
+    (key, rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS))
+}
+
+/// `None` if an escape is malformed. It collects UTF-16 units, so that two `\u` escapes can form a
+/// surrogate pair.
 fn unescape(text: &str) -> Option<String> {
     let mut units = Vec::new();
     let mut letters = text.chars();

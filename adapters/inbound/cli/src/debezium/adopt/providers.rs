@@ -11,8 +11,8 @@ use application_core::debezium::ports::connect::ConnectorConfig;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-/// The starts of the settings that shape the plan.
-const PLANNED: &str = "transforms table. schema.include. schema.exclude. slot. publication. plugin.name topic.prefix \
+/// The key prefixes, separated by spaces, of the settings that determine the connector's records.
+const PLANNED_PREFIXES: &str = "transforms table. schema.include. schema.exclude. slot. publication. plugin.name topic.prefix \
     database.server.name time.precision.mode binary.handling.mode message.prefix. provide.transaction.metadata";
 /// The most placeholders that are replaced in one setting.
 /// Properties can refer to each other in a cycle.
@@ -61,14 +61,18 @@ fn expand(
     while let Some((before, reference)) = rest.split_once("${")
         && let Some((name, after)) = split_at_closing_brace(reference)
     {
-        let escaped = before.strip_suffix(['$', '\\']).filter(|_| is_server);
-        let is_group =
+        let before_escape = before.strip_suffix(['$', '\\']).filter(|_| is_server);
+        let is_escaped = before_escape.is_some();
+        // In a router's replacement, `${name}` refers to a group of its regular expression.
+        let is_regex_group =
             !is_server && key.ends_with(".replacement") && name.chars().all(char::is_alphanumeric);
-        let is_wanted = escaped.is_none() && !is_group && values.len() < MAX_LOOKUPS;
-        let value = if is_wanted { look_up(name, syntax)? } else { None };
+        let should_look_up = !is_escaped && !is_regex_group && values.len() < MAX_LOOKUPS;
+        let value = if should_look_up { look_up(name, syntax)? } else { None };
         values.extend(value.clone());
-        text += escaped.unwrap_or(before);
+        text += before_escape.unwrap_or(before);
 
+        // Debezium Server's values can contain placeholders themselves. A placeholder without a
+        // value stays as it is.
         text += &match value {
             Some(value) if is_server => expand(key, &value, syntax, values)?,
             Some(value) => value,
@@ -79,10 +83,15 @@ fn expand(
     Ok(text + rest)
 }
 
+/// Splits the text after a `${` at the matching brace. Placeholders can be nested.
 fn split_at_closing_brace(text: &str) -> Option<(&str, &str)> {
     let mut depth = 1;
-    text.split_once(|letter| {
-        depth += i32::from(letter == '{') - i32::from(letter == '}');
+    text.split_once(|letter: char| {
+        match letter {
+            '{' => depth += 1,
+            '}' => depth -= 1,
+            _ => {}
+        }
         depth == 0
     })
 }
@@ -104,14 +113,16 @@ pub(super) fn annotate(resolved: Vec<Resolved>, remarks: &mut Vec<Remark>) {
     remarks.extend(notes);
 }
 
+/// Whether `adopt plan` needs this setting's value.
 fn is_planned(key: &str) -> bool {
-    PLANNED.split(' ').any(|start| key.starts_with(start))
+    PLANNED_PREFIXES.split(' ').any(|start| key.starts_with(start))
         || key.ends_with(".converter")
         || key.ends_with(".schemas.enable")
 }
 
+/// The value on this machine for `reference`, the text between a placeholder's braces.
 fn look_up(reference: &str, syntax: &Syntax) -> anyhow::Result<Option<String>> {
-    let variable = |name: &str| std::env::var(name).ok();
+    let environment_variable = |name: &str| std::env::var(name).ok();
     Ok(match (syntax, reference.split_once(':')) {
         // A computed name is left for `--set`, because its default may be the wrong value.
         (_, Some((name, _))) if name.contains('{') => None,
@@ -119,15 +130,18 @@ fn look_up(reference: &str, syntax: &Syntax) -> anyhow::Result<Option<String>> {
         // one.
         (Syntax::Server(file), parts) => {
             let name = parts.map_or(reference, |(name, _)| name);
-            let plain = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-            let value = [name, &plain, &plain.to_uppercase()]
+            let default = parts.map(|(_, default)| default.to_owned());
+            let underscored = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+            let value = [name, &underscored, &underscored.to_uppercase()]
                 .into_iter()
-                .find_map(variable)
+                .find_map(environment_variable)
                 .or_else(|| file.get(name).cloned());
-            value.filter(|value| !value.is_empty()).or_else(|| Some(parts?.1.to_owned()))
+            value.filter(|value| !value.is_empty()).or(default)
         }
-        (_, None) => variable(reference),
-        (_, Some(("env" | "strimzienv", name))) => variable(name.trim_start_matches(':')),
+        (_, None) => environment_variable(reference),
+        (_, Some(("env" | "strimzienv", name))) => {
+            environment_variable(name.trim_start_matches(':'))
+        }
         (_, Some(("file" | "strimzifile", place))) => match place.split_once(':') {
             Some((path, key)) => property(path, key)?,
             None => None,

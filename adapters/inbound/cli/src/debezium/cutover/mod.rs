@@ -1,4 +1,5 @@
-//! `countersign cutover`: plans, approves, runs, shows and aborts a change of publisher.
+//! `countersign cutover`: plans, approves, runs, shows and aborts a change of publisher,
+//! between the relay (*polling*) and a Debezium connector (*CDC*).
 //!
 //! It always connects to the database directly, so that no request to the operator API can switch
 //! the publisher.
@@ -100,7 +101,8 @@ impl<S: SecretRef> CutoverCommand<S> {
         open: impl AsyncFn(&str, &serde_json::Value) -> anyhow::Result<Box<dyn Procedure>>,
     ) -> anyhow::Result<Exit> {
         let runner = &session.runner;
-        let unfinished = async || {
+        // The procedure of the unfinished cutover. If there is none, this tells the user so.
+        let open_unfinished = async || {
             let latest = runner.store.find(None).await?;
             match latest.filter(|cutover| !cutover.state.is_finished()) {
                 Some(Cutover { kind, parameters, .. }) => open(&kind, &parameters).await.map(Some),
@@ -131,11 +133,11 @@ impl<S: SecretRef> CutoverCommand<S> {
                 runner.plan(&*procedure, &action).await
             }
             Action::Approve { id, why } => runner.approve(id, &session.action(&why)?).await,
-            Action::Run(why) => match unfinished().await? {
+            Action::Run(why) => match open_unfinished().await? {
                 Some(procedure) => runner.run(&*procedure, &session.action(&why)?).await,
                 None => return Ok(Exit::Rejected),
             },
-            Action::Abort { force, why } => match unfinished().await? {
+            Action::Abort { force, why } => match open_unfinished().await? {
                 Some(procedure) => {
                     let action = session.action(&why)?;
                     runner.abort(&*procedure, &action, force).await

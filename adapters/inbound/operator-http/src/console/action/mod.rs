@@ -84,7 +84,7 @@ pub(crate) struct Field {
     pub(crate) parent: Option<&'static str>,
     pub(crate) label: &'static str,
     pub(crate) hint: &'static str,
-    /// The CLI flag, or empty if it has none.
+    /// The CLI flag, such as `--reason`, or empty if it has none.
     pub(crate) option: &'static str,
     pub(crate) input: Input,
     /// The names that it offers, if its input is [`Input::Name`].
@@ -254,17 +254,18 @@ impl Action {
 }
 
 /// Names the first of these permissions that the principal lacks.
-pub(crate) fn missing(who: &Principal, needed: &[Permission]) -> Option<String> {
-    let missing = needed.iter().find(|permission| !who.may(**permission))?;
+pub(crate) fn missing(principal: &Principal, needed: &[Permission]) -> Option<String> {
+    let missing = needed.iter().find(|permission| !principal.may(**permission))?;
     Some(format!("you lack the permission {missing}"))
 }
 
 /// Like [`missing`], for an action that a principal cannot take if it is limited to some
 /// destinations or tenants.
-pub(crate) fn missing_or_limited(who: &Principal, needed: &[Permission]) -> Option<String> {
+pub(crate) fn missing_or_limited(principal: &Principal, needed: &[Permission]) -> Option<String> {
     let limited = || {
-        who.is_limited()
+        principal
+            .is_limited()
             .then(|| "your roles are limited to some destinations or tenants".to_owned())
     };
-    missing(who, needed).or_else(limited)
+    missing(principal, needed).or_else(limited)
 }

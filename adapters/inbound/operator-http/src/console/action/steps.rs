@@ -1,4 +1,7 @@
 //! The steps that bulk actions and replays share: approve, start, pause, resume and cancel.
+//!
+//! A *bulk action* changes many events or records, and a *replay* makes a consumer read a topic
+//! again. Both begin as a preview, and some need a second operator's approval before they start.
 
 use super::{Action, missing};
 use crate::console::page::timestamp;
@@ -15,6 +18,7 @@ use serde_json::json;
 pub(crate) struct Steps<'c> {
     pub(crate) id: &'c str,
     pub(crate) state: &'c str,
+    /// The permissions that every step requires.
     pub(crate) needed: &'c [Permission],
     /// Whether one operator must approve it, and another start it.
     pub(crate) needs_approver: bool,
@@ -42,15 +46,15 @@ pub(crate) struct Steps<'c> {
 
 impl Steps<'_> {
     /// The steps that its state allows, for its page.
-    pub(crate) fn offered(&self, who: &Principal) -> Vec<Action> {
+    pub(crate) fn offered(&self, principal: &Principal) -> Vec<Action> {
         let steps = BulkStep::ALL.iter().filter(|step| self.allows(**step));
-        steps.map(|step| self.action(who, *step)).collect()
+        steps.map(|step| self.action(principal, *step)).collect()
     }
 
     /// All steps, for their forms. A form that is submitted again must reach the API, although the
     /// first submission has changed the state.
-    pub(crate) fn all(&self, who: &Principal) -> Vec<Action> {
-        BulkStep::ALL.iter().map(|step| self.action(who, *step)).collect()
+    pub(crate) fn all(&self, principal: &Principal) -> Vec<Action> {
+        BulkStep::ALL.iter().map(|step| self.action(principal, *step)).collect()
     }
 
     fn allows(&self, step: BulkStep) -> bool {
@@ -63,13 +67,13 @@ impl Steps<'_> {
         }
     }
 
-    fn action(&self, who: &Principal, step: BulkStep) -> Action {
+    fn action(&self, principal: &Principal, step: BulkStep) -> Action {
         let described = |word, name, effect: &str, confirmation| Action {
             word,
             name,
             effect: effect.to_owned(),
             confirmation,
-            unavailable: missing(who, self.needed).or_else(|| self.obstacle(who, step)),
+            unavailable: missing(principal, self.needed).or_else(|| self.obstacle(principal, step)),
             destructive: self.needs_approver && step == BulkStep::Apply,
             path: self.path.clone(),
             body: json!({ "step": step.as_str() }),
@@ -112,19 +116,19 @@ impl Steps<'_> {
     }
 
     /// Why the principal cannot take the step now.
-    fn obstacle(&self, who: &Principal, step: BulkStep) -> Option<String> {
-        let is_me = |name: Option<&str>| {
-            self.needs_approver && name.is_some_and(|name| who.name.is_person(name))
+    fn obstacle(&self, principal: &Principal, step: BulkStep) -> Option<String> {
+        let is_principal = |name: Option<&str>| {
+            self.needs_approver && name.is_some_and(|name| principal.name.is_person(name))
         };
         match step {
             _ if !self.allows(step) => Some(format!("it is {}", label(self.state).to_lowercase())),
-            BulkStep::Approve if is_me(self.requester) => {
+            BulkStep::Approve if is_principal(self.requester) => {
                 Some("you requested it, so another operator must approve".to_owned())
             }
-            BulkStep::Approve if is_me(self.approver) => {
+            BulkStep::Approve if is_principal(self.approver) => {
                 Some("you have approved it already".to_owned())
             }
-            BulkStep::Apply if is_me(self.approver) => {
+            BulkStep::Apply if is_principal(self.approver) => {
                 Some("you approved it, so another operator must start it".to_owned())
             }
             BulkStep::Approve => self.uncounted.clone(),

@@ -28,12 +28,12 @@ use library_operator_api::wire::Current;
     security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn request_erasure(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<EraseRequest>,
 ) -> Result<Response, ApiError> {
     let subject = subject(request.clone())?;
-    Ok(respond(api.history.request_erasure(&who, &key, request.why()?, &subject).await?))
+    Ok(respond(api.history.request_erasure(&principal, &key, request.why()?, &subject).await?))
 }
 
 /// Approve, apply or cancel an erasure
@@ -46,7 +46,7 @@ pub(crate) async fn request_erasure(
     security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn step_erasure(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(erasure): PathId<CommandId>,
     Key(key): Key,
     Body(request): Body<ErasureStepRequest>,
@@ -58,7 +58,7 @@ pub(crate) async fn step_erasure(
     }
 
     let command = ErasureStepCommand { erasure, step, discard_undelivered };
-    let outcome = api.history.step_erasure(&who, &key, request.why()?, &command).await?;
+    let outcome = api.history.step_erasure(&principal, &key, request.why()?, &command).await?;
     outcome.map(respond).map_err(rejection)
 }
 
@@ -67,12 +67,17 @@ pub(crate) async fn step_erasure(
     responses((status = OK, description = "The erasures", body = ErasureList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn erasures(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(query): Query<ErasureQuery>,
 ) -> Result<Json<ErasureList>, ApiError> {
     let aggregate = optional("aggregate", query.aggregate.map(AggregateId::parse))?;
-    let erasures =
-        api.history.erasures(&who, aggregate.as_ref()).await?.into_iter().map(Into::into).collect();
+    let erasures = api
+        .history
+        .erasures(&principal, aggregate.as_ref())
+        .await?
+        .into_iter()
+        .map(Into::into)
+        .collect();
     Ok(Json(ErasureList { erasures }))
 }
 
@@ -82,11 +87,11 @@ pub(crate) async fn erasures(
     responses((status = OK, description = "The erasure", body = Erasure)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn erasure(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(id): PathId<CommandId>,
 ) -> Result<Json<Erasure>, ApiError> {
-    let erasure = api.history.erasure(&who, &id).await?;
-    let reason = api.erasure_request(&who, &id).await?.and_then(|row| row.entry.reason);
+    let erasure = api.history.erasure(&principal, &id).await?;
+    let reason = api.erasure_request(&principal, &id).await?.and_then(|row| row.entry.reason);
     Ok(Json(Erasure { reason, ..erasure.into() }))
 }
 
@@ -96,12 +101,12 @@ pub(crate) async fn erasure(
     responses((status = OK, description = "A page of records", body = ErasureOffsets)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn erasure_offsets(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(id): PathId<CommandId>,
     Query(page): Query<PageQuery>,
 ) -> Result<Json<ErasureOffsets>, ApiError> {
     let (after, limit) = page.bounds();
-    let records = api.history.erasure_offsets(&who, &id, after, limit).await?;
+    let records = api.history.erasure_offsets(&principal, &id, after, limit).await?;
     Ok(Json(ErasureOffsets::new(records, limit)))
 }
 

@@ -1,4 +1,5 @@
-//! Routes of the operator API.
+//! The operator API's routes for event history: search, verification, reconciliation, republishing
+//! and erasure.
 
 pub(crate) mod erasure;
 pub(crate) mod reconciliation;

@@ -12,14 +12,16 @@ use library_operator_api::reconciliation::{
     DiscrepancyList, DiscrepancyQuery, ReconciliationStatus,
 };
 
+const DEFAULT_LIMIT: u32 = 100;
+
 /// Get how far each destination and subscription is reconciled
 #[utoipa::path(get, path = "/internal/operations/messaging/reconciliation", tag = "outbox",
     responses((status = OK, description = "The accounts", body = ReconciliationStatus)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn reconciliation_status(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
 ) -> Result<Json<ReconciliationStatus>, ApiError> {
-    Ok(Json(api.history.reconciliation_accounts(&who).await?.into()))
+    Ok(Json(api.history.reconciliation_accounts(&principal).await?.into()))
 }
 
 /// List missing events and unexplained records
@@ -28,7 +30,7 @@ pub(crate) async fn reconciliation_status(
     responses((status = OK, description = "A page of discrepancies", body = DiscrepancyList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn discrepancies(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(query): Query<DiscrepancyQuery>,
 ) -> Result<Json<DiscrepancyList>, ApiError> {
     let destination = query.destination.map(LogicalDestinationId::parse);
@@ -41,7 +43,7 @@ pub(crate) async fn discrepancies(
         after: query.cursor,
     };
 
-    let limit = query.limit.unwrap_or(100);
-    let items = api.history.discrepancies(&who, filter, limit).await?;
+    let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
+    let items = api.history.discrepancies(&principal, filter, limit).await?;
     Ok(Json(DiscrepancyList::new(items, limit)))
 }

@@ -1,4 +1,5 @@
-//! Republishing. After the preview it uses the routes of [`crate::operator::api::bulk`].
+//! The route that previews a *republish*, which sends delivered events again after a loss. Its
+//! later steps use the routes of [`crate::operator::api::bulk`].
 
 pub(crate) use library_operator_api::republish::*;
 
@@ -22,7 +23,7 @@ use domain_core::identity::{AggregateId, CommandId, LogicalDestinationId, Tenant
     security(("token" = ["outbox:read", "outbox:disposition"])))]
 pub(crate) async fn republish(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<RepublishRequest>,
 ) -> Result<Response, ApiError> {
@@ -31,7 +32,7 @@ pub(crate) async fn republish(
         canary: request.canary,
         rate: request.rate,
     };
-    let preview = api.history.preview_republish(&who, &key, request.why()?, selection);
+    let preview = api.history.preview_republish(&principal, &key, request.why()?, selection);
     Ok(respond(preview.await?.map_err(problem)?))
 }
 

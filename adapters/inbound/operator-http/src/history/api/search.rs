@@ -17,6 +17,7 @@ use domain_core::tail::TailCursor;
 use library_operator_api::scheduled::{ScheduledLine, ScheduledQuery};
 
 const DEFAULT_LIMIT: u32 = 100;
+/// The number of existing events with which a tail starts.
 const DEFAULT_LAST: u32 = 10;
 
 /// Search events in all states
@@ -24,7 +25,7 @@ const DEFAULT_LAST: u32 = 10;
     responses((status = OK, description = "A page of events", body = HistoryPage)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn search(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(query): Query<HistoryQuery>,
 ) -> Result<Json<HistoryPage>, ApiError> {
     let page = PageRequest {
@@ -35,20 +36,23 @@ pub(crate) async fn search(
 
     let aggregate_type = query.aggregate_type.clone();
     let filter = filter(query)?;
-    let found = api.history.search_events(&who, filter.clone(), page).await;
+    let found = api.history.search_events(&principal, filter.clone(), page).await;
     let mut found = found.map_err(unsupported)?;
+
+    // The store's query has no aggregate type, so the page is filtered here.
     let has_type = |name: &str| aggregate_type.as_ref().is_none_or(|wanted| wanted == name);
     found.events.retain(|event| has_type(&event.aggregate_type));
 
     let positions: Vec<_> = found.events.iter().map(|event| event.position).collect();
-    let outcomes = api.history.consumer_outcomes(&who, &positions).await?;
+    let outcomes = api.history.consumer_outcomes(&principal, &positions).await?;
+    // Only the first page lists scheduled events and erasures.
     if page.cursor.is_some() {
         return Ok(Json(HistoryPage::new(found, &outcomes, Vec::new())));
     }
 
-    let mut scheduled = scheduled(&api, &who, &filter).await?;
+    let mut scheduled = scheduled(&api, &principal, &filter).await?;
     scheduled.retain(|event| event.aggregate.split(' ').next().is_some_and(has_type));
-    let erased = api.history.erased_events(&who, filter).await?;
+    let erased = api.history.erased_events(&principal, filter).await?;
     Ok(Json(HistoryPage { scheduled, ..HistoryPage::new(found, &outcomes, erased) }))
 }
 
@@ -56,7 +60,7 @@ pub(crate) async fn search(
 /// of append, so a query with those has none.
 async fn scheduled(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     query: &EventQuery,
 ) -> Result<Vec<ScheduledLine>, Denial> {
     let is_about_appends = query.state.is_some() || query.since.or(query.until).is_some();
@@ -69,7 +73,7 @@ async fn scheduled(
         contract: query.contract.as_ref().map(ToString::to_string),
         ..ScheduledQuery::default()
     };
-    let mut events = api.scheduled_events(who, filter.into(), DEFAULT_LIMIT).await?.events;
+    let mut events = api.scheduled_events(principal, filter.into(), DEFAULT_LIMIT).await?.events;
     events.retain(|event| {
         let tenant = event.tenant.as_deref().unwrap_or(SYSTEM_SCOPE);
         query.tenants.iter().flatten().all(|wanted| wanted.as_str() == tenant)
@@ -87,7 +91,7 @@ async fn scheduled(
     responses((status = OK, description = "The new events", body = TailPage)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn tail(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(query): Query<TailQuery>,
 ) -> Result<Json<TailPage>, ApiError> {
     let invalid = || ApiError::invalid("/cursor: must be the `next_cursor` of a response");
@@ -106,13 +110,17 @@ pub(crate) async fn tail(
     })?;
 
     let last = query.last.unwrap_or(DEFAULT_LAST);
-    let batch = api.history.tail_events(&who, filter, cursor.as_ref(), last).await;
+    let batch = api.history.tail_events(&principal, filter, cursor.as_ref(), last).await;
     Ok(Json(batch.map_err(unsupported)?.into()))
 }
 
 /// The error for an event that was not found, which says if it is still scheduled or was erased.
-pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId) -> ApiError {
-    if api.scheduled_event(who, event_id).await.is_ok() {
+pub(crate) async fn missing_event(
+    api: &Api,
+    principal: &Principal,
+    event_id: &EventId,
+) -> ApiError {
+    if api.scheduled_event(principal, event_id).await.is_ok() {
         let detail = format!(
             "{event_id} has not entered the outbox yet. Run `{}`.",
             command("scheduled show", event_id)
@@ -125,7 +133,7 @@ pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId
         or_event_id: true,
         ..EventQuery::default()
     };
-    let erased = api.history.erased_events(who, query).await.unwrap_or_default();
+    let erased = api.history.erased_events(principal, query).await.unwrap_or_default();
     let Some(erasure) = erased.into_iter().next_back().map(ErasureNote::from) else {
         return Denial::Unknown.into();
     };
@@ -159,6 +167,7 @@ fn filter(query: HistoryQuery) -> Result<EventQuery, ApiError> {
     })
 }
 
+/// A store without event search reports it as not found.
 fn unsupported(denial: Denial) -> ApiError {
     match denial {
         Denial::Unknown => ApiError::detailed(

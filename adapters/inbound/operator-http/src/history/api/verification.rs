@@ -21,7 +21,7 @@ use library_operator_api::verification::{
     security(("token" = ["outbox:read", "outbox:disposition"])))]
 pub(crate) async fn start_verification(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(body): Body<VerifyRequest>,
 ) -> Result<Response, ApiError> {
@@ -29,7 +29,7 @@ pub(crate) async fn start_verification(
         destination: field("destination", LogicalDestinationId::parse(body.destination.clone()))?,
         since: instant("since", body.since.as_deref())?,
     };
-    let outcome = api.history.request_verification(&who, &key, body.why()?, &request);
+    let outcome = api.history.request_verification(&principal, &key, body.why()?, &request);
     Ok(respond(outcome.await?))
 }
 
@@ -38,9 +38,9 @@ pub(crate) async fn start_verification(
     responses((status = OK, description = "The verifications", body = VerificationList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn verifications(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
 ) -> Result<Json<VerificationList>, ApiError> {
-    let reports = api.history.verifications(&who).await?;
+    let reports = api.history.verifications(&principal).await?;
     Ok(Json(reports.into_iter().map(Verification::from).collect()))
 }
 
@@ -50,10 +50,10 @@ pub(crate) async fn verifications(
     responses((status = OK, description = "The verification", body = Verification)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn verification(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(id): PathId<CommandId>,
 ) -> Result<Json<Verification>, ApiError> {
-    let report = Verification::from(api.history.verification(&who, &id).await?);
+    let report = Verification::from(api.history.verification(&principal, &id).await?);
     Ok(Json(report))
 }
 
@@ -63,11 +63,11 @@ pub(crate) async fn verification(
     responses((status = OK, description = "A page of events", body = VerificationItems)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn verification_items(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(id): PathId<CommandId>,
     Query(page): Query<PageQuery>,
 ) -> Result<Json<VerificationItems>, ApiError> {
     let (after, limit) = page.bounds();
-    let items = api.history.verification_items(&who, &id, after, limit).await?;
+    let items = api.history.verification_items(&principal, &id, after, limit).await?;
     Ok(Json(VerificationItems::new(items, limit)))
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 const NEEDED: &[Permission] = &[Permission::Dispose, Permission::Destroy];
 
 /// Previews a new erasure.
-pub(crate) fn erasure_preview(who: &Principal) -> Action {
+pub(crate) fn erasure_preview(principal: &Principal) -> Action {
     let optional = |name, label, hint, option| field(name, label, hint, option).optional();
     Action {
         word: "preview",
@@ -22,7 +22,7 @@ pub(crate) fn erasure_preview(who: &Principal) -> Action {
                  Nothing is deleted until a second operator approves. \
                  The audit log is permanent, so keep personal data out of the reason."
             .to_owned(),
-        unavailable: missing(who, NEEDED),
+        unavailable: missing(principal, NEEDED),
         destructive: true,
         confirmation: PREVIEWED,
         path: "/erasures".to_owned(),
@@ -52,8 +52,8 @@ pub(crate) fn erasure_preview(who: &Principal) -> Action {
 }
 
 /// The steps of an erasure that its state allows, for its page.
-pub(crate) fn offered_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
-    let mut steps = erasure_steps(who, erasure);
+pub(crate) fn offered_steps(principal: &Principal, erasure: &Erasure) -> Vec<Action> {
+    let mut steps = erasure_steps(principal, erasure);
     match erasure.state.as_str() {
         "COUNTING" | "PREVIEWED" => {}
         "APPROVED" => steps.retain(|step| step.word != "approve"),
@@ -64,14 +64,14 @@ pub(crate) fn offered_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
 
 /// All steps of an erasure, for their forms. A form that is submitted again must reach the API,
 /// although the first submission has changed the state.
-pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
+pub(crate) fn erasure_steps(principal: &Principal, erasure: &Erasure) -> Vec<Action> {
     let id = &erasure.erasure_id;
     let step = |word: &'static str, name, effect: &str, confirmation| Action {
         word,
         name,
         effect: effect.to_owned(),
         confirmation,
-        unavailable: missing(who, NEEDED).or_else(|| obstacle(who, erasure, word)),
+        unavailable: missing(principal, NEEDED).or_else(|| obstacle(principal, erasure, word)),
         path: format!("/erasures/{}/steps", segment(id)),
         body: json!({ "step": word.to_uppercase() }),
         command: shell::command(&format!("erasures {word}"), id),
@@ -105,9 +105,10 @@ pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
 }
 
 /// Why the principal cannot take a step now.
-fn obstacle(who: &Principal, erasure: &Erasure, step: &str) -> Option<String> {
-    let is_requester = who.name.is_person(&erasure.requested_by);
-    let is_approver = erasure.approved_by.as_ref().is_some_and(|name| who.name.is_person(name));
+fn obstacle(principal: &Principal, erasure: &Erasure, step: &str) -> Option<String> {
+    let is_requester = principal.name.is_person(&erasure.requested_by);
+    let is_approver =
+        erasure.approved_by.as_ref().is_some_and(|name| principal.name.is_person(name));
     let reason = match (erasure.state.as_str(), step) {
         ("COUNTING" | "PREVIEWED" | "APPROVED", "cancel") => return None,
         ("COUNTING", _) => "the preview is still counting",

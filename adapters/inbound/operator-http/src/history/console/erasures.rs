@@ -12,7 +12,7 @@ use axum::response::Response;
 use library_operator_api::erasure::{Erasure, ErasureCounts, ErasureList, ErasureOffsets};
 use maud::{Markup, html};
 
-const LIST: &str = "/console/erasures";
+const LIST_URL: &str = "/console/erasures";
 
 pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let list: ErasureList = context.get("/erasures").await?;
@@ -20,9 +20,9 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
         th { "Erasure" } th { "State" } th.number { "Events" } th { "Ticket" } th { "Operators" } th { "Requested (UTC)" }
     };
     let body = html! {
-        (buttons(LIST, &[erasure_preview(&context.who)]))
+        (buttons(LIST_URL, &[erasure_preview(&context.who)]))
         @if list.erasures.is_empty() { p.empty { "No erasures yet." } }
-        @else { (table("Erasures", &head, &html! { @for one in &list.erasures { (row(one)) } })) }
+        @else { (table("Erasures", &head, &html! { @for item in &list.erasures { (row(item)) } })) }
         (command("countersign erasures list"))
     };
     Ok(page(&context, "Erasures", &body))
@@ -32,7 +32,7 @@ fn row(erasure: &Erasure) -> Markup {
     let counts = counts(erasure);
     html! {
         tr {
-            td.name { a href={ (LIST) "/" (segment(&erasure.erasure_id)) } { (target(erasure)) } }
+            td.name { a href={ (LIST_URL) "/" (segment(&erasure.erasure_id)) } { (target(erasure)) } }
             td { (badge(&erasure.state)) }
             td.number data-prefix="events:" { (count(counts.events)) }
             td { (erasure.reference) }
@@ -69,8 +69,9 @@ fn target(erasure: &Erasure) -> String {
 
 pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
     let actions = vec![erasure_preview(&context.who)];
-    let done = format!("{LIST}/{}?{}", segment(&form.key), form.params.reasons());
-    let placement = Placement { subject: &html! {}, back: LIST, done: Some(&done) };
+    // The form's idempotency key becomes the erasure's id.
+    let done = format!("{LIST_URL}/{}?{}", segment(&form.key), form.params.reasons());
+    let placement = Placement { subject: &html! {}, back: LIST_URL, done: Some(&done) };
     serve_form(&context, actions, "preview", form, placement).await
 }
 
@@ -109,7 +110,7 @@ pub(crate) async fn step(
 ) -> Result<Response, ErrorPage> {
     let erasure: Erasure = context.get(&format!("/erasures/{}", segment(&id))).await?;
     let actions = erasure_steps(&context.who, &erasure);
-    let back = format!("{LIST}/{}?{}", segment(&id), form.params.reasons());
+    let back = format!("{LIST_URL}/{}?{}", segment(&id), form.params.reasons());
     let subject = summary(&erasure);
     let placement = Placement { subject: &subject, back: &back, done: Some(&back) };
     serve_form(&context, actions, &word, form, placement).await
@@ -122,7 +123,7 @@ fn summary(erasure: &Erasure) -> Markup {
     html! {
         p.subject { strong { (target(erasure)) } " " (badge(&erasure.state)) }
         @if let Some(warning) = &erasure.warning { p.notice role="alert" { strong { (warning) } } }
-        @if let Some(what) = &erasure.waiting_for { p.notice { "Waiting for " (prose(what)) ". The erasure continues automatically." } }
+        @if let Some(cause) = &erasure.waiting_for { p.notice { "Waiting for " (prose(cause)) ". The erasure continues automatically." } }
         @if counts.legal_holds > 0 {
             p.notice { "Kept because of a legal hold: " (quantity(&count(counts.legal_holds), "events")) "." }
         }
@@ -131,8 +132,8 @@ fn summary(erasure: &Erasure) -> Markup {
                 dt { @if started { "Erased" } @else { "Preview" } } dd { (extent(counts)) }
             }
             @if !erasure.matches.is_empty() {
-                dt { "Matches" } dd { @for one in &erasure.matches {
-                    div { (quantity(&count(one.events), "events")) " of type " (one.aggregate_type) ", tenant " (one.tenant) }
+                dt { "Matches" } dd { @for item in &erasure.matches {
+                    div { (quantity(&count(item.events), "events")) " of type " (item.aggregate_type) ", tenant " (item.tenant) }
                 } }
             }
             dt { "Requested" } dd { "by " strong { (erasure.requested_by) } " under " (erasure.reference) ", " (timestamp(&erasure.requested_at)) }
@@ -156,11 +157,11 @@ fn extent(counts: &ErasureCounts) -> Markup {
 fn records(offsets: &ErasureOffsets) -> Markup {
     let head =
         html! { th { "Topic" } th.number { "Partition" } th.number { "Offset" } th { "Event" } };
-    let rows = html! { @for one in &offsets.offsets { tr {
-        td.name title=[&one.topic_id] { (one.topic) }
-        td.number data-prefix="partition" { @match one.partition { Some(partition) => (partition), None => "unknown" } }
-        td.number data-prefix="offset" { @match one.offset { Some(offset) => (offset), None => "unknown" } }
-        td.line { @if let Some(event) = &one.event_id { span.id { (event) } } }
+    let rows = html! { @for item in &offsets.offsets { tr {
+        td.name title=[&item.topic_id] { (item.topic) }
+        td.number data-prefix="partition" { @match item.partition { Some(partition) => (partition), None => "unknown" } }
+        td.number data-prefix="offset" { @match item.offset { Some(offset) => (offset), None => "unknown" } }
+        td.line { @if let Some(event) = &item.event_id { span.id { (event) } } }
     } } };
     table("Records in Kafka", &head, &rows)
 }

@@ -1,4 +1,4 @@
-//! Console pages and their actions.
+//! The console's pages and actions for event history, recovery and erasure.
 
 pub(crate) mod erasure_actions;
 pub(crate) mod erasures;

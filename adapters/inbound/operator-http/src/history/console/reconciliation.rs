@@ -20,27 +20,27 @@ pub(crate) async fn section(context: &Context, params: &Params) -> Result<Markup
 
     let path = format!("/reconciliation/discrepancies?{}", params.only(&["cursor"]).query());
     let list: DiscrepancyList = context.get(&path).await?;
-    let accounts = html! {
+    let accounts_head = html! {
         th { "Destination" } th { "Subscription" } th { "State" } th.number { "Missing" } th.number { "Unexplained" }
         th.number { "In transit" } th { "Progress" }
     };
 
-    let discrepancies = html! { th { "Event" } th { "Kind" } th { "Affects" } th { "Record" } th { "Found (UTC)" } };
+    let discrepancies_head = html! { th { "Event" } th { "Kind" } th { "Affects" } th { "Record" } th { "Found (UTC)" } };
     let actions = [ActionKind::RepairMissingEvents, ActionKind::AcknowledgeDiscrepancies];
     Ok(html! {
         h2 { "Reconciliation" }
-        (table("Reconciliation", &accounts, &html! { @for one in &status.accounts { (account(one)) } }))
+        (table("Reconciliation", &accounts_head, &html! { @for entry in &status.accounts { (account_row(entry)) } }))
         @if !list.discrepancies.is_empty() {
             h2 { "Missing events and unexplained records" }
             (described::buttons_of(&context.who, &actions))
-            (table("Discrepancies", &discrepancies, &html! { @for one in &list.discrepancies { (discrepancy(one)) } }))
+            (table("Discrepancies", &discrepancies_head, &html! { @for entry in &list.discrepancies { (discrepancy_row(entry)) } }))
             (pagination(params, list.discrepancies.len(), "discrepancies", list.next_cursor.as_deref()))
             (command("countersign reconciliation list"))
         }
     })
 }
 
-fn account(account: &ReconciliationAccount) -> Markup {
+fn account_row(account: &ReconciliationAccount) -> Markup {
     html! {
         tr {
             td.name { (account.destination.as_deref().unwrap_or_default()) }
@@ -58,14 +58,14 @@ fn account(account: &ReconciliationAccount) -> Markup {
     }
 }
 
-fn discrepancy(one: &Discrepancy) -> Markup {
+fn discrepancy_row(entry: &Discrepancy) -> Markup {
     html! {
         tr {
-            td { @if one.kind == "UNEXPLAINED" { code { (one.event_id) } } @else { (event_link(&one.event_id)) } }
-            td { (badge(&one.kind)) @if one.resent_at.is_some() { " resent" } }
-            td.line { (one.subscription.as_ref().unwrap_or(&one.destination)) }
-            td.line { (one.place().unwrap_or_default()) }
-            td.detail { (time(&one.found_at)) }
+            td { @if entry.kind == "UNEXPLAINED" { code { (entry.event_id) } } @else { (event_link(&entry.event_id)) } }
+            td { (badge(&entry.kind)) @if entry.resent_at.is_some() { " resent" } }
+            td.line { (entry.subscription.as_ref().unwrap_or(&entry.destination)) }
+            td.line { (entry.place().unwrap_or_default()) }
+            td.detail { (time(&entry.found_at)) }
         }
     }
 }

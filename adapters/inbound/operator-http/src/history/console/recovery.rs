@@ -1,4 +1,5 @@
-//! Recovery after a topic has lost records: verify it, then republish.
+//! The console's pages for recovery after a topic has lost records. A *verification* compares the
+//! topic with the events recorded as delivered to it, and a *republish* sends events again.
 
 use crate::console::action::{republish_preview, verification_action};
 use crate::console::banner;
@@ -30,16 +31,17 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         (reconciliation)
         h2 { "Verifications" }
         @if list.verifications.is_empty() { p.empty { "No verifications yet." } }
-        @else { (table("Verifications", &head, &html! { @for one in &list.verifications { (row(one)) } })) }
+        @else { (table("Verifications", &head, &html! { @for item in &list.verifications { (row(item)) } })) }
     };
     Ok(page(&context, "Recovery", &body))
 }
 
-/// Whether a destination has a topic to verify. A log in PostgreSQL is none.
+/// Whether a destination has a topic to verify. A destination that keeps its events in a log in
+/// PostgreSQL has none.
 async fn has_topic(context: &Context) -> Result<bool, ErrorPage> {
     let DeploymentStatus { destinations, .. } = context.get("/status").await?;
     let are_logs = !destinations.is_empty()
-        && destinations.iter().all(|one| LogTopic::parse(&one.topic).is_some());
+        && destinations.iter().all(|item| LogTopic::parse(&item.topic).is_some());
     Ok(!are_logs && banner::development().is_none())
 }
 
@@ -69,6 +71,7 @@ pub(crate) async fn start(
         "verify" => "/console/verifications",
         _ => "/console/bulk",
     };
+    // The form's idempotency key becomes the id of the verification or bulk action.
     let done = format!("{list}/{}?{}", segment(&form.key), form.params.reasons());
     let back = "/console/recovery";
     let placement = Placement { subject: &html! {}, back, done: Some(&done) };
@@ -90,11 +93,11 @@ pub(crate) async fn report(
         items = Some(context.get::<VerificationItems>(&path).await?);
     }
 
-    let next = params.only(&["reference", "reason"]).with("report", Some(&id));
+    let republish_params = params.only(&["reference", "reason"]).with("report", Some(&id));
     let body = html! {
         (summary(&report))
         @if let Some(items) = &items {
-            (prefilled_buttons("/console/recovery", &next.query(), &[republish_preview(&context.who)]))
+            (prefilled_buttons("/console/recovery", &republish_params.query(), &[republish_preview(&context.who)]))
             h2 { (quantity(&count(damaged), "missing or different events")) }
             (events(items))
             (pagination(&params, items.events.len(), "events", items.next_cursor.as_deref()))
@@ -106,7 +109,12 @@ pub(crate) async fn report(
 
 fn summary(report: &Verification) -> Markup {
     let done = report.state == "DONE";
-    let excused = [
+    let figures = [
+        ("Found", report.found, false),
+        ("Missing", report.missing, report.missing > 0),
+        ("Different", report.different, report.different > 0),
+    ];
+    let other_outcomes = [
         ("Deleted by the topic's retention", report.expired),
         ("Deleted by the topic's compaction", report.compacted),
         ("Delivered to an earlier topic", report.other_topic),
@@ -122,8 +130,8 @@ fn summary(report: &Verification) -> Markup {
         @if done && !report.topic_exists { p.refused { "The topic does not exist. Create it again before you republish." } }
         @if done {
             ul.figures {
-                @for (name, events, alarm) in [("Found", report.found, false), ("Missing", report.missing, true), ("Different", report.different, true)] {
-                    li data-still[alarm && events > 0] { div { span.name { (name) } strong { (count(events)) } } }
+                @for (name, events, is_alarming) in figures {
+                    li data-still[is_alarming] { div { span.name { (name) } strong { (count(events)) } } }
                 }
             }
         }
@@ -131,7 +139,7 @@ fn summary(report: &Verification) -> Markup {
             dt { "Recorded as delivered" } dd { (quantity(&count(report.events), "events"))
                 @if let Some(since) = &report.since { ", appended at or after " (timestamp(since)) } }
             dt { "Read from the topic" } dd { (quantity(&count(report.records), "records")) }
-            @for (name, events) in excused { @if events > 0 { dt { (name) } dd { (count(events)) } } }
+            @for (name, events) in other_outcomes { @if events > 0 { dt { (name) } dd { (count(events)) } } }
             dt { "Requested" } dd { "by " strong { (report.requested_by) } ", " (timestamp(&report.requested_at)) }
             @if let Some(at) = &report.finished_at { dt { "Finished" } dd { (timestamp(at)) } }
         }
@@ -140,10 +148,10 @@ fn summary(report: &Verification) -> Markup {
 
 fn events(items: &VerificationItems) -> Markup {
     let head = html! { th { "Event" } th { "Problem" } th { "Acknowledged at" } };
-    let rows = html! { @for one in &items.events { tr {
-        td { (event_link(&one.event_id)) }
-        td { (badge(&one.problem)) }
-        td.line { @if let Some((partition, offset)) = one.partition.zip(one.offset) { "partition " (partition) ", offset " (offset) } }
+    let rows = html! { @for item in &items.events { tr {
+        td { (event_link(&item.event_id)) }
+        td { (badge(&item.problem)) }
+        td.line { @if let Some((partition, offset)) = item.partition.zip(item.offset) { "partition " (partition) ", offset " (offset) } }
     } } };
     table("Missing and different events", &head, &rows)
 }

@@ -8,7 +8,7 @@ use application_core::operator::Principal;
 use domain_core::permission::Permission;
 use serde_json::json;
 
-pub(crate) fn verification_action(who: &Principal) -> Action {
+pub(crate) fn verification_action(principal: &Principal) -> Action {
     let since = field("since", "Appended at or after", TIME_HINT, "--since");
 
     Action {
@@ -17,7 +17,7 @@ pub(crate) fn verification_action(who: &Principal) -> Action {
         effect: "Reads a destination's topic and reports delivered events that are missing \
                  from it or differ."
             .to_owned(),
-        unavailable: missing(who, &[Permission::Dispose]),
+        unavailable: missing(principal, &[Permission::Dispose]),
         confirmation: "Requested the verification.",
         path: "/verifications".to_owned(),
         fields: vec![
@@ -35,7 +35,7 @@ pub(crate) fn verification_action(who: &Principal) -> Action {
     }
 }
 
-pub(crate) fn republish_preview(who: &Principal) -> Action {
+pub(crate) fn republish_preview(principal: &Principal) -> Action {
     let filter = |name, label, hint, option| Field {
         optional: true,
         parent: Some("events"),
@@ -64,7 +64,7 @@ pub(crate) fn republish_preview(who: &Principal) -> Action {
                  for each aggregate from its first matching event through its latest. \
                  You see a preview before anything is sent."
             .to_owned(),
-        unavailable: missing(who, &[Permission::Dispose]),
+        unavailable: missing(principal, &[Permission::Dispose]),
         confirmation: PREVIEWED,
         path: "/republications".to_owned(),
         body: json!({ "events": {} }),

@@ -1,4 +1,5 @@
-//! Stored events in all states: an aggregate's history, a search, or the latest events.
+//! The console's History page, which lists stored events in all states: an aggregate's history, a
+//! search, or the latest events.
 
 use crate::console::action::{erasure_preview, options, republish_preview};
 use crate::console::context::{Context, Params, segment};
@@ -58,7 +59,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         @match &found {
             Err(refused) => (refused.markup()),
             Ok(found) => {
-                @for erasure in &found.erasures { (marker(erasure)) }
+                @for erasure in &found.erasures { (erasure_notice(erasure)) }
                 @if found.events.is_empty() {
                     p.empty {
                         @if found.next_cursor.is_some() { "No matches on this page. Continue to the next one." }
@@ -86,6 +87,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
 
 /// The actions that can select exactly the events that the filter matches.
 fn actions(context: &Context, params: &Params) -> Markup {
+    // The filter as a query string, if it is set and uses only these names.
     let only = |names: &[&str]| {
         let query = params.only(names).query();
         (!query.is_empty() && query == params.only(&FILTER).query()).then_some(query)
@@ -97,7 +99,7 @@ fn actions(context: &Context, params: &Params) -> Markup {
     } } }
 }
 
-fn marker(erasure: &ErasureNote) -> Markup {
+fn erasure_notice(erasure: &ErasureNote) -> Markup {
     html! {
         p.notice {
             (badge("ERASED")) " Erasure "
@@ -119,7 +121,7 @@ fn rows(events: &[HistoryLine]) -> Markup {
         td.event { (event_link(&event.event_id)) }
         td.detail title={ "to " (event.destination) } { (event.contract) }
         td { (badge(&event.state)) @if event.parked { " parked" } }
-                (outcomes(event))
+        (outcomes(event))
         td.detail { (time(&event.appended_at)) }
     } } };
     table("History", &head, &body)
@@ -137,13 +139,14 @@ fn outcomes(event: &HistoryLine) -> Markup {
             } @else if let Some(failure) = failure {
                 (failure)
             } @else {
-                @for one in &event.subscriptions { span.outcome { (consumer(one)) " " (outcome(one)) } " " }
+                @for delivery in &event.subscriptions { span.outcome { (consumer(delivery)) " " (outcome(delivery)) } " " }
             }
         }
     }
 }
 
-/// A subscription's name, with the effect generation of a replay that reprocesses events.
+/// A subscription's name. A replay that reprocesses events applies them under a new *effect
+/// generation*, which is appended as `@N`.
 pub(crate) fn consumer(delivery: &SubscriptionDelivery) -> Markup {
     html! { (delivery.consumer) @if delivery.effect_generation > 0 { "@" (delivery.effect_generation) } }
 }

@@ -25,16 +25,20 @@ const LISTED_ATTEMPTS: usize = 3;
     responses((status = OK, description = "The records", body = RetryList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn retries(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(query): Query<RecordQuery>,
 ) -> Result<Json<RetryList>, ApiError> {
     let search = search(query)?;
-    let page = api.search_retrying(&who, &search).await?;
+    let page = api.search_retrying(&principal, &search).await?;
     let (retries, versions): (Vec<_>, Vec<_>) = page.records.into_iter().unzip();
     let records = Vec::from_iter(retries.iter().map(|retry| retry.record.clone()));
-    let mut details = api.retry_details(&who, &records).await?;
-    for one in details.values_mut().filter(|_| search.record.is_none()) {
-        one.failures.drain(..one.failures.len().saturating_sub(LISTED_ATTEMPTS));
+    let mut details = api.retry_details(&principal, &records).await?;
+    // A list keeps only each record's latest attempts. A query for one record gets them all.
+    if search.record.is_none() {
+        for record in details.values_mut() {
+            let older = record.failures.len().saturating_sub(LISTED_ATTEMPTS);
+            record.failures.drain(..older);
+        }
     }
 
     let mut list = RetryList::from(retries);
@@ -43,7 +47,8 @@ pub(crate) async fn retries(
         line.details = details.remove(&line.record).map(Into::into);
     }
 
-    (list.next_cursor, list.counts) = (page.next.map(cursor), page.counts.into());
+    list.next_cursor = page.next.map(cursor);
+    list.counts = page.counts.into();
     Ok(Json(list))
 }
 
@@ -54,11 +59,11 @@ pub(crate) async fn retries(
     security(("token" = ["outbox:read", "outbox:payload"])))]
 pub(crate) async fn attempts(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(record): PathId<HeldRecord>,
     Key(key): Key,
     Body(request): Body<ReasonRequest>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let stored = api.failed_attempts(&who, &record, &key, request.why()?).await?;
+    let stored = api.failed_attempts(&principal, &record, &key, request.why()?).await?;
     Ok(([(CACHE_CONTROL, "no-store")], Json(FailedAttempts::from_stored(&stored))))
 }

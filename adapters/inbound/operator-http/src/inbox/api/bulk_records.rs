@@ -1,6 +1,6 @@
-//! Bulk actions on held records. After the preview they use the routes of
-//! [`crate::operator::api::bulk`]. `details` assembles the response for every kind of bulk action,
-//! from its filter and the audit entry of its request.
+//! The route that previews a bulk action on *held* records, which a consumer could not apply and
+//! which wait for an operator. Its later steps use the routes of [`crate::operator::api::bulk`].
+//! This module also assembles the response for every kind of bulk action.
 
 use library_operator_api::bulk_records::*;
 
@@ -20,16 +20,18 @@ use library_operator_api::timestamp;
 use library_operator_api::wire::RecordSelectionRequest;
 use serde_json::Value;
 
+/// Adds to each bulk action its filter, its request and approvals from the audit log, and the
+/// progress of a republish.
 pub(crate) async fn details(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     mut bulks: Vec<BulkStatus>,
 ) -> Result<Vec<BulkProgress>, ApiError> {
-    let filters = api.hold_filters(who, &bulks).await?;
+    let filters = api.hold_filters(principal, &bulks).await?;
 
     // A batch may have committed since `bulks` was read. A republish's own totals include it, and
-    // so agree with its open aggregates.
-    let mut republishes = api.history.republish_statuses(who, &bulks).await?;
+    // so agree with its count of partly resent aggregates.
+    let mut republishes = api.history.republish_statuses(principal, &bulks).await?;
     for bulk in &mut bulks {
         if let Some(republish) = republishes.get(bulk.id.as_str()) {
             let refusals = std::mem::take(&mut bulk.refusals);
@@ -37,9 +39,10 @@ pub(crate) async fn details(
         }
     }
 
-    let requests = api.bulk_requests(who, &bulks).await?;
+    let requests = api.bulk_requests(principal, &bulks).await?;
     let approved = bulks.iter().filter(|bulk| bulk.approver.is_some());
-    let approvals = api.approvals_of(who, approved.map(|bulk| bulk.id.as_str()).collect()).await?;
+    let approvals =
+        api.approvals_of(principal, approved.map(|bulk| bulk.id.as_str()).collect()).await?;
 
     let details = bulks.into_iter().map(|bulk| {
         let request = requests.iter().find(|row| row.entry.subject == bulk.id.as_str());
@@ -56,27 +59,29 @@ pub(crate) async fn details(
         }
     });
     let mut details: Vec<_> = details.collect();
-    note_pauses(api, who, &mut details).await?;
+    note_pauses(api, principal, &mut details).await?;
     Ok(details)
 }
 
 /// Tells each retry of held records which of its subscriptions are paused.
 async fn note_pauses(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     bulks: &mut [BulkProgress],
 ) -> Result<(), ApiError> {
     if !bulks.iter().any(BulkProgress::retries_records) {
         return Ok(());
     }
-    let mut paused = api.subscriptions(who).await?;
-    paused.retain(|one| one.is_paused && one.stored > 0);
+    let mut paused = api.subscriptions(principal).await?;
+    paused.retain(|subscription_status| {
+        subscription_status.is_paused && subscription_status.stored > 0
+    });
 
     for bulk in bulks.iter_mut().filter(|bulk| bulk.retries_records()) {
-        let only = bulk.records.as_ref().and_then(|filter| filter.subscription.as_ref());
-        let names = paused.iter().map(|one| one.consumer.clone());
+        let wanted = bulk.records.as_ref().and_then(|filter| filter.subscription.as_ref());
+        let names = paused.iter().map(|subscription_status| subscription_status.consumer.clone());
         bulk.paused_subscriptions =
-            names.filter(|name| only.is_none_or(|only| only == name)).collect();
+            names.filter(|name| wanted.is_none_or(|wanted| wanted == name)).collect();
         bulk.paused_subscriptions.dedup();
     }
     Ok(())
@@ -111,7 +116,7 @@ fn stored_filter(stored: &Value) -> RecordFilter {
     security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn select_records(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<RecordSelectionRequest>,
 ) -> Result<Response, ApiError> {
@@ -130,5 +135,5 @@ pub(crate) async fn select_records(
         canary: request.canary,
         rate: request.rate,
     });
-    Ok(respond(api.administer(&who, &key, request.why()?, &action).await?))
+    Ok(respond(api.administer(&principal, &key, request.why()?, &action).await?))
 }

@@ -1,4 +1,4 @@
-//! Routes of the operator API.
+//! The operator API's routes for subscriptions, their failed records, and replays.
 
 pub(crate) mod attempts;
 pub(crate) mod bulk_records;

@@ -1,4 +1,5 @@
-//! Held records, and actions on them.
+//! The routes that list, show, retry and skip *held* records: those that a consumer could not
+//! apply, and that block their key until an operator acts.
 
 pub(crate) use library_operator_api::inbox::*;
 
@@ -23,12 +24,13 @@ use library_operator_api::wire::{Current, RecordActionRequest};
     responses((status = OK, description = "The held records", body = HeldRecords)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn held(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(query): Query<RecordQuery>,
 ) -> Result<Json<HeldRecords>, ApiError> {
-    let page = api.search_held(&who, &search(query)?).await?;
-    let mut list = HeldRecords::from(with_details(&api, &who, page.records).await?);
-    (list.next_cursor, list.counts) = (page.next.map(cursor), page.counts.into());
+    let page = api.search_held(&principal, &search(query)?).await?;
+    let mut list = HeldRecords::from(with_details(&api, &principal, page.records).await?);
+    list.next_cursor = page.next.map(cursor);
+    list.counts = page.counts.into();
     Ok(Json(list))
 }
 
@@ -38,14 +40,14 @@ pub(crate) async fn held(
     responses((status = OK, description = "The record", body = HeldLine)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn record(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(record): PathId<HeldRecord>,
 ) -> Result<Json<HeldLine>, ApiError> {
-    let held = api.held(&who, Some(&record), 1).await?;
-    let held = with_details(&api, &who, held).await?.pop();
+    let held = api.held(&principal, Some(&record), 1).await?;
+    let held = with_details(&api, &principal, held).await?.pop();
     match held {
         Some(held) => Ok(Json(held)),
-        None => Err(not_held(api.history.event_at(&who, &record).await?)),
+        None => Err(not_held(api.history.event_at(&principal, &record).await?)),
     }
 }
 
@@ -66,11 +68,11 @@ fn not_held(event: Option<EventId>) -> ApiError {
 
 async fn with_details(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     held: Vec<Hold>,
 ) -> Result<Vec<HeldLine>, ApiError> {
     let records = Vec::from_iter(held.iter().map(|hold| hold.record.clone()));
-    let mut details = api.retry_details(who, &records).await?;
+    let mut details = api.retry_details(principal, &records).await?;
     let held = held.into_iter().map(|hold| {
         let details = details.remove(&hold.record.to_string());
         HeldLine { details: details.map(Into::into), ..hold.into() }
@@ -85,7 +87,7 @@ async fn with_details(
     security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn resume(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(record): PathId<HeldRecord>,
     Key(key): Key,
     Body(request): Body<RecordActionRequest>,
@@ -95,5 +97,5 @@ pub(crate) async fn resume(
         row_version: request.row_version,
         how: variant("disposition", Resume::ALL, &request.disposition)?,
     });
-    perform(&api, &who, request.into_action(key, action)?).await
+    perform(&api, &principal, request.into_action(key, action)?).await
 }

@@ -20,30 +20,30 @@ use domain_core::identity::{CommandId, ConsumerId, ContractId, EventId};
 use library_operator_api::wire::StepRequest;
 
 /// The maximum number of replays in a response.
-const MOST: u32 = 100;
+const MAX_LISTED: u32 = 100;
 
 /// List the latest 100 replays, and older ones that await approval
 #[utoipa::path(get, path = "/internal/operations/messaging/replays", tag = "inbox",
     responses((status = OK, description = "The replays", body = Replays)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn replays(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
 ) -> Result<Json<Replays>, ApiError> {
-    let mut replays = api.replays(&who, None, MOST).await?;
-    let mut older = api.view.unstarted_reprocessing(MOST).await.map_err(Denial::from)?;
+    let mut replays = api.replays(&principal, None, MAX_LISTED).await?;
+    let mut older = api.view.unstarted_reprocessing(MAX_LISTED).await.map_err(Denial::from)?;
     older.retain(|replay| replays.iter().all(|listed| listed.id != replay.id));
     replays.extend(older);
-    Ok(Json(Replays { replays: with_requests(&api, &who, replays).await? }))
+    Ok(Json(Replays { replays: with_requests(&api, &principal, replays).await? }))
 }
 
 async fn with_requests(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     replays: Vec<ReplayStatus>,
 ) -> Result<Vec<ReplayLine>, ApiError> {
-    let requests = api.replay_requests(who, &replays).await?;
+    let requests = api.replay_requests(principal, &replays).await?;
     let ids = replays.iter().map(|replay| replay.id.as_str());
-    let approvals = api.approvals_of(who, ids.collect()).await?;
+    let approvals = api.approvals_of(principal, ids.collect()).await?;
     Ok(replays.into_iter().map(|replay| ReplayLine::new(replay, &requests, &approvals)).collect())
 }
 
@@ -54,11 +54,11 @@ async fn with_requests(
     responses((status = OK, description = "The replay", body = ReplayLine)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn status(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(replay): PathId<CommandId>,
 ) -> Result<Json<ReplayLine>, ApiError> {
-    let found = api.replays(&who, Some(&replay), 1).await?;
-    Ok(Json(with_requests(&api, &who, found).await?.pop().ok_or(Code::NOT_FOUND)?))
+    let found = api.replays(&principal, Some(&replay), 1).await?;
+    Ok(Json(with_requests(&api, &principal, found).await?.pop().ok_or(Code::NOT_FOUND)?))
 }
 
 /// Preview a replay
@@ -69,11 +69,11 @@ pub(crate) async fn status(
     security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn ask(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<library_operator_api::wire::ReplayRequest>,
 ) -> Result<Response, ApiError> {
-    let request = super::replay_check::checked(&api, &who, request).await?;
+    let request = super::replay_check::checked(&api, &principal, request).await?;
     let events = request.events.iter().cloned().map(EventId::parse);
     let replay = ReplayRequest {
         consumer: field("consumer", ConsumerId::parse(request.consumer.clone()))?,
@@ -92,9 +92,14 @@ pub(crate) async fn ask(
         rate: request.rate,
     };
 
+    // A replay with a contract filter is a different action in the store.
     let Some(contract) = request.contract.clone() else {
-        return perform(&api, &who, request.into_action(key, OperatorAction::Replay(replay))?)
-            .await;
+        return perform(
+            &api,
+            &principal,
+            request.into_action(key, OperatorAction::Replay(replay))?,
+        )
+        .await;
     };
 
     let filter = ContractFilter {
@@ -102,7 +107,7 @@ pub(crate) async fn ask(
         version: request.payload_version,
     };
     let action = SubscriptionAction::Replay(replay, filter);
-    Ok(respond(api.administer(&who, &key, request.why()?, &action).await?))
+    Ok(respond(api.administer(&principal, &key, request.why()?, &action).await?))
 }
 
 /// Approve, start (`APPLY`), pause, resume or cancel a replay
@@ -112,12 +117,13 @@ pub(crate) async fn ask(
     security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn step(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(replay): PathId<CommandId>,
     Key(key): Key,
     Body(request): Body<StepRequest>,
 ) -> Result<Response, ApiError> {
     let action =
         OperatorAction::ReplayStep { replay, step: variant("step", BulkStep::ALL, &request.step)? };
-    crate::operator::api::actions::perform_step(&api, &who, request.into_action(key, action)?).await
+    crate::operator::api::actions::perform_step(&api, &principal, request.into_action(key, action)?)
+        .await
 }

@@ -12,26 +12,27 @@ use library_operator_api::wire::ReplayRequest;
 /// Returns the request with its topic and contract in the spelling that consumers use.
 pub(super) async fn checked(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     mut request: ReplayRequest,
 ) -> Result<ReplayRequest, ApiError> {
     check_ranges(&request)?;
-    let subscriptions = match api.subscriptions(who).await {
+    let subscriptions = match api.subscriptions(principal).await {
         Ok(subscriptions) if !subscriptions.is_empty() => subscriptions,
         Err(Denial::Store(error)) => return Err(error.into()),
         // Either nothing is known, or the action itself is denied and audited.
         _ => return Ok(request),
     };
 
-    let own = Vec::from_iter(subscriptions.iter().filter(|one| one.consumer == request.consumer));
-    if own.is_empty() {
-        let names = listed(subscriptions.iter().map(|one| &one.consumer));
+    let subscribed =
+        Vec::from_iter(subscriptions.iter().filter(|known| known.consumer == request.consumer));
+    if subscribed.is_empty() {
+        let names = listed(subscriptions.iter().map(|known| &known.consumer));
         return Err(invalid("consumer", &format!("must be a consumer that has run: {names}")));
     }
 
-    let deployment = DeploymentStatus::from(api.status.read(who, Vec::new()).await?);
-    request.topic = topic(&request.topic, &own, &deployment)?;
-    if let Some(subscription) = own.iter().find(|one| one.topic == request.topic) {
+    let deployment = DeploymentStatus::from(api.status.read(principal, Vec::new()).await?);
+    request.topic = topic(&request.topic, &subscribed, &deployment)?;
+    if let Some(subscription) = subscribed.iter().find(|known| known.topic == request.topic) {
         check_partition(request.partition, subscription, &deployment)?;
     }
     Ok(with_split_contract(request, &deployment))
@@ -59,27 +60,33 @@ fn check_ranges(request: &ReplayRequest) -> Result<(), ApiError> {
 /// The consumer's own topic, which a destination's name also stands for. Dead-letter topics are not
 /// stored, so a consumer of Kafka may have any other topic that no destination uses.
 fn topic(
-    typed: &str,
-    own: &[&SubscriptionStatus],
+    entered: &str,
+    subscribed: &[&SubscriptionStatus],
     deployment: &DeploymentStatus,
 ) -> Result<String, ApiError> {
     let mut destinations = deployment.destinations.iter();
-    let destination = destinations.find(|one| one.name == typed || one.topic == typed);
-    let log = format!("@{}", destination.map_or(typed, |one| &one.name));
-    let spellings = [typed, &log, destination.map_or(typed, |one| &one.topic)];
-    if let Some(topic) = spellings.iter().find(|topic| own.iter().any(|one| one.topic == **topic)) {
+    let destination = destinations.find(|known| known.name == entered || known.topic == entered);
+    // A destination that keeps its events in PostgreSQL has the topic `@NAME`, called a log.
+    let log = format!("@{}", destination.map_or(entered, |known| &known.name));
+    let spellings = [entered, &log, destination.map_or(entered, |known| &known.topic)];
+    if let Some(topic) =
+        spellings.iter().find(|topic| subscribed.iter().any(|known| known.topic == **topic))
+    {
         return Ok((*topic).to_owned());
     }
 
     let is_log = |topic: &str| LogTopic::parse(topic).is_some();
-    if destination.is_some() || is_log(typed) || own.iter().all(|one| is_log(&one.topic)) {
-        let topics = listed(own.iter().map(|one| &one.topic));
+    if destination.is_some()
+        || is_log(entered)
+        || subscribed.iter().all(|known| is_log(&known.topic))
+    {
+        let topics = listed(subscribed.iter().map(|known| &known.topic));
         return Err(invalid(
             "topic",
             &format!("must be a topic that the consumer reads: {topics}"),
         ));
     }
-    Ok(typed.to_owned())
+    Ok(entered.to_owned())
 }
 
 fn check_partition(
@@ -87,9 +94,10 @@ fn check_partition(
     subscription: &SubscriptionStatus,
     deployment: &DeploymentStatus,
 ) -> Result<(), ApiError> {
-    let destinations = deployment.destinations.iter().filter(|one| one.topic == subscription.topic);
+    let destinations =
+        deployment.destinations.iter().filter(|known| known.topic == subscription.topic);
     let count =
-        destinations.map(|one| one.partitions.into()).fold(subscription.partitions, u64::max);
+        destinations.map(|known| known.partitions.into()).fold(subscription.partitions, u64::max);
     if count > 0 && partition.is_some_and(|number| u64::from(number.unsigned_abs()) >= count) {
         return Err(invalid("partition", &format!("must be from 0 to {}", count - 1)));
     }
@@ -99,13 +107,13 @@ fn check_partition(
 /// Splits `NAME.vN`, as lists print a contract. Any name and version is valid, because other
 /// producers may write to the topic.
 fn with_split_contract(mut request: ReplayRequest, deployment: &DeploymentStatus) -> ReplayRequest {
-    let Some(typed) = request.contract.clone() else {
+    let Some(entered) = request.contract.clone() else {
         return request;
     };
-    let is_published = |name: &str| deployment.contracts.iter().any(|one| one.name == name);
-    if let Some((name, version)) = typed.rsplit_once(".v")
+    let is_published = |name: &str| deployment.contracts.iter().any(|known| known.name == name);
+    if let Some((name, version)) = entered.rsplit_once(".v")
         && let Ok(version) = version.parse()
-        && !is_published(&typed)
+        && !is_published(&entered)
         && request.payload_version.is_none_or(|given| given == version)
     {
         request.contract = Some(name.to_owned());

@@ -14,13 +14,13 @@ use axum::extract::State;
     responses((status = OK, description = "The subscriptions", body = SubscriptionList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn subscriptions(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
 ) -> Result<Json<SubscriptionList>, ApiError> {
-    let statuses = api.subscriptions(&who).await?;
+    let statuses = api.subscriptions(&principal).await?;
     let retries = statuses.iter().flat_map(|status| &status.oldest_retries);
     let records: Vec<_> = retries.map(|retry| retry.record.clone()).collect();
-    let mut details = api.retry_details(&who, &records).await?;
-    let mut filtered = api.filtered_counts(&who).await?;
+    let mut details = api.retry_details(&principal, &records).await?;
+    let mut filtered = api.filtered_counts(&principal).await?;
     let health = match &api.status.store {
         Some(store) => store.subscription_health().await.map_err(Denial::from)?,
         None => Vec::new(),
@@ -36,7 +36,7 @@ pub(crate) async fn subscriptions(
         }
     }
 
-    let receive_only = api.receive_only_consumers(&who).await?;
+    let receive_only = api.receive_only_consumers(&principal).await?;
     list.receive_only = receive_only.into_iter().map(Into::into).collect();
     Ok(Json(list))
 }

@@ -1,4 +1,4 @@
-//! Console pages and their actions.
+//! The console's pages and actions for subscriptions, their failed records, and replays.
 
 pub(crate) mod filters;
 pub(crate) mod record_actions;

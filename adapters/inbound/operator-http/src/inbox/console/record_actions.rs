@@ -1,8 +1,8 @@
 //! Describes the console's actions on a failed record: a consumed event that a subscription has
 //! stored because it could not apply it. Later records with the same key wait behind it.
 //!
-//! A record's id is `record`, and `who` is the signed-in operator. An action that `who` may not
-//! take is still described, with the reason why it is `unavailable`.
+//! `record` is a record's id. An action that the signed-in operator, `principal`, may not take is
+//! still described, with the reason why it is `unavailable`.
 
 use super::response_action;
 use crate::console::action::{Action, LinkedAction, missing};
@@ -44,29 +44,29 @@ pub(crate) fn confirmation(decision: Resume) -> &'static str {
 
 /// The buttons that suit a record's state.
 pub(crate) fn record_buttons(
-    who: &Principal,
+    principal: &Principal,
     record: &str,
     state: RecordState,
     details: Option<&RecordDetails>,
 ) -> Vec<LinkedAction> {
     let mut buttons = Vec::new();
     if let Some(read) =
-        details.and_then(|details| response_action::offered_action(who, record, details))
+        details.and_then(|details| response_action::offered_action(principal, record, details))
     {
         buttons.push(link_to_form(record, read));
     }
     match state {
-        RecordState::Held => buttons.push(link_to_form(record, retry(who))),
-        RecordState::Retrying => buttons.extend(backoff_buttons(who, record)),
+        RecordState::Held => buttons.push(link_to_form(record, retry(principal))),
+        RecordState::Retrying => buttons.extend(backoff_buttons(principal, record)),
     }
-    buttons.push(link_to_form(record, skip(who)));
+    buttons.push(link_to_form(record, skip(principal)));
     buttons
 }
 
 /// The actions behind the forms that retry and skip a record. The API rejects them if the record no
 /// longer has the `row_version` that the operator saw.
 pub(crate) fn actions_on_record(
-    who: &Principal,
+    principal: &Principal,
     record: &str,
     state: RecordState,
     row_version: i64,
@@ -83,33 +83,33 @@ pub(crate) fn actions_on_record(
         ..action
     };
 
-    let mut retry = with_request(retry(who), Resume::Retry);
+    let mut retry = with_request(retry(principal), Resume::Retry);
     if state == RecordState::Retrying {
         retry.unavailable = Some("the record is already being retried".to_owned());
     }
-    vec![retry, with_request(skip(who), Resume::Skip)]
+    vec![retry, with_request(skip(principal), Resume::Skip)]
 }
 
 /// The retry of a record, without its API request.
-fn retry(who: &Principal) -> Action {
+fn retry(principal: &Principal) -> Action {
     Action {
         word: "retry",
         name: "Retry",
         effect: "Retries this record, then the later records with the same key.".to_owned(),
-        unavailable: missing(who, required_permissions(Resume::Retry)),
+        unavailable: missing(principal, required_permissions(Resume::Retry)),
         ..Action::default()
     }
 }
 
 /// The skip of a record, without its API request. Its form asks for an approval ticket.
-fn skip(who: &Principal) -> Action {
+fn skip(principal: &Principal) -> Action {
     Action {
         word: "skip",
         name: "Skip",
         effect:
             "Abandons this record permanently and releases the later records with the same key."
                 .to_owned(),
-        unavailable: missing(who, required_permissions(Resume::Skip)),
+        unavailable: missing(principal, required_permissions(Resume::Skip)),
         destructive: true,
         approval: true,
         ..Action::default()
@@ -118,13 +118,13 @@ fn skip(who: &Principal) -> Action {
 
 /// The buttons that end a record's wait for its next attempt. They open the forms of the
 /// subscription's actions, filled in for this record.
-fn backoff_buttons(who: &Principal, record: &str) -> Vec<LinkedAction> {
+fn backoff_buttons(principal: &Principal, record: &str) -> Vec<LinkedAction> {
     let Ok(parsed) = record.parse::<HeldRecord>() else {
         return Vec::new();
     };
     let fields = [("name", parsed.consumer.id.as_str()), ("record", record)];
     let button = |kind, effect: &str| {
-        let mut button = prefilled(who, kind, &fields);
+        let mut button = prefilled(principal, kind, &fields);
         effect.clone_into(&mut button.action.effect);
         button
     };

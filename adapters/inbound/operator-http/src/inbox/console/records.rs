@@ -1,4 +1,7 @@
-//! The Consumers page, held records, and actions on those records.
+//! The console's Consumers page, and the page and forms of one failed record.
+//!
+//! A record that a consumer could not apply is either *retrying* automatically, or *held* until an
+//! operator acts. A held record is *released* once an operator has asked for its retry.
 
 use super::filters::{HELD, RECORD_FILTER, RETRYING, chosen};
 use super::record_actions::{RecordState, record_buttons};
@@ -46,7 +49,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
 
 fn held_records(context: &Context, params: &Params, list: &HeldRecords) -> Markup {
     let selected = actions_on_selected_records(&context.who);
-    let every = actions_on_matching_records(&context.who, params);
+    let all_matching = actions_on_matching_records(&context.who, params);
     let head = html! {
         (select_header()) th { "Aggregate" } th { "Subscription" } th { "Event" } th { "Contract" } th { "Latest error" }
         th.number { "Waiting" } th { "Since (UTC)" }
@@ -57,7 +60,7 @@ fn held_records(context: &Context, params: &Params, list: &HeldRecords) -> Marku
             (HELD.counts(params, &list.counts))
             p.fine.runbooks { (runbooks::link(code::RECORDS_HELD)) }
             form.selectable action="/console/inbox" {
-                (toolbar(&params.only(&RECORD_FILTER), ("/console/selected/records", &selected), ("/console/select-records", &every)))
+                (toolbar(&params.only(&RECORD_FILTER), ("/console/selected/records", &selected), ("/console/select-records", &all_matching)))
                 (table("Held records", &head, &html! { @for held in &list.records { (row(held)) } }))
             }
         }
@@ -71,7 +74,7 @@ fn row(held: &HeldLine) -> Markup {
         tr {
             td.pick { (checkbox(&held.record, &held.row_version.to_string())) }
             (retries::identity(&held.record, held.event_id.as_deref(), details))
-            td.detail { @if let Some(contract) = details.and_then(|one| one.contract.as_ref()) { (contract) } }
+            td.detail { @if let Some(contract) = details.and_then(|details| details.contract.as_ref()) { (contract) } }
             td.line title=(held.failure) { @if held.released { (badge("RETRYING")) " " } (held.failure) }
             td.number data-label="waiting" { @if held.blocks > 0 { span.blocks { (count(held.blocks)) } } }
             td.when { (time(&held.since)) }
@@ -79,7 +82,7 @@ fn row(held: &HeldLine) -> Markup {
     }
 }
 
-fn line(held: &HeldLine) -> Markup {
+fn held_summary(held: &HeldLine) -> Markup {
     let details = held.details.as_ref();
     html! {
         p.why { @if held.released { "Released and being retried. Previous failure: " } (held.failure) }
@@ -97,6 +100,7 @@ struct Failed {
     details: RecordDetails,
 }
 
+/// Looks for the record among the retrying ones, and then among the held ones.
 async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
     if id.parse::<HeldRecord>().is_ok() {
         let mut list: RetryList = context.get(&url("/inbox/retries", &[("record", id)])).await?;
@@ -119,7 +123,7 @@ async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
     Ok(Failed {
         state: if held.released { RecordState::Retrying } else { RecordState::Held },
         row_version: held.row_version,
-        summary: line(&held),
+        summary: held_summary(&held),
         details: held.details.unwrap_or_default(),
     })
 }
@@ -175,6 +179,7 @@ fn not_stored(context: &Context, id: &str, error: &ErrorPage) -> Response {
     (status, page(context, "Record", &body)).into_response()
 }
 
+/// Shows or executes the form that retries or skips a record.
 pub(crate) async fn decide(
     context: Context,
     Path((id, word)): Path<(String, String)>,
@@ -190,6 +195,7 @@ pub(crate) async fn decide(
         },
         found => found?,
     };
+    // `seen` is the row version that the operator saw when the form was opened.
     let seen = form.params.get("seen").and_then(|version| version.parse().ok());
     let actions =
         actions_on_record(&context.who, &id, failed.state, seen.unwrap_or(failed.row_version));

@@ -1,4 +1,8 @@
-//! Replay actions: the preview, and the steps after it.
+//! Describes the console's actions on a *replay*, which makes a consumer read part of its topic
+//! again: the preview, and the steps after it.
+//!
+//! A replay that *reprocesses* also applies events that were applied before. The API calls that
+//! `anew`.
 
 use crate::console::action::steps::Steps;
 use crate::console::action::{Action, Field, Input, PREVIEWED, TIME_HINT, field, missing, number};
@@ -18,7 +22,7 @@ fn needed(reprocess: bool) -> &'static [Permission] {
 }
 
 /// Previews a new replay.
-pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
+pub(crate) fn replay_preview(principal: &Principal, params: &Params) -> Action {
     let reprocess = params.get("anew").is_some();
     let events = params.get("events").unwrap_or_default();
     let mut command = shell::command("replay count", params.get("consumer").unwrap_or("CONSUMER"));
@@ -35,68 +39,63 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
         effect: "The consumer counts the matching events without applying them. \
                  You can then start or cancel the replay."
             .to_owned(),
-        unavailable: missing(who, needed(reprocess)),
+        unavailable: missing(principal, needed(reprocess)),
         confirmation: PREVIEWED,
         path: "/replays".to_owned(),
-        fields: vec![
-            field("consumer", "Consumer", "Its name in the profile.", "")
-                .suggesting(Known::Subscription),
-            field(
-                "topic",
-                "Topic",
-                "The topic that it consumes, or its dead-letter topic.",
-                "--topic",
-            )
-            .suggesting(Known::Topic),
-            field("since", "Written at or after", TIME_HINT, "--since").optional(),
-            field("until", "Written before", "Optional.", "--until").optional(),
-            field("contract", "Contract", "Leave blank for all contracts.", "--contract")
-                .suggesting(Known::Contract)
-                .optional(),
-            number(
-                "payloadVersion",
-                "Payload version",
-                "Optional. Requires a contract.",
-                "--payload-version",
-            ),
-            number("partition", "Partition", "Leave blank for all partitions.", "--partition"),
-            number(
-                "begin",
-                "Start offset",
-                "Optional and inclusive. Requires a partition.",
-                "--from",
-            ),
-            number("end", "End offset", "Optional and exclusive. Requires a partition.", "--to"),
-            Field {
-                read: |ids| ids.split_whitespace().collect::<Vec<_>>().into(),
-                ..field("events", "Event ids", "Optional. Up to 100, separated by spaces.", "")
-                    .optional()
-            },
-            Field {
-                input: Input::choice([
-                    ("", "Ignore them; apply only missing events"),
-                    ("true", "Reprocess them; needs a second operator's approval"),
-                ]),
-                read: |_| Value::Bool(true),
-                ..field("anew", "Events that were already applied", "", "").optional()
-            },
-            number(
-                "rate",
-                "Rate limit",
-                "Maximum records per second for each process. Leave blank for no limit.",
-                "--rate",
-            ),
-        ],
+        fields: preview_fields(),
         command,
         ..Action::default()
     }
+}
+
+fn preview_fields() -> Vec<Field> {
+    vec![
+        field("consumer", "Consumer", "Its name in the profile.", "")
+            .suggesting(Known::Subscription),
+        field("topic", "Topic", "The topic that it consumes, or its dead-letter topic.", "--topic")
+            .suggesting(Known::Topic),
+        field("since", "Written at or after", TIME_HINT, "--since").optional(),
+        field("until", "Written before", "Optional.", "--until").optional(),
+        field("contract", "Contract", "Leave blank for all contracts.", "--contract")
+            .suggesting(Known::Contract)
+            .optional(),
+        number(
+            "payloadVersion",
+            "Payload version",
+            "Optional. Requires a contract.",
+            "--payload-version",
+        ),
+        number("partition", "Partition", "Leave blank for all partitions.", "--partition"),
+        number("begin", "Start offset", "Optional and inclusive. Requires a partition.", "--from"),
+        number("end", "End offset", "Optional and exclusive. Requires a partition.", "--to"),
+        Field {
+            read: |ids| ids.split_whitespace().collect::<Vec<_>>().into(),
+            ..field("events", "Event ids", "Optional. Up to 100, separated by spaces.", "")
+                .optional()
+        },
+        Field {
+            input: Input::choice([
+                ("", "Ignore them; apply only missing events"),
+                ("true", "Reprocess them; needs a second operator's approval"),
+            ]),
+            read: |_| Value::Bool(true),
+            ..field("anew", "Events that were already applied", "", "").optional()
+        },
+        number(
+            "rate",
+            "Rate limit",
+            "Maximum records per second for each process. Leave blank for no limit.",
+            "--rate",
+        ),
+    ]
 }
 
 /// The steps of a replay.
 pub(crate) fn replay_steps(replay: &ReplayLine) -> Steps<'_> {
     let reprocess = replay.reprocesses();
     let unapproved = reprocess && replay.approver.is_none();
-    let waits = |what: Option<&String>| what.map(|what| format!("waiting for {what}"));
+    let waiting_message =
+        |cause: Option<&String>| cause.map(|cause| format!("waiting for {cause}"));
 
     let uncounted = replay.matched.is_none();
     Steps {
@@ -114,8 +113,8 @@ pub(crate) fn replay_steps(replay: &ReplayLine) -> Steps<'_> {
             replay.consumer
         ),
         start_word: "begin",
-        uncounted: waits(replay.waits_for.as_ref().filter(|_| uncounted)),
-        unapproved: waits(replay.waits_for.as_ref().filter(|_| unapproved)),
+        uncounted: waiting_message(replay.waits_for.as_ref().filter(|_| uncounted)),
+        unapproved: waiting_message(replay.waits_for.as_ref().filter(|_| unapproved)),
         path: format!("/replays/{}/steps", segment(&replay.id)),
         group: "replay",
     }

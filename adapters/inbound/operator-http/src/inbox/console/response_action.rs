@@ -1,5 +1,5 @@
 //! Describes the action that reads the responses to a record's failed attempts.
-//! `who` is the signed-in operator, and `record` is the record's id.
+//! `principal` is the signed-in operator, and `record` is the record's id.
 
 use crate::console::action::{Action, missing_or_limited};
 use crate::console::context::segment;
@@ -11,12 +11,12 @@ use library_operator_api::attempts::RecordDetails;
 
 /// The action that reads a record's failed attempts, if a webhook or a worker has answered one.
 pub(super) fn offered_action(
-    who: &Principal,
+    principal: &Principal,
     record: &str,
     details: &RecordDetails,
 ) -> Option<Action> {
     let answered = details.failures.iter().rfind(|failure| failure.status.is_some())?;
-    let mut action = read_responses(who, record);
+    let mut action = read_responses(principal, record);
     if answered.is_from_worker() {
         action.name = "Read errors";
         action.effect = "Shows the error of the worker's handler in each failed attempt, which can quote the payload. \
@@ -26,14 +26,14 @@ pub(super) fn offered_action(
     Some(action)
 }
 
-pub(super) fn read_responses(who: &Principal, record: &str) -> Action {
+pub(super) fn read_responses(principal: &Principal, record: &str) -> Action {
     Action {
         word: RESPONSES,
         name: "Read responses",
         effect: "Shows the start of each failed attempt's response, which can quote the payload. \
                  The read is recorded in the audit log."
             .to_owned(),
-        unavailable: missing_or_limited(who, &[Permission::Payload]),
+        unavailable: missing_or_limited(principal, &[Permission::Payload]),
         path: format!("/inbox/{}/attempts", segment(record)),
         command: shell::command("inbox attempts", record),
         ..Action::default()

@@ -1,4 +1,5 @@
-//! Records in backoff, and why their attempts failed.
+//! Renders the records that a consumer could not apply and retries automatically, with their failed
+//! attempts. The list of held records shares some of these cells.
 
 use super::filters::{RECORD_FILTER, RETRYING};
 use super::record_actions::{RecordState, record_buttons};
@@ -14,12 +15,12 @@ use library_operator_api::timestamp::is_past;
 use maud::{Markup, html};
 
 /// A page of the matching records in backoff; nothing if there are none.
-pub(crate) fn section(who: &Principal, params: &Params, list: &RetryList) -> Markup {
+pub(crate) fn section(principal: &Principal, params: &Params, list: &RetryList) -> Markup {
     let head = html! { th { "Aggregate" } th { "Subscription" } th { "Event" } th { "Latest error" } th.wide { "Next attempt (UTC)" } th { "Actions" } };
     html! { @if list.counts.total > 0 {
         h2 #retrying { "Retrying records" }
         (RETRYING.counts(params, &list.counts))
-        (table("Retrying records", &head, &html! { @for retry in &list.records { (row(who, retry)) } }))
+        (table("Retrying records", &head, &html! { @for retry in &list.records { (row(principal, retry)) } }))
         (RETRYING.pagination(params, list.records.len(), list.counts.total, list.next_cursor.as_deref()))
         (command(&format!("countersign inbox list --retrying{}", options(params, &RECORD_FILTER))))
     } }
@@ -38,7 +39,7 @@ pub(crate) fn next_attempt(retry_at: &str, show: fn(&str) -> Markup) -> Markup {
 
 /// A stored record's event id. Another service's event has no page here, so it is not a link.
 pub(crate) fn event(id: &str, details: Option<&RecordDetails>) -> Markup {
-    html! { @if details.is_none_or(|one| one.in_outbox) { (event_link(id)) } @else { code title=(id) { (id) } } }
+    html! { @if details.is_none_or(|details| details.in_outbox) { (event_link(id)) } @else { code title=(id) { (id) } } }
 }
 
 /// A stored record's aggregate, which links to its history if this outbox has the event.
@@ -61,9 +62,9 @@ pub(crate) fn identity(
     }
 }
 
-fn row(who: &Principal, retry: &RetryLine) -> Markup {
+fn row(principal: &Principal, retry: &RetryLine) -> Markup {
     let details = retry.details.clone().unwrap_or_default();
-    let actions = record_buttons(who, &retry.record, RecordState::Retrying, Some(&details));
+    let actions = record_buttons(principal, &retry.record, RecordState::Retrying, Some(&details));
     html! { tr {
         (identity(&retry.record, retry.event_id.as_deref(), Some(&details)))
         td.line { details {

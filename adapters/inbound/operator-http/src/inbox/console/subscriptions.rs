@@ -15,7 +15,7 @@ use library_operator_api::status::DeploymentStatus;
 use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
 use maud::{Markup, html};
 
-pub(crate) fn section(who: &Principal, subscriptions: &[SubscriptionLine]) -> Markup {
+pub(crate) fn section(principal: &Principal, subscriptions: &[SubscriptionLine]) -> Markup {
     let head = html! {
         th { "Subscription" } th { "State" } th.wide { "Topic" } th.number { "Lag" } th.number { "Unread" }
         th.number { "Stored" } th.number { "Held" } th.number { "Retrying" }
@@ -26,13 +26,13 @@ pub(crate) fn section(who: &Principal, subscriptions: &[SubscriptionLine]) -> Ma
     html! {
         h2 { "Subscriptions" }
         @if subscriptions.is_empty() { p.empty { "No subscription has run yet." } }
-        @else { (table("Subscriptions", &head, &html! { @for one in subscriptions { (row(who, one)) } })) }
+        @else { (table("Subscriptions", &head, &html! { @for subscription in subscriptions { (row(principal, subscription)) } })) }
         (command("countersign subscriptions list"))
     }
 }
 
-fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
-    let runbook = match one.state.as_str() {
+fn row(principal: &Principal, subscription: &SubscriptionLine) -> Markup {
+    let runbook = match subscription.state.as_str() {
         "STALLED" => code::CONSUMER_WAITS,
         "PAUSED" | "PAUSE_PENDING" => code::SUBSCRIPTION_PAUSED,
         state => state,
@@ -40,54 +40,54 @@ fn row(who: &Principal, one: &SubscriptionLine) -> Markup {
 
     html! {
         tr {
-            td.name { a href=(records_url(one)) { (one.name) } @if one.workers { span.kind { " worker" } } }
-            td { (state(one)) }
-            td.wide { (one.topic) }
-            td.number data-label="lag" { strong { (count(one.lag)) } }
-            td.number data-label="unread" { (count(one.unread)) }
-            td.number data-label="stored" { (count(one.stored)) }
-            td.number data-label="held" { span.blocks[one.held > 0] { (count(one.held)) } }
-            td.number data-label="retrying" { (count(one.retrying)) }
-            td.number data-label="filtered" { @if let Some(filtered) = one.filtered { (count(filtered)) } }
+            td.name { a href=(records_url(subscription)) { (subscription.name) } @if subscription.workers { span.kind { " worker" } } }
+            td { (state(subscription)) }
+            td.wide { (subscription.topic) }
+            td.number data-label="lag" { strong { (count(subscription.lag)) } }
+            td.number data-label="unread" { (count(subscription.unread)) }
+            td.number data-label="stored" { (count(subscription.stored)) }
+            td.number data-label="held" { span.blocks[subscription.held > 0] { (count(subscription.held)) } }
+            td.number data-label="retrying" { (count(subscription.retrying)) }
+            td.number data-label="filtered" { @if let Some(filtered) = subscription.filtered { (count(filtered)) } }
             td.line.wrap {
-                @if let Some(reason) = &one.reason { p { (reason) } }
-                @if let Some(loss) = &one.possible_loss { p { "Topic replaced: " (loss) } }
-                (actions(who, one))
+                @if let Some(reason) = &subscription.reason { p { (reason) } }
+                @if let Some(loss) = &subscription.possible_loss { p { "Topic replaced: " (loss) } }
+                (actions(principal, subscription))
                 (runbooks::link(runbook))
             }
-            td.wide { @if let Some(at) = &one.reported_at { (time(at)) } }
+            td.wide { @if let Some(at) = &subscription.reported_at { (time(at)) } }
         }
     }
 }
 
-fn state(one: &SubscriptionLine) -> Markup {
-    badge(if one.failing { "FAILING" } else { &one.state })
+fn state(subscription: &SubscriptionLine) -> Markup {
+    badge(if subscription.failing { "FAILING" } else { &subscription.state })
 }
 
-fn records_url(one: &SubscriptionLine) -> String {
-    let list = if one.retrying > 0 { RETRYING } else { HELD };
-    list.of_subscription(&one.name)
+fn records_url(subscription: &SubscriptionLine) -> String {
+    let list = if subscription.retrying > 0 { RETRYING } else { HELD };
+    list.of_subscription(&subscription.name)
 }
 
 /// Links to the actions that suit a subscription's state and the principal's roles.
-fn actions(who: &Principal, one: &SubscriptionLine) -> Markup {
-    let is_paused = one.paused_seconds.is_some();
+fn actions(principal: &Principal, subscription: &SubscriptionLine) -> Markup {
+    let is_paused = subscription.paused_seconds.is_some();
     let offers = [
-        ("Retry all now", ActionKind::RetryNow, one.retrying > 0 && !is_paused),
+        ("Retry all now", ActionKind::RetryNow, subscription.retrying > 0 && !is_paused),
         ("Pause subscription", ActionKind::PauseSubscription, !is_paused),
         ("Unpause subscription", ActionKind::UnpauseSubscription, is_paused),
     ];
     html! { p.links { @for (label, kind, suits) in offers {
-        @let LinkedAction { form_url, action } = prefilled(who, kind, &[("name", &one.name)]);
+        @let LinkedAction { form_url, action } = prefilled(principal, kind, &[("name", &subscription.name)]);
         @if suits && action.unavailable.is_none() { a href=(form_url) { (label) } }
     } } }
 }
 
 /// The overview's row for each subscription; nothing if there are none.
-pub(crate) fn overview(who: &Principal, status: &DeploymentStatus) -> Markup {
-    let records = |number: u64, what: &str, list: String| {
-        html! { td.number data-label=(what) {
-            @if number == 0 { "0" } @else { a.blocks href=(list) aria-label={ (count(number)) " " (what) } { (count(number)) } }
+pub(crate) fn overview(principal: &Principal, status: &DeploymentStatus) -> Markup {
+    let count_cell = |number: u64, label: &str, list: String| {
+        html! { td.number data-label=(label) {
+            @if number == 0 { "0" } @else { a.blocks href=(list) aria-label={ (count(number)) " " (label) } { (count(number)) } }
         } }
     };
     let head = html! {
@@ -95,14 +95,14 @@ pub(crate) fn overview(who: &Principal, status: &DeploymentStatus) -> Markup {
         th.number { "Oldest failure" } th { "Actions" }
     };
 
-    let rows = html! { @for one in &status.subscriptions { tr {
-        td.name { a href=(records_url(one)) title=(one.topic) { (one.name) } }
-        td { (state(one)) }
-        td.number data-label="lag" { (count(one.lag)) }
-        (records(one.retrying, "retrying", RETRYING.of_subscription(&one.name)))
-        (records(one.held, "held", HELD.of_subscription(&one.name)))
-        td.number data-prefix="oldest failure" { @if let Some(seconds) = one.oldest_failure_seconds { (duration(seconds)) } }
-        td.wrap { (actions(who, one)) }
+    let rows = html! { @for subscription in &status.subscriptions { tr {
+        td.name { a href=(records_url(subscription)) title=(subscription.topic) { (subscription.name) } }
+        td { (state(subscription)) }
+        td.number data-label="lag" { (count(subscription.lag)) }
+        (count_cell(subscription.retrying, "retrying", RETRYING.of_subscription(&subscription.name)))
+        (count_cell(subscription.held, "held", HELD.of_subscription(&subscription.name)))
+        td.number data-prefix="oldest failure" { @if let Some(seconds) = subscription.oldest_failure_seconds { (duration(seconds)) } }
+        td.wrap { (actions(principal, subscription)) }
     } } };
     html! { @if !status.subscriptions.is_empty() { h2 { "Subscriptions" } (table("Subscriptions", &head, &rows)) } }
 }
@@ -110,11 +110,11 @@ pub(crate) fn overview(who: &Principal, status: &DeploymentStatus) -> Markup {
 /// The consumers that only call `countersign.receive`; nothing if there are none.
 pub(crate) fn receive_only(consumers: &[ReceiveOnlyLine]) -> Markup {
     let head = html! { th { "Consumer" } th { "Last receipt (UTC)" } th { "Event" } };
-    let rows = html! { @for one in consumers { tr {
-        td.name { strong { (one.name) } }
-        td data-prefix="last receipt" { (time(&one.last_receipt_at)) }
+    let rows = html! { @for consumer in consumers { tr {
+        td.name { strong { (consumer.name) } }
+        td data-prefix="last receipt" { (time(&consumer.last_receipt_at)) }
         // The event may be another service's, and then has no page here.
-        td.line.wrap data-prefix="event" { a.id href=(url("/console/search", &[("q", &one.last_event_id)])) { (one.last_event_id) } }
+        td.line.wrap data-prefix="event" { a.id href=(url("/console/search", &[("q", &consumer.last_event_id)])) { (consumer.last_event_id) } }
     } } };
 
     html! { @if !consumers.is_empty() {

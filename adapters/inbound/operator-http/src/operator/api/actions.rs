@@ -27,7 +27,7 @@ use std::time::Duration;
     security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn dispose(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(event_id): PathId<EventId>,
     Key(key): Key,
     Body(request): Body<EventActionRequest>,
@@ -42,7 +42,7 @@ pub(crate) async fn dispose(
             request.compensating_event_id.clone().map(EventId::parse),
         )?,
     });
-    perform(&api, &who, request.into_action(key, action)?).await
+    perform(&api, &principal, request.into_action(key, action)?).await
 }
 
 /// Place or remove an event's legal hold, which exempts it from retention
@@ -52,14 +52,18 @@ pub(crate) async fn dispose(
     security(("token" = ["outbox:read", "outbox:control"])))]
 pub(crate) async fn legal_hold(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(event_id): PathId<EventId>,
     Key(key): Key,
     Body(request): Body<LegalHoldRequest>,
 ) -> Result<Response, ApiError> {
     let held = request.held;
-    perform(&api, &who, request.into_action(key, OperatorAction::LegalHold { event_id, held })?)
-        .await
+    perform(
+        &api,
+        &principal,
+        request.into_action(key, OperatorAction::LegalHold { event_id, held })?,
+    )
+    .await
 }
 
 /// Pause or unpause delivery for an aggregate, a destination or the whole outbox
@@ -69,14 +73,14 @@ pub(crate) async fn legal_hold(
     security(("token" = ["outbox:control"])))]
 pub(crate) async fn pause(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<PauseRequest>,
 ) -> Result<Response, ApiError> {
-    let pause = super::pauses::target(&api, &who, &request).await?;
+    let pause = super::pauses::target(&api, &principal, &request).await?;
     let paused = request.paused;
     let action = request.into_action(key, OperatorAction::Pause { pause, paused })?;
-    perform(&api, &who, action).await.map_err(|mut error| {
+    perform(&api, &principal, action).await.map_err(|mut error| {
         if error.problem.code == Code::UNCHANGED.as_str() && !paused {
             super::pauses::NOT_PAUSED.clone_into(&mut error.problem.detail);
         }
@@ -93,13 +97,14 @@ pub(crate) async fn pause(
     security(("token" = ["outbox:control"])))]
 pub(crate) async fn rebind(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<RebindRequest>,
 ) -> Result<Response, ApiError> {
     let destination =
         field("destination", LogicalDestinationId::parse(request.destination.clone()))?;
-    perform(&api, &who, request.into_action(key, OperatorAction::Rebind { destination })?).await
+    perform(&api, &principal, request.into_action(key, OperatorAction::Rebind { destination })?)
+        .await
 }
 
 /// Freeze the outbox so that appends fail, or unfreeze it
@@ -108,7 +113,7 @@ pub(crate) async fn rebind(
     security(("token" = ["outbox:control"])))]
 pub(crate) async fn admission(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<FreezeRequest>,
 ) -> Result<Response, ApiError> {
@@ -116,7 +121,7 @@ pub(crate) async fn admission(
         frozen: request.frozen,
         wait: Duration::from_secs(request.wait_seconds.into()),
     };
-    perform(&api, &who, request.into_action(key, action)?).await
+    perform(&api, &principal, request.into_action(key, action)?).await
 }
 
 /// Start a new epoch with another publishing authority
@@ -125,7 +130,7 @@ pub(crate) async fn admission(
     security(("token" = ["outbox:control"])))]
 pub(crate) async fn epoch(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<EpochRequest>,
 ) -> Result<Response, ApiError> {
@@ -134,12 +139,14 @@ pub(crate) async fn epoch(
         authority: variant("authority", Authority::ALL, &request.authority)?,
         wait: Duration::from_secs(request.wait_seconds.into()),
     };
-    perform(&api, &who, request.into_action(key, action)?).await
+    perform(&api, &principal, request.into_action(key, action)?).await
 }
 
+/// Executes an action and builds its response. A requeue that is rejected in `HOLD` would fail
+/// again, and gets a message that says so.
 pub(crate) async fn perform(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     request: ActionRequest,
 ) -> Result<Response, ApiError> {
     let disposition = match &request.action {
@@ -148,7 +155,7 @@ pub(crate) async fn perform(
         _ => None,
     };
 
-    let outcome = api.act(who, request).await.map_err(|denial| {
+    let outcome = api.act(principal, request).await.map_err(|denial| {
         let is_futile = disposition == Some(Disposition::Requeue)
             && matches!(denial, Denial::Refused(Refusal::State(EventState::Hold)));
         let mut error = ApiError::from(denial);
@@ -180,10 +187,10 @@ pub(crate) fn rejected(rejection: Rejection) -> ApiError {
 /// operator's.
 pub(crate) async fn perform_step(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     request: ActionRequest,
 ) -> Result<Response, ApiError> {
-    perform(api, who, request).await.map_err(|error| {
+    perform(api, principal, request).await.map_err(|error| {
         if error.problem.code != Code::NO_APPROVAL.as_str() {
             return error;
         }

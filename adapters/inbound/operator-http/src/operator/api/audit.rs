@@ -1,4 +1,5 @@
-//! The audit log.
+//! The route that lists the audit log. Its `action` filter accepts a CLI command's name, and
+//! translates that into the names under which the log stores actions.
 
 pub(crate) use library_operator_api::audit::*;
 
@@ -13,11 +14,10 @@ use axum::extract::State;
 use library_operator_api::approvals::AuditSearch;
 use library_operator_api::audit::AuditPage;
 
-/// The default page size.
-const LIMIT: u32 = 100;
+const DEFAULT_LIMIT: u32 = 100;
 
-/// Actions without a descriptor whose commands have other names: the name in the audit log, and
-/// those commands.
+/// An action's name in the audit log, and the commands for it. The other actions declare their
+/// command in a *descriptor*.
 const COMMANDS: &[(&str, &[&str])] = &[
     ("remediate_and_requeue", &["requeue", "retry", "unhold"]),
     ("skip_with_gap", &["skip"]),
@@ -53,7 +53,7 @@ const EXACT: [&str; 3] = ["hold", "compensate", "resume"];
     responses((status = OK, description = "A page of audit rows", body = AuditPage)), security(("token" = ["outbox:audit"])))]
 pub(crate) async fn audit(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(query): Query<AuditSearch>,
 ) -> Result<Json<AuditPage>, ApiError> {
     let criteria = AuditCriteria {
@@ -68,13 +68,13 @@ pub(crate) async fn audit(
     let page = PageRequest {
         cursor: query.cursor.and_then(|cursor| cursor.parse().ok()),
         newest_first: query.first.as_deref() == Some("newest"),
-        limit: query.limit.unwrap_or(LIMIT),
+        limit: query.limit.unwrap_or(DEFAULT_LIMIT),
     };
 
-    let rows = api.search_audit(&who, &criteria, page).await?;
-    let approvals = api.approvals(&who, &rows).await?;
-    let full = rows.len() == page.limit as usize;
-    let next = rows.last().filter(|_| full).map(|last| last.number);
+    let rows = api.search_audit(&principal, &criteria, page).await?;
+    let approvals = api.approvals(&principal, &rows).await?;
+    let is_full_page = rows.len() == page.limit as usize;
+    let next = rows.last().filter(|_| is_full_page).map(|last| last.number);
     Ok(Json(AuditPage {
         rows: rows.into_iter().map(AuditLine::from).collect(),
         next_cursor: next.map(|next| next.to_string()),

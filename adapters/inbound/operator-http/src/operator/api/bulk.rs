@@ -1,4 +1,5 @@
-//! Bulk actions: preview, approve, apply and monitor.
+//! The routes that preview, approve, apply and monitor a *bulk action*: one operator action, such
+//! as a requeue, on all the events that match a filter.
 
 pub(crate) use library_operator_api::bulk::*;
 
@@ -53,7 +54,7 @@ pub(crate) fn filter(prefix: &str, events: EventSelection) -> Result<Filter, Api
     security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn select(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<BulkRequest>,
 ) -> Result<Response, ApiError> {
@@ -63,7 +64,7 @@ pub(crate) async fn select(
         canary: request.canary,
         rate: request.rate,
     });
-    actions::perform(&api, &who, request.into_action(key, action)?).await
+    actions::perform(&api, &principal, request.into_action(key, action)?).await
 }
 
 /// Approve, apply, pause, resume or cancel a bulk action
@@ -75,7 +76,7 @@ pub(crate) async fn select(
     security(("token" = ["outbox:read", "outbox:disposition"]), ("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn step(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(bulk): PathId<CommandId>,
     Key(key): Key,
     Body(request): Body<StepRequest>,
@@ -83,7 +84,7 @@ pub(crate) async fn step(
     let step = variant("step", BulkStep::ALL, &request.step)?;
     actions::perform_step(
         &api,
-        &who,
+        &principal,
         request.into_action(key, OperatorAction::Bulk { bulk, step })?,
     )
     .await
@@ -94,9 +95,9 @@ pub(crate) async fn step(
     responses((status = OK, description = "The bulk actions", body = BulkList)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn list(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
 ) -> Result<Json<BulkList>, ApiError> {
-    let selections = details(&api, &who, api.bulks(&who).await?).await?;
+    let selections = details(&api, &principal, api.bulks(&principal).await?).await?;
     Ok(Json(BulkList { selections }))
 }
 
@@ -106,9 +107,9 @@ pub(crate) async fn list(
     responses((status = OK, description = "Its progress", body = BulkProgress)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn progress(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(bulk): PathId<CommandId>,
 ) -> Result<Json<BulkProgress>, ApiError> {
-    let found = details(&api, &who, vec![api.bulk(&who, &bulk).await?]).await?.pop();
+    let found = details(&api, &principal, vec![api.bulk(&principal, &bulk).await?]).await?.pop();
     found.map(Json).ok_or_else(|| Code::NOT_FOUND.into())
 }

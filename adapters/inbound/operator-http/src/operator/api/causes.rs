@@ -14,16 +14,17 @@ use axum::extract::State;
     responses((status = OK, description = "The causes", body = Causes)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn causes(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
 ) -> Result<Json<Causes>, ApiError> {
-    let Groups { groups, more } = api.causes(&who).await?;
+    let Groups { groups, more } = api.causes(&principal).await?;
     let mut causes = Vec::new();
     for group in groups {
-        let fields = api.failing_fields(&who, &group).await?.into_iter().map(|cause| FieldCause {
-            field: cause.field,
-            problem: cause.problem.to_string(),
-            events: cause.events,
-        });
+        let fields =
+            api.failing_fields(&principal, &group).await?.into_iter().map(|cause| FieldCause {
+                field: cause.field,
+                problem: cause.problem.to_string(),
+                events: cause.events,
+            });
         causes.push(Cause { fields: fields.collect(), ..group.into() });
     }
     Ok(Json(Causes { causes, more }))

@@ -35,7 +35,7 @@ pub(crate) fn route(kind: ActionKind) -> UtoipaMethodRouter<Api> {
 async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response, ApiError> {
     let descriptor = kind.descriptor();
     let (mut parts, body) = request.into_parts();
-    let Who(who) = Who::from_request_parts(&mut parts, &api).await?;
+    let Who(principal) = Who::from_request_parts(&mut parts, &api).await?;
     let mut subject = None;
     if let Some(parameter) = &descriptor.subject {
         let PathId(value) = PathId::<String>::from_request_parts(&mut parts, &api).await?;
@@ -64,7 +64,7 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
         reference: text("reference").unwrap_or_default(),
         approval: text("approval"),
     };
-    let outcome = api.invoke(&who, &key, reasons.why()?, &invocation).await?;
+    let outcome = api.invoke(&principal, &key, reasons.why()?, &invocation).await?;
     outcome.map(respond).map_err(rejected)
 }
 
@@ -141,6 +141,7 @@ fn option_schema(option: &Parameter) -> RefOr<Schema> {
             return text.format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime))).into();
         }
         Format::Number => ("^[0-9]{1,9}$", None),
+        // No control characters, and at least one character that is not blank.
         Format::Text => {
             (r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$", Some(1_000))
         }

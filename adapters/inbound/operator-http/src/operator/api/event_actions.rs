@@ -15,8 +15,8 @@ use domain_core::identity::EventId;
     responses((status = OK, description = "The actions", body = EventActions)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn available_actions(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(event_id): PathId<EventId>,
 ) -> Result<Json<EventActions>, ApiError> {
-    Ok(Json(api.available_actions(&who, &event_id).await?.into()))
+    Ok(Json(api.available_actions(&principal, &event_id).await?.into()))
 }

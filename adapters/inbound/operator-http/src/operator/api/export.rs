@@ -17,13 +17,13 @@ use library_operator_api::export::{Export, ExportRequest, ExportedEvent};
     security(("token" = ["outbox:read", "outbox:payload"])))]
 pub(crate) async fn export_bulk(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(bulk): PathId<CommandId>,
     Key(key): Key,
     Body(request): Body<ExportRequest>,
 ) -> Result<impl IntoResponse, ApiError> {
     let after = request.cursor.as_ref().and_then(|cursor| cursor.parse().ok());
-    let page = api.export_bulk(&who, &bulk, after.unwrap_or(0), &key, request.why()?).await?;
+    let page = api.export_bulk(&principal, &bulk, after.unwrap_or(0), &key, request.why()?).await?;
     if page.events.is_empty() && after.is_none() {
         return Err(ApiError::detailed(
             Code::NO_SUCH_STEP,

@@ -18,12 +18,12 @@ use std::sync::Arc;
 pub type Findings = Arc<dyn Fn() -> Vec<(About, Finding)> + Send + Sync>;
 
 /// The findings that a principal may see.
-pub(crate) fn visible_to(who: &Principal, findings: &Findings) -> Vec<Finding> {
+pub(crate) fn visible_to(principal: &Principal, findings: &Findings) -> Vec<Finding> {
     let visible = findings().into_iter().filter(|(about, finding)| match about {
-        About::Whole(_) => !who.is_limited() || !mixes_destinations(&finding.code),
-        About::Destination(destination) => who.destinations.covers(destination),
+        About::Whole(_) => !principal.is_limited() || !mixes_destinations(&finding.code),
+        About::Destination(destination) => principal.destinations.covers(destination),
         // A subscription's topic mixes destinations and tenants.
-        About::Subscription(_) => !who.is_limited(),
+        About::Subscription(_) => !principal.is_limited(),
     });
     visible.map(|(_, finding)| finding).collect()
 }

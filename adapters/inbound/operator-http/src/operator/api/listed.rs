@@ -1,4 +1,5 @@
-//! Bulk actions on listed events or held records.
+//! Previews a bulk action on events or held records that are listed by id, each with the version
+//! that the operator saw.
 //! After the preview they use the routes of [`super::bulk`].
 
 use super::actions::{rejected, respond};
@@ -20,7 +21,7 @@ use library_operator_api::listed::ListedRequest;
     security(("token" = ["outbox:read", "outbox:disposition", "outbox:disposition:destructive"])))]
 pub(crate) async fn select_listed(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Key(key): Key,
     Body(request): Body<ListedRequest>,
 ) -> Result<Response, ApiError> {
@@ -43,7 +44,7 @@ pub(crate) async fn select_listed(
         disposition: variant("disposition", allowed, &request.disposition)?,
         filter: Filter::default(),
     };
-    let outcome = api.select_listed(&who, &key, request.why()?, selection).await?;
+    let outcome = api.select_listed(&principal, &key, request.why()?, selection).await?;
     outcome.map(respond).map_err(rejected)
 }
 

@@ -1,4 +1,4 @@
-//! Routes of the operator API.
+//! The operator API's routes for the outbox, its events, bulk actions and the audit log.
 
 pub(crate) mod actions;
 pub(crate) mod audit;

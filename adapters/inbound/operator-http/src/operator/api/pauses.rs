@@ -16,7 +16,7 @@ pub(super) const NOT_PAUSED: &str = "Nothing was changed, because this target ha
 /// The target of a pause request, which may name an aggregate by its id.
 pub(super) async fn target(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     request: &PauseRequest,
 ) -> Result<PauseTarget, ApiError> {
     if let Some(target) = PauseTarget::from_parts(&request.kind, &request.name) {
@@ -25,7 +25,8 @@ pub(super) async fn target(
     let problem = match request.kind.as_str() {
         "EVERYTHING" => "must be empty for the whole outbox",
         "DESTINATION" => "must be the name of a destination, such as shop-events",
-        _ => match &ordering_keys(api, who, &request.name).await?[..] {
+        // The remaining kind is `SCOPE`, the API's name for an aggregate.
+        _ => match &ordering_keys(api, principal, &request.name).await?[..] {
             [] => "must be the id or the ordering key of an aggregate that has stored events",
             [key] => return Ok(PauseTarget::Aggregate(key.clone())),
             _ => {
@@ -40,21 +41,23 @@ pub(super) async fn target(
 /// The keys of the aggregates that `text` names: by id, or else by type and id.
 async fn ordering_keys(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     text: &str,
 ) -> Result<Vec<PartitionKey>, Denial> {
-    let by_id = keys_of(api, who, None, text).await?;
+    let by_id = keys_of(api, principal, None, text).await?;
     match text.split_once(' ') {
         Some((aggregate_type, id)) if by_id.is_empty() => {
-            keys_of(api, who, Some(aggregate_type), id).await
+            keys_of(api, principal, Some(aggregate_type), id).await
         }
         _ => Ok(by_id),
     }
 }
 
+/// The ordering keys of the stored aggregates with this id, which can exist in several tenants,
+/// destinations and types.
 async fn keys_of(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     aggregate_type: Option<&str>,
     id: &str,
 ) -> Result<Vec<PartitionKey>, Denial> {
@@ -63,7 +66,7 @@ async fn keys_of(
     let query = EventQuery { aggregate: Some(id.to_owned()), ..EventQuery::default() };
     let mut page = PageRequest { cursor: None, newest_first: true, limit: 1_000 };
     loop {
-        let found = match api.history.search_events(who, query.clone(), page).await {
+        let found = match api.history.search_events(principal, query.clone(), page).await {
             Err(Denial::Unknown) => return Ok(Vec::new()),
             found => found?,
         };
@@ -81,7 +84,8 @@ async fn keys_of(
 
     let mut keys = Vec::new();
     for event in samples.values() {
-        keys.extend(PartitionKey::from_stored(&api.seen(who, event).await?.key));
+        let details = api.seen(principal, event).await?;
+        keys.extend(PartitionKey::from_stored(&details.key));
     }
     Ok(keys)
 }
@@ -89,12 +93,12 @@ async fn keys_of(
 /// Adds the aggregates' types and ids to their pauses.
 pub(super) async fn name_aggregates(
     api: &Api,
-    who: &Principal,
+    principal: &Principal,
     pauses: &mut [PauseLine],
 ) -> Result<(), Denial> {
     let aggregates = pauses.iter().filter(|pause| pause.kind == "SCOPE");
     let keys = Vec::from_iter(aggregates.map(|pause| pause.name.as_str()));
-    let mut names = api.history.paused_aggregates(who, &keys).await?;
+    let mut names = api.history.paused_aggregates(principal, &keys).await?;
     for pause in pauses {
         pause.aggregate = names.remove(&pause.name);
     }

@@ -21,12 +21,12 @@ use library_operator_api::wire::PayloadRequest;
     security(("token" = ["outbox:read", "outbox:payload"])))]
 pub(crate) async fn payload(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(event_id): PathId<EventId>,
     Key(key): Key,
     Body(request): Body<PayloadRequest>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let (details, payload) = api.payload(&who, &event_id, &key, request.why()?).await?;
+    let (details, payload) = api.payload(&principal, &event_id, &key, request.why()?).await?;
     Ok(uncached(event_id.to_string(), details.sensitivity, payload))
 }
 
@@ -37,13 +37,13 @@ pub(crate) async fn payload(
     security(("token" = ["outbox:read", "outbox:payload"])))]
 pub(crate) async fn scheduled_payload(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(event_id): PathId<EventId>,
     Key(key): Key,
     Body(request): Body<PayloadRequest>,
 ) -> Result<impl IntoResponse, ApiError> {
     let why = request.why()?;
-    let (event, payload) = api.scheduled_payload(&who, &event_id, &key, why).await?;
+    let (event, payload) = api.scheduled_payload(&principal, &event_id, &key, why).await?;
     let sensitivity = event.sensitivity.unwrap_or_default();
     Ok(uncached(event.event_id, sensitivity, payload))
 }

@@ -22,13 +22,13 @@ const DEFAULT_LIMIT: u32 = 100;
     responses((status = OK, description = "A page of events", body = Events)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn events(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(filter): Query<EventFilter>,
 ) -> Result<Json<Events>, ApiError> {
     let after = filter.cursor.as_ref().and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
     let limit = filter.limit.unwrap_or(DEFAULT_LIMIT);
     let filter = super::bulk::filter("", filter.into())?;
-    Ok(Json(api.events(&who, filter, after, limit).await?.into()))
+    Ok(Json(api.events(&principal, filter, after, limit).await?.into()))
 }
 
 /// List blocked and paused aggregates
@@ -40,12 +40,12 @@ pub(crate) async fn events(
     responses((status = OK, description = "A page of events", body = Events)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn blocked_aggregates(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     Query(query): Query<AggregateQuery>,
 ) -> Result<Json<Events>, ApiError> {
     let after = query.cursor.and_then(|cursor| cursor.parse().ok());
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT);
-    let aggregates = api.blocked_aggregates(&who, after.unwrap_or(0), limit);
+    let aggregates = api.blocked_aggregates(&principal, after.unwrap_or(0), limit);
     Ok(Json(aggregates.await?.into()))
 }
 
@@ -56,24 +56,30 @@ pub(crate) async fn blocked_aggregates(
     responses((status = OK, description = "The event", body = EventDetails)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn event_details(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     PathId(event_id): PathId<EventId>,
 ) -> Result<Json<EventDetails>, ApiError> {
-    let (details, history) = match api.event_with_history(&who, &event_id).await {
-        Err(Denial::Unknown) => return Err(missing_event(&api, &who, &event_id).await),
+    let (details, history) = match api.event_with_history(&principal, &event_id).await {
+        Err(Denial::Unknown) => return Err(missing_event(&api, &principal, &event_id).await),
         found => found?,
     };
     let approvals: Vec<_> =
-        api.approvals(&who, &history.decisions).await?.into_iter().map(Into::into).collect();
-    let outcomes = api.history.consumer_outcomes(&who, &[details.position]).await?;
+        api.approvals(&principal, &history.decisions).await?.into_iter().map(Into::into).collect();
+    let outcomes = api.history.consumer_outcomes(&principal, &[details.position]).await?;
     let records = Vec::from_iter(outcomes.iter().filter_map(|outcome| outcome.record.clone()));
-    let records = api.retry_details(&who, &records).await?;
-    let notes = api.notes(&who, &details).await?;
-    let compensations = api.history.compensations(&who, details.position).await?;
+    let failed_attempts = api.retry_details(&principal, &records).await?;
+    let notes = api.notes(&principal, &details).await?;
+    let compensations = api.history.compensations(&principal, details.position).await?;
     let class = details.failure.as_ref().map(|failure| failure.class);
 
     let mut event = EventDetails::with_timeline(
-        &event_id, details, history, &approvals, &outcomes, notes, records,
+        &event_id,
+        details,
+        history,
+        &approvals,
+        &outcomes,
+        notes,
+        failed_attempts,
     )
     .with_compensations(compensations);
     if class == Some(FailureClass::InvalidPayload) && api.view.has_editable_schemas().await? {
@@ -88,25 +94,28 @@ pub(crate) async fn event_details(
     responses((status = OK, description = "The status", body = OutboxStatus)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn outbox_status(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
     findings: Option<Extension<Findings>>,
 ) -> Result<Json<OutboxStatus>, ApiError> {
-    let mut delivery = OutboxStatus::from(api.outbox_status(&who, OutboxStatus::COUNTED).await?);
-    super::pauses::name_aggregates(&api, &who, &mut delivery.pauses).await?;
+    let mut status =
+        OutboxStatus::from(api.outbox_status(&principal, OutboxStatus::COUNTED).await?);
+    super::pauses::name_aggregates(&api, &principal, &mut status.pauses).await?;
 
     // Some principals may not see held records, and a failure to read them must not hide the rest.
-    let held = api.held(&who, None, HeldRecords::MOST).await.ok();
-    delivery.records_held = held.and_then(|held| held.len().try_into().ok());
+    let held = api.held(&principal, None, HeldRecords::MOST).await.ok();
+    status.records_held = held.and_then(|held| held.len().try_into().ok());
     if let Some(Extension(findings)) = findings {
-        delivery.findings = visible_to(&who, &findings);
+        status.findings = visible_to(&principal, &findings);
     }
 
-    // Read now, because the caller may have no relay and a relay's finding may be outdated.
+    // Two findings (detected problems) are read from the database: a stalled cutover to another
+    // publisher, and events that Debezium may have missed. This process may have no relay to report
+    // them, and a relay's finding may be outdated.
     if let Ok(cutover) = api.view.cutover().await {
-        super::findings::set_cutover(&mut delivery.findings, cutover.as_ref());
+        super::findings::set_cutover(&mut status.findings, cutover.as_ref());
     }
     if let Ok(Some(seconds)) = api.view.cdc_gap_seconds().await {
-        super::findings::add_cdc_gap(&mut delivery.findings, seconds);
+        super::findings::add_cdc_gap(&mut status.findings, seconds);
     }
-    Ok(Json(delivery))
+    Ok(Json(status))
 }

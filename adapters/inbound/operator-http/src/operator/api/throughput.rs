@@ -14,9 +14,9 @@ use axum::extract::State;
     security(("token" = ["outbox:read"])))]
 pub(crate) async fn throughput(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
 ) -> Result<Json<Throughput>, ApiError> {
-    let minutes = api.minutes(&who).await?.map(MinuteLine::from);
+    let minutes = api.minutes(&principal).await?.map(MinuteLine::from);
     Ok(Json(Throughput { minutes: minutes.into() }))
 }
 
@@ -26,7 +26,7 @@ pub(crate) async fn throughput(
     security(("token" = ["outbox:read"])))]
 pub(crate) async fn subscription_throughput(
     State(api): State<Api>,
-    Who(who): Who,
+    Who(principal): Who,
 ) -> Result<Json<SubscriptionThroughput>, ApiError> {
-    Ok(Json(api.delivery_history(&who).await?.into()))
+    Ok(Json(api.delivery_history(&principal).await?.into()))
 }

@@ -1,4 +1,5 @@
-//! Aggregates that are blocked by a failed event or paused by an operator.
+//! The console page of aggregates that are blocked by a failed event or paused by an operator. An
+//! *aggregate*, which the API calls a *scope*, is an entity whose events are delivered in order.
 
 use crate::console::context::{Context, Params, url};
 use crate::console::page::{ErrorPage, at_least, badge, command, page};
@@ -9,6 +10,9 @@ use domain_core::delivery::State;
 use domain_core::severity::code;
 use library_operator_api::view::{EventLine, Events};
 use maud::{Markup, html};
+
+/// The API stops counting the events behind an aggregate's first at this number.
+const COUNT_LIMIT: u64 = 1_000;
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let Events { events, next_cursor } =
@@ -43,7 +47,7 @@ fn row(first: &EventLine) -> Markup {
             td.line title=[&first.failure] {
                 @if paused { "Paused by an operator." } @else if let Some(failure) = &first.failure { (failure) }
             }
-            td.number data-label="undelivered" { span.blocks { (at_least(first.blocks + 1, 1_000)) } }
+            td.number data-label="undelivered" { span.blocks { (at_least(first.blocks + 1, COUNT_LIMIT)) } }
             td.wide { (time(&first.since)) }
             td {
                 @if paused { a href=(aggregate_pause_url("lift", &first.record_key)) { "Unpause" } " " (runbooks::link(code::FENCED)) }

@@ -1,4 +1,4 @@
-//! The audit log, newest first.
+//! The console page that lists and filters the audit log, newest first.
 
 use crate::console::action::options;
 use crate::console::context::{Context, Params, url};
@@ -12,7 +12,7 @@ use library_operator_api::approvals::Approval;
 use library_operator_api::audit::AuditPage;
 use maud::{Markup, html};
 
-const FILTER: [&str; 6] = ["action", "reference", "subject", "operator", "since", "until"];
+const FILTER_NAMES: [&str; 6] = ["action", "reference", "subject", "operator", "since", "until"];
 
 const FIELDS: &[Filter] = &[
     Filter::Text { name: "action", label: "Action" },
@@ -40,24 +40,24 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
             Err(refused) => (refused.markup()),
             Ok(page) => {
                 @if page.rows.is_empty() { p.empty { "No audit rows match." } }
-                @else { (table("Audit", &head, &html! { @for one in &page.rows { (row(one, page.approval(one.number))) } })) }
+                @else { (table("Audit", &head, &html! { @for line in &page.rows { (row(line, page.approval(line.number))) } })) }
                 (pagination(&params, page.rows.len(), "rows", page.next_cursor.as_deref()))
             }
         }
-        (command(&format!("countersign audit list{}", options(&params, &FILTER))))
+        (command(&format!("countersign audit list{}", options(&params, &FILTER_NAMES))))
     };
     Ok(page(&context, "Audit", &body))
 }
 
 fn row(row: &AuditLine, approved: Option<&Approval>) -> Markup {
-    let only = |name, text| url("/console/audit", &[(name, text)]);
+    let filtered_by = |name, text| url("/console/audit", &[(name, text)]);
     html! {
         tr {
             td.number.wide { (row.number) }
-            td.name { a href=(only("action", &row.act)) title=(row.act) { (row.title()) } }
-            td.event { @if !row.subject.is_empty() { a.id href=(only("subject", &row.subject)) title=(row.subject) { (row.subject) } } }
+            td.name { a href=(filtered_by("action", &row.act)) title=(row.act) { (row.title()) } }
+            td.event { @if !row.subject.is_empty() { a.id href=(filtered_by("subject", &row.subject)) title=(row.subject) { (row.subject) } } }
             td title=(row.operator) { (row.operator) }
-            td { @if let Some(reference) = &row.reference { a href=(only("reference", reference)) { (reference) } } }
+            td { @if let Some(reference) = &row.reference { a href=(filtered_by("reference", reference)) { (reference) } } }
             td.line.wrap { @if let Some(reason) = &row.reason { (reason) } @if let Some(denial) = row.denial() { (denial.why) } }
             td.approved { @if let Some(approved) = approved { (approval(approved)) } }
             td.detail { (time(&row.acted_at)) }

@@ -12,7 +12,9 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
     let mut items = Vec::new();
     let bulks: Option<BulkList> = visible(context, "/bulk").await?;
     for bulk in bulks.iter().flat_map(|list| &list.selections) {
-        let waits = bulk.state == "PREVIEWED" || bulk.state == "PAUSED" && bulk.approver.is_none();
+        // A republish can come to need an approval after it has started, and is then paused.
+        let waits =
+            bulk.state == "PREVIEWED" || (bulk.state == "PAUSED" && bulk.approver.is_none());
         if waits && bulk.needs_approval() {
             let title = format!(
                 "{} {}",

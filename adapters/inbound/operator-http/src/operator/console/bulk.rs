@@ -1,4 +1,7 @@
-//! Bulk actions: their list, preview and progress.
+//! The console's pages that preview, list and show *bulk actions*: one operator action, such as a
+//! requeue, on all the events or held records that match a filter.
+//!
+//! The idempotency key of the form that creates one becomes its id.
 
 use crate::console::action::steps::request_facts;
 use crate::console::action::{
@@ -21,6 +24,7 @@ use library_operator_api::view::OutboxStatus;
 use maud::{Markup, html};
 use serde_json::json;
 
+/// The form that previews a bulk action on events.
 pub(crate) async fn select(
     context: Context,
     Path(word): Path<String>,
@@ -44,6 +48,7 @@ pub(crate) async fn select_records(
     Path(word): Path<String>,
     mut form: Form,
 ) -> Result<Response, ErrorPage> {
+    // `seen` keeps the database's time at which the form was first shown.
     if !form.sent {
         let status: OutboxStatus = context.get("/standing").await?;
         form.params = form.params.with("seen", Some(&status.at));
@@ -52,6 +57,7 @@ pub(crate) async fn select_records(
     let filter = form.params.only(&RECORD_FILTER);
     let HeldRecords { counts, .. } =
         context.get(&format!("/inbox?limit=1&{}", filter.query())).await?;
+    // A skip leaves out the records that an operator has already released for a retry.
     let excluded = if word == "retry" { 0 } else { counts.released };
     let subject = html! {
         p.subject {
@@ -71,17 +77,21 @@ pub(crate) async fn select_records(
     let placement = Placement { subject: &subject, back: &list, done: Some(&done) };
     let response = serve_form(&context, actions, &word, form, placement).await?;
     if word == "retry" && response.status().is_redirection() {
-        let start = json!({
-            "step": BulkStep::Apply.as_str(),
-            "reasonCode": "OPERATOR",
-            "reference": params.get("reference"),
-            "reason": params.get("reason"),
-        });
-        context
-            .post(&format!("/bulk/{}/steps", segment(&id)), &format!("{id}.start"), &start)
-            .await?;
+        start_retry(&context, &id, &params).await?;
     }
     Ok(response)
+}
+
+/// Starts the previewed retry `id`, with the reference and reason that were entered in its form.
+async fn start_retry(context: &Context, id: &str, entered: &Params) -> Result<(), ErrorPage> {
+    let start = json!({
+        "step": BulkStep::Apply.as_str(),
+        "reasonCode": "OPERATOR",
+        "reference": entered.get("reference"),
+        "reason": entered.get("reason"),
+    });
+    context.post(&format!("/bulk/{}/steps", segment(id)), &format!("{id}.start"), &start).await?;
+    Ok(())
 }
 
 /// The latest bulk actions, including those awaiting approval.
@@ -90,7 +100,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let head = html! { th { "Action" } th { "State" } th { "Filter" } th.number { "Changed" } th { "Requested" } th { "Approval" } };
     let body = html! {
         @if selections.is_empty() { p.empty { "No bulk actions yet. Start one from the Events or Consumers page." } }
-        @else { (table("Bulk actions", &head, &html! { @for one in &selections { (row(one)) } })) }
+        @else { (table("Bulk actions", &head, &html! { @for item in &selections { (row(item)) } })) }
         (command("countersign bulk list"))
     };
     Ok(page(&context, "Bulk actions", &body))
@@ -133,8 +143,8 @@ pub(crate) async fn progress(
         (prefilled_buttons(&format!("/console/bulk/{id}"), &params.reasons(), &actions))
         @if !progress.refusals.is_empty() {
             h2 { "Not applied" }
-            (table("Not applied", &html! { th { "Item" } th { "Cause" } }, &html! { @for one in &progress.refusals {
-                tr { td { (event_link(&one.event_id)) } td.line.wrap { (one.why) } }
+            (table("Not applied", &html! { th { "Item" } th { "Cause" } }, &html! { @for item in &progress.refusals {
+                tr { td { (event_link(&item.event_id)) } td.line.wrap { (item.why) } }
             } }))
         }
         (command(&shell::command("bulk show", &id)))
@@ -157,7 +167,7 @@ pub(crate) async fn step(
 
 fn summary(bulk: &BulkProgress) -> Markup {
     let republish = bulk.republish.as_ref();
-    let done = bulk.applied + bulk.conflicted + bulk.failed;
+    let processed = bulk.applied + bulk.conflicted + bulk.failed;
     let chosen = bulk.filter();
 
     html! {
@@ -165,7 +175,7 @@ fn summary(bulk: &BulkProgress) -> Markup {
             @if let Some(approver) = &bulk.approver { " approved by " strong { (approver) } } }
         @if let Some(why) = republish.and_then(|republish| republish.blocked_by.as_ref()) { p.notice { "Blocked: " (prose(why)) } }
         @for warning in bulk.warnings() { p.notice { strong { "Warning: " } (warning) "." } }
-        progress max=(bulk.matched.max(1)) value=(done) aria-label="Progress" {}
+        progress max=(bulk.matched.max(1)) value=(processed) aria-label="Progress" {}
         dl.facts {
             (request_facts(bulk.requested.as_ref(), &bulk.approvals))
             dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.aggregates), "aggregates")) ": "

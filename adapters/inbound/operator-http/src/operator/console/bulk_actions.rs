@@ -1,4 +1,6 @@
-//! Bulk actions: the preview, and the steps after it.
+//! Describes the console's forms for a *bulk action*, one operator action on all the events or held
+//! records that match a filter: the preview, and the steps after it. A *disposition* is the action
+//! taken on each event, such as a requeue.
 
 use super::bulk::verb;
 use crate::console::action::steps::Steps;
@@ -21,8 +23,9 @@ pub(crate) const FILTER: [&str; 7] =
     ["state", "failure", "destination", "contract", "tenant", "before", "aggregate"];
 
 /// The filters that are set, as CLI flags.
-pub(crate) fn options(params: &Params, by: &[&str]) -> String {
-    let chosen = by.iter().filter_map(|name| Some((name, params.get(name)?)));
+pub(crate) fn options(params: &Params, names: &[&str]) -> String {
+    let chosen = names.iter().filter_map(|name| Some((name, params.get(name)?)));
+    // `aggregateType` is the only name whose flag is spelled differently.
     let flag = |name: &str| format!("--{}", name.replace("Type", "-type"));
     chosen.map(|(name, text)| format!(" {}", shell::option(&flag(name), text))).collect()
 }
@@ -49,11 +52,12 @@ pub(crate) fn pacing() -> Vec<Field> {
 
 /// The bulk actions for all events that match the filter, as far as `offered` holds.
 pub(crate) fn actions_on_matching_events(
-    who: &Principal,
+    principal: &Principal,
     params: &Params,
     offered: impl Fn(Disposition) -> bool,
 ) -> Vec<Action> {
     let chosen = FILTER.iter().filter_map(|name| Some((*name, params.get(name)?)));
+    // The API takes lists of destinations and tenants.
     let events: Map<String, Value> = chosen
         .map(|(name, text)| match name {
             "destination" | "tenant" => (format!("{name}s"), json!([text])),
@@ -69,7 +73,7 @@ pub(crate) fn actions_on_matching_events(
             unavailable: if is_futile(disposition, params.get("failure")) {
                 Some("a requeue sends the same bytes, which would fail again".to_owned())
             } else {
-                missing(who, Permission::of(disposition))
+                missing(principal, Permission::of(disposition))
             },
             destructive: disposition.is_destructive(),
             confirmation: PREVIEWED,
@@ -106,21 +110,21 @@ pub(crate) fn actions_on_matching_events(
 
 /// The bulk actions for the held records that match the filter, and that were held before the time
 /// in `seen`.
-pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> Vec<Action> {
+pub(crate) fn actions_on_matching_records(principal: &Principal, params: &Params) -> Vec<Action> {
     let filter = params.only(&RECORD_FILTER).with("before", params.get("seen"));
     let records =
         Map::from_iter(filter.with_prefix("").map(|(name, text)| (name.to_owned(), text.into())));
-    let action = |Button { word, name, effect, decision: how }: Button<Resume>| Action {
+    let action = |Button { word, name, effect, decision }: Button<Resume>| Action {
         word,
         name,
         effect: effect.to_owned(),
-        unavailable: missing(who, required_permissions(how)),
-        destructive: how == Resume::Skip,
+        unavailable: missing(principal, required_permissions(decision)),
+        destructive: decision == Resume::Skip,
         approval: false,
         seen: params.get("seen").unwrap_or_default().to_owned(),
-        confirmation: if how == Resume::Retry { "Started the retry." } else { PREVIEWED },
+        confirmation: if decision == Resume::Retry { "Started the retry." } else { PREVIEWED },
         path: "/inbox/selections".to_owned(),
-        body: json!({ "disposition": how.as_str(), "records": records }),
+        body: json!({ "disposition": decision.as_str(), "records": records }),
         fields: pacing(),
         command: format!("countersign inbox {word} --all{}", options(params, &RECORD_FILTER)),
     };
@@ -148,7 +152,7 @@ pub(crate) fn bulk_steps(progress: &BulkProgress) -> Steps<'_> {
     let unapproved = progress.needs_approval() && progress.approver.is_none();
 
     let items = quantity(&count(progress.matched), progress.noun());
-    let (approve, begin) = match progress.republish {
+    let (approve_effect, start_effect) = match progress.republish {
         Some(_) => (
             "Approves sending events that are past their requeue horizon. Inboxes may have forgotten their ids and apply them twice.",
             format!("Sends {items} again, ahead of new events of their aggregates."),
@@ -182,8 +186,8 @@ pub(crate) fn bulk_steps(progress: &BulkProgress) -> Steps<'_> {
         approves_when_paused: unapproved && progress.republish.is_some(),
         requester: None,
         approver: progress.approver.as_deref(),
-        approve_effect: approve,
-        start_effect: begin,
+        approve_effect,
+        start_effect,
         start_word: "apply",
         uncounted: None,
         unapproved: unapproved.then(|| {

@@ -11,37 +11,38 @@ use std::collections::BTreeSet;
 /// A chart's height in pixels.
 const HEIGHT: f64 = 80.0;
 
+/// A chart has one bar for each minute of an hour.
+const BARS: f64 = 60.0;
+
 /// The top of the latency axis in milliseconds: one day.
 /// The scale is logarithmic, so that both 20 ms and an hour are visible.
-const LONGEST: u64 = 86_400_000;
+const MAX_LATENCY_MS: u64 = 86_400_000;
 
 /// The least share of a chart's height that failures get, so that a few are visible among thousands
 /// of deliveries.
 const LEAST_FAILED: f64 = 0.04;
 
 pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
-    let sent = minutes.iter().map(|minute| minute.sent);
-    let took = minutes.iter().map(|minute| minute.took_milliseconds);
-    let peak = sent.clone().max().unwrap_or(0);
-    let longest = took.clone().flatten().max();
-    let sent = sent.map(|sent| Bar {
-        height: sent as f64 / peak.max(1) as f64,
+    let peak_events = minutes.iter().map(|minute| minute.sent).max().unwrap_or(0);
+    let event_bars = Vec::from_iter(minutes.iter().map(|minute| Bar {
+        height: minute.sent as f64 / peak_events.max(1) as f64,
         failed: 0.0,
-        value: count(sent),
-    });
+        value: count(minute.sent),
+    }));
 
-    let took = took.map(|took| Bar {
-        height: took.map_or(0.0, height),
+    let peak_latency = minutes.iter().filter_map(|minute| minute.took_milliseconds).max();
+    let latency_bars = Vec::from_iter(minutes.iter().map(|minute| Bar {
+        height: minute.took_milliseconds.map_or(0.0, latency_height),
         failed: 0.0,
-        value: took.map_or_else(|| "no data".to_owned(), time),
-    });
+        value: latency_text(minute.took_milliseconds),
+    }));
 
-    let longest = longest.map_or_else(|| "no data".to_owned(), time);
+    // The grid lines of the latency chart: a label, and its latency in milliseconds.
     let marks = [("1 s", 1_000), ("1 min", 60_000), ("1 h", 3_600_000)];
     html! {
         section.charts aria-label="The last hour" {
-            (chart("Events delivered per minute", &count(peak), &[], &sent.collect::<Vec<_>>()))
-            (chart("Latency from append to acknowledgement", &longest, &marks, &took.collect::<Vec<_>>()))
+            (chart("Events delivered per minute", &count(peak_events), &[], &event_bars))
+            (chart("Latency from append to acknowledgement", &latency_text(peak_latency), &marks, &latency_bars))
         }
     }
 }
@@ -117,15 +118,20 @@ fn plot(name: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
 
     html! {
         svg role="img" aria-label={ (name) ". Values at ten-minute intervals, newest first: " (every_ten) } {
-            @for (place, bar) in bars.iter().enumerate() {
-                @for (class, height) in [(None, bar.height), (Some("failed"), bar.failed)] { @if height > 0.0 {
-                    rect class=[class] x={ (format!("{:.2}", place as f64 / 0.6)) "%" } y=(y(height)) width="1.3%"
-                        height=(format!("{:.1}", HEIGHT * height)) { title { (bar.value) } }
-                } }
+            @for (minute, bar) in bars.iter().enumerate() {
+                @let x = format!("{:.2}%", minute as f64 * 100.0 / BARS);
+                // The failed part is drawn over the whole bar.
+                @for (class, height) in [(None, bar.height), (Some("failed"), bar.failed)] {
+                    @if height > 0.0 {
+                        rect class=[class] x=(x) y=(y(height)) width="1.3%"
+                            height=(format!("{:.1}", HEIGHT * height)) { title { (bar.value) } }
+                    }
+                }
             }
-            @for (name, millis) in marks {
-                line x2="100%" y1=(y(height(*millis))) y2=(y(height(*millis))) {}
-                text y=(y(height(*millis))) dy="-3" { (name) }
+            @for (label, millis) in marks {
+                @let level = y(latency_height(*millis));
+                line x2="100%" y1=(level) y2=(level) {}
+                text y=(level) dy="-3" { (label) }
             }
         }
         p.fine { span { "60 min ago" } span { "now" } }
@@ -133,16 +139,16 @@ fn plot(name: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
 }
 
 /// A latency's bar height, as a fraction of the chart's height.
-fn height(millis: u64) -> f64 {
+fn latency_height(millis: u64) -> f64 {
     // Adding 1 keeps a latency of 1 ms visible.
-    ((millis as f64 + 1.0).ln() / (LONGEST as f64).ln()).min(1.0)
+    ((millis as f64 + 1.0).ln() / (MAX_LATENCY_MS as f64).ln()).min(1.0)
 }
 
-/// A time in one or two units.
-fn time(millis: u64) -> String {
+fn latency_text(millis: Option<u64>) -> String {
     match millis {
-        0..1_000 => format!("{millis} ms"),
-        _ => duration(millis / 1_000),
+        None => "no data".to_owned(),
+        Some(millis @ 0..1_000) => format!("{millis} ms"),
+        Some(millis) => duration(millis / 1_000),
     }
 }
 
@@ -150,6 +156,7 @@ fn time(millis: u64) -> String {
 mod tests {
     use super::*;
 
+    /// The charts for each minute's number of events and latency in milliseconds.
     fn drawn(minutes: &[(u64, Option<u64>)]) -> String {
         let minutes =
             minutes.iter().map(|(sent, took)| MinuteLine { sent: *sent, took_milliseconds: *took });
@@ -158,6 +165,7 @@ mod tests {
 
     #[test]
     fn draws_and_describes_the_last_hour() {
+        // The latest minute has the peak, and the one ten minutes before it has half as many.
         let mut minutes = [(0, None); 60];
         minutes[49] = (1_500, Some(7_200_000));
         minutes[59] = (3_000, Some(20));
@@ -167,10 +175,12 @@ mod tests {
             "<strong>3,000</strong> now, peak 3,000",
             "<strong>20 ms</strong> now, peak 2 h 0 min",
             "Values at ten-minute intervals, newest first: 3,000, 1,500, 0, 0, 0, 0",
+            // Minute 49 of 60 is at 81.67%, and its bar has half of the height of 80.
             r#"<rect x="81.67%" y="40.0" width="1.3%" height="40.0"><title>1,500</title>"#,
         ] {
             assert!(page.contains(part), "{part} is not in {page}");
         }
+        // Each of the two charts has two bars.
         assert_eq!(page.matches("<rect").count(), 4);
         assert!(!drawn(&[(0, None); 60]).contains("<rect"));
     }
@@ -190,6 +200,7 @@ mod tests {
             ">9,999</strong> applied",
             ">5,001</strong> failed",
             r#"<rect class="failed" x="0.00%" y="40.0" width="1.3%" height="40.0">"#,
+            // The single failure gets `LEAST_FAILED` of the height of 80.
             r#"height="3.2"><title>9,999 applied and 1 failed</title>"#,
         ] {
             assert!(page.contains(part), "{part} is not in {page}");
@@ -198,8 +209,9 @@ mod tests {
 
     #[test]
     fn scales_latencies_to_heights() {
-        let heights = [0, 1, 20, 1_000, 60_000, LONGEST, u64::MAX].map(height);
-        assert!(heights.is_sorted() && heights[1] > 0.0, "{heights:?}");
-        assert!(heights[5] >= 0.99 && heights[6] <= 1.0, "{heights:?}");
+        let heights = [0, 1, 20, 1_000, 60_000, MAX_LATENCY_MS, u64::MAX].map(latency_height);
+        let [_, one_millisecond, .., top_of_axis, beyond_axis] = heights;
+        assert!(heights.is_sorted() && one_millisecond > 0.0, "{heights:?}");
+        assert!(top_of_axis >= 0.99 && beyond_axis <= 1.0, "{heights:?}");
     }
 }

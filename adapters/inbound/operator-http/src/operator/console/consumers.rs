@@ -55,8 +55,8 @@ pub(crate) fn summary(event: &EventDetails) -> Markup {
         @let broker = if event.in_log { "The log in PostgreSQL" } else { banner::broker() };
         " " (broker) " has this event."
         @for Predicate { state, singular, plural } in PREDICATES {
-            @let own = event.subscriptions.iter().filter(|one| one.state == state.as_str() && !one.is_unsubscribed());
-            @let names = Vec::from_iter(own.map(SubscriptionDelivery::name));
+            @let in_state = event.subscriptions.iter().filter(|delivery| delivery.state == state.as_str() && !delivery.is_unsubscribed());
+            @let names = Vec::from_iter(in_state.map(SubscriptionDelivery::name));
             @if !names.is_empty() {
                 " " span.consumption data-outcome=(state.as_str()) {
                     strong { (names.join(", ")) } " " @if names.len() == 1 { (singular) } @else { (plural) } "."
@@ -70,39 +70,39 @@ pub(crate) fn summary(event: &EventDetails) -> Markup {
 pub(crate) fn section(event: &EventDetails) -> Markup {
     let head = html! { th { "Subscription" } th { "State" } th { "Details" } };
     let deliveries = &event.subscriptions;
-    let rows = html! { @for one in deliveries { (row(one)) } };
+    let rows = html! { @for delivery in deliveries { (row(delivery)) } };
     html! { @if !deliveries.is_empty() { (table("Subscriptions", &head, &rows)) } }
 }
 
-fn row(one: &SubscriptionDelivery) -> Markup {
+fn row(delivery: &SubscriptionDelivery) -> Markup {
     html! { tr {
-        td.name { (consumer(one)) }
-        td { (outcome(one)) }
+        td.name { (consumer(delivery)) }
+        td { (outcome(delivery)) }
         td.line.wrap {
-            @match one.state.as_str() {
+            @match delivery.state.as_str() {
                 "BLOCKED" => "Waiting behind an earlier record of its aggregate. ",
-                _ if one.is_unsubscribed() => "The subscription does not accept this contract, so it ignores the event. ",
-                                    _ if one.is_unpublished() => "An operator skipped or replaced the event, so it is not going to arrive. ",
-                    "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
+                _ if delivery.is_unsubscribed() => "The subscription does not accept this contract, so it ignores the event. ",
+                _ if delivery.is_unpublished() => "An operator skipped or replaced the event, so it is not going to arrive. ",
+                "NOT_RECORDED" => "Not consumed yet, filtered out, or no longer remembered by the inbox. ",
                 _ => {}
             }
-            @if let Some(reason) = one.reason.as_ref().filter(|_| one.state != Consumption::NotRecorded.as_str()) { p { (reason) } }
-            @if let Some(at) = &one.retry_at {
+            @if let Some(reason) = delivery.reason.as_ref().filter(|_| delivery.state != Consumption::NotRecorded.as_str()) { p { (reason) } }
+            @if let Some(at) = &delivery.retry_at {
                 // Only the timeline counts the attempts.
                 // `attempts` omits those during an outage, so it can be lower.
                 "Next attempt due " (next_attempt(at, timestamp))
-            } @else if let Some(at) = &one.at { (timestamp(at)) }
+            } @else if let Some(at) = &delivery.at { (timestamp(at)) }
         }
     } }
 }
 
 /// The actions on the event's record at a subscription that holds or retries it, each with the URL
 /// of its form.
-pub(crate) fn actions(who: &Principal, one: &SubscriptionDelivery) -> Vec<LinkedAction> {
-    let (record, state) = match (&one.record, Consumption::from_name(&one.state)) {
+pub(crate) fn actions(principal: &Principal, delivery: &SubscriptionDelivery) -> Vec<LinkedAction> {
+    let (record, state) = match (&delivery.record, Consumption::from_name(&delivery.state)) {
         (Some(record), Some(Consumption::Held)) => (record, RecordState::Held),
         (Some(record), Some(Consumption::Retrying)) => (record, RecordState::Retrying),
         _ => return Vec::new(),
     };
-    record_buttons(who, record, state, one.details.as_ref())
+    record_buttons(principal, record, state, delivery.details.as_ref())
 }

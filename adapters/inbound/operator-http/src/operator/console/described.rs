@@ -18,19 +18,19 @@ use serde_json::Value;
 pub(crate) const URL: &str = "/console/actions";
 
 /// The buttons that open these actions' forms.
-pub(crate) fn buttons_of(who: &Principal, kinds: &[ActionKind]) -> Markup {
+pub(crate) fn buttons_of(principal: &Principal, kinds: &[ActionKind]) -> Markup {
     let params = Params::default();
-    let actions = kinds.iter().map(|kind| action(kind.descriptor(), who, &params));
+    let actions = kinds.iter().map(|kind| action(kind.descriptor(), principal, &params));
     buttons(URL, &actions.collect::<Vec<_>>())
 }
 
 /// An action, and the URL of its form with these fields filled in.
 pub(crate) fn prefilled(
-    who: &Principal,
+    principal: &Principal,
     kind: ActionKind,
     fields: &[(&str, &str)],
 ) -> LinkedAction {
-    let action = action(kind.descriptor(), who, &Params::default());
+    let action = action(kind.descriptor(), principal, &Params::default());
     LinkedAction { form_url: url(&format!("{URL}/{}", action.word), fields), action }
 }
 
@@ -49,6 +49,7 @@ pub(crate) async fn form(
     let mut refused = None;
     if form.sent {
         let mut request = action.request(&form.params);
+        // The subject goes in the route's path, not in the body.
         if let (Some(subject), Some(members)) = (&descriptor.subject, request.as_object_mut()) {
             members.remove(subject.name);
         }
@@ -111,7 +112,11 @@ fn subject<'p>(descriptor: &Descriptor, params: &'p Params) -> Option<&'p str> {
 }
 
 /// The action, with the subject that `params` has.
-pub(crate) fn action(descriptor: &'static Descriptor, who: &Principal, params: &Params) -> Action {
+pub(crate) fn action(
+    descriptor: &'static Descriptor,
+    principal: &Principal,
+    params: &Params,
+) -> Action {
     let value = subject(descriptor, params);
     let mut command = format!("countersign {}", descriptor.command.join(" "));
     let mut fields = Vec::new();
@@ -128,15 +133,16 @@ pub(crate) fn action(descriptor: &'static Descriptor, who: &Principal, params: &
         ..field(option.name, option.label, option.help, option.cli)
     }));
 
+    // A principal with limited roles can act only on a destination.
     let format = descriptor.subject.as_ref().map(|subject| subject.format);
-    let limited = (who.is_limited() && format != Some(Format::Destination))
+    let limited = (principal.is_limited() && format != Some(Format::Destination))
         .then(|| "your roles are limited to some destinations or tenants".to_owned());
 
     Action {
         word: descriptor.name,
         name: descriptor.title,
         effect: format!("{}.", descriptor.summary),
-        unavailable: missing(who, descriptor.permissions).or(limited),
+        unavailable: missing(principal, descriptor.permissions).or(limited),
         destructive: descriptor.needs_approval,
         approval: descriptor.needs_approval,
         path: descriptor.path(&segment(value.unwrap_or_default())),

@@ -1,4 +1,7 @@
-//! One event's details and timeline.
+//! The console's page of one event, with its details, timeline and actions, and the actions' forms.
+//!
+//! An event is *parked* while an earlier event of its aggregate has failed. In URLs, `fence` and
+//! `lift` pause and unpause delivery, and `keep` and `release` place and remove a legal hold.
 
 use super::aggregates::{aggregate_pause_url, pause_url};
 use super::audit::approval;
@@ -21,6 +24,9 @@ use library_operator_api::scheduled::ScheduledLine;
 use library_operator_api::view::EventDetails;
 use maud::{Markup, html};
 
+/// The API stops counting parked events at this number.
+const COUNT_LIMIT: u64 = 1_000;
+
 /// The form of an action on the event.
 pub(crate) async fn action_form(
     context: Context,
@@ -42,11 +48,12 @@ pub(crate) async fn action_form(
 
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
     let event: EventDetails = match context.get(&format!("/outbox/{}", segment(&id))).await {
+        // An event that is not in the outbox may still be scheduled.
         Err(error) if error.0.status == 404 => {
             let path = format!("/scheduled/{}", segment(&id));
             let scheduled = context.find::<ScheduledLine>(&path).await?;
-            let to = |_| Redirect::to(&format!("/console{path}")).into_response();
-            return scheduled.map(to).ok_or(error);
+            let redirect = |_| Redirect::to(&format!("/console{path}")).into_response();
+            return scheduled.map(redirect).ok_or(error);
         }
         found => found?,
     };
@@ -56,7 +63,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         action.word != "accept" || event.state == State::LegacyRecordedUnverified.as_str()
     });
 
-    let contents = development::sections(&event).await?;
+    let development_sections = development::sections(&event).await?;
     let timeline = grouped(&event.timeline);
 
     // A form returns to `#latest`. The relay may have added entries after the operator's by then.
@@ -66,22 +73,10 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         p.subject { (badge(&event.state)) (consumers::summary(&event)) @if let Some(failure) = &event.failure { " " (failure) } }
         @if let Some(advice) = &event.advice { p.advice { (prose(advice)) } }
         p { (runbooks::link_for_event(&event.state, event.failure.as_deref())) }
-        @if let Some(event) = &event.waits_for {
-            p { "Parked behind " a href={ "/console/events/" (event) } { (event) } ", an earlier failed event of the same aggregate. Resolve that event first." }
-        }
-        @if let Some(pause) = &event.paused_by {
-            p { "An operator has paused delivery for " (pause) ". "
-                @if context.who.may(Permission::Control) { a href=(pause_url("lift", &pause.kind, &pause.name)) { "Unpause" } } }
-        }
-        @if let Some(original) = &event.replaces { p { "Replaces " (replacement(original)) "." } }
-        @if let Some(successor) = &event.replaced_by {
-            p { "Compensated with " (replacement(successor)) "." }
-        } @else if let Some(id) = &event.compensating_event_id {
-            p { "Compensated with " (event_link(id)) "." }
-        }
+        (related_notices(&context.who, &event))
         (consumers::section(&event))
         (action_sections(&context.who, &event, actions))
-        (contents)
+        (development_sections)
         div.columns {
             section aria-labelledby="details" { h2 #details { "Details" } (facts(&context.who, &event)) }
             section aria-labelledby="happened" {
@@ -98,6 +93,27 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
     Ok(page(&context, &title, &body))
 }
 
+/// What holds the event back, and the events that it replaces or that replace it.
+fn related_notices(principal: &Principal, event: &EventDetails) -> Markup {
+    html! {
+        @if let Some(failed) = &event.waits_for {
+            p { "Parked behind " a href={ "/console/events/" (failed) } { (failed) } ", an earlier failed event of the same aggregate. Resolve that event first." }
+        }
+        @if let Some(pause) = &event.paused_by {
+            p {
+                "An operator has paused delivery for " (pause) ". "
+                @if principal.may(Permission::Control) { a href=(pause_url("lift", &pause.kind, &pause.name)) { "Unpause" } }
+            }
+        }
+        @if let Some(original) = &event.replaces { p { "Replaces " (replacement(original)) "." } }
+        @if let Some(successor) = &event.replaced_by {
+            p { "Compensated with " (replacement(successor)) "." }
+        } @else if let Some(id) = &event.compensating_event_id {
+            p { "Compensated with " (event_link(id)) "." }
+        }
+    }
+}
+
 /// The other event of a compensation, with the operator and the time.
 pub(crate) fn replacement(other: &Replacement) -> Markup {
     html! {
@@ -109,17 +125,17 @@ pub(crate) fn replacement(other: &Replacement) -> Markup {
 
 /// The actions that can help now, those at a failing subscription first. Legal holds and
 /// unavailable actions are folded away.
-fn action_sections(who: &Principal, event: &EventDetails, own: Vec<Action>) -> Markup {
+fn action_sections(principal: &Principal, event: &EventDetails, on_event: Vec<Action>) -> Markup {
     let id = &event.event_id;
     let subscriptions = event.subscriptions.iter();
     let mut groups = Vec::from_iter(subscriptions.map(|subscription| {
-        (format!("Actions at {}", subscription.name()), consumers::actions(who, subscription))
+        (format!("Actions at {}", subscription.name()), consumers::actions(principal, subscription))
     }));
-    let own = own.into_iter().map(|action| LinkedAction {
+    let on_event = on_event.into_iter().map(|action| LinkedAction {
         form_url: format!("/console/events/{id}/{}", action.word),
         action,
     });
-    groups.push(("Actions on the event".to_owned(), own.collect()));
+    groups.push(("Actions on the event".to_owned(), on_event.collect()));
 
     let helps = |LinkedAction { action, .. }: &&LinkedAction| {
         action.unavailable.is_none() && !matches!(action.word, "keep" | "release")
@@ -142,6 +158,7 @@ fn action_sections(who: &Principal, event: &EventDetails, own: Vec<Action>) -> M
 fn grouped(timeline: &[TimelineEntry]) -> Vec<Vec<&TimelineEntry>> {
     let mut groups: Vec<Vec<&TimelineEntry>> = Vec::new();
     for entry in timeline {
+        // The entry joins the latest group of its source, if that is about the same step.
         let mut open = groups.iter_mut().rev().take_while(|group| group[0].stage != "operator");
         match open.find(|group| (&group[0].stage, &group[0].by) == (&entry.stage, &entry.by)) {
             Some(group) if group[0].what == entry.what => group.push(entry),
@@ -186,14 +203,14 @@ async fn all_actions(
     Ok(actions)
 }
 
-fn facts(who: &Principal, event: &EventDetails) -> Markup {
+fn facts(principal: &Principal, event: &EventDetails) -> Markup {
     let is_paused = event.paused_by.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
     let has_tenant = event.tenant != "system";
-    let can_pause = !is_paused && missing_or_limited(who, &[Permission::Control]).is_none();
+    let can_pause = !is_paused && missing_or_limited(principal, &[Permission::Control]).is_none();
 
     html! {
         dl.facts {
-            @if event.blocks > 0 { dt { "Parked behind it" } dd { (quantity(&at_least(event.blocks, 1_000), "later events")) " of its aggregate" } }
+            @if event.blocks > 0 { dt { "Parked behind it" } dd { (quantity(&at_least(event.blocks, COUNT_LIMIT), "later events")) " of its aggregate" } }
             dt { "Event id" } dd { code { (event.event_id) } }
             dt { "Contract" } dd { (event.contract) " v" (event.payload_version) ", " (event.sensitivity) }
             dt { "Destination" } dd { (event.destination)

@@ -14,8 +14,11 @@ use domain_core::permission::Permission;
 use library_operator_api::view::EventDetails;
 use serde_json::json;
 
+/// The API stops counting parked events at this number.
+const COUNT_LIMIT: u64 = 1_000;
+
 pub(crate) fn actions_on_event(
-    who: &Principal,
+    principal: &Principal,
     event: &EventDetails,
     params: &Params,
 ) -> Vec<Action> {
@@ -25,11 +28,12 @@ pub(crate) fn actions_on_event(
         .unwrap_or_else(|| format!("{}.{}", event.delivery_generation, event.row_version));
 
     let state = State::from_name(&event.state);
-    let decisions =
-        Disposition::ALL.iter().map(|disposition| decision(who, event, state, *disposition, &seen));
+    let decisions = Disposition::ALL
+        .iter()
+        .map(|disposition| state_change(principal, event, state, *disposition, &seen));
     decisions
-        .chain([true, false].map(|held| legal_hold(who, event, held)))
-        .chain([read_payload(who, Stage::Outbox, &event.event_id, &event.sensitivity)])
+        .chain([place_legal_hold(principal, event), remove_legal_hold(principal, event)])
+        .chain([read_payload(principal, Stage::Outbox, &event.event_id, &event.sensitivity)])
         .collect()
 }
 
@@ -41,9 +45,13 @@ pub(crate) enum Stage {
 }
 
 /// The action that reads a payload.
-/// `collection` is the event's API path, and `group` its CLI command.
-pub(crate) fn read_payload(who: &Principal, stage: Stage, id: &str, sensitivity: &str) -> Action {
-    let (collection, group) = match stage {
+pub(crate) fn read_payload(
+    principal: &Principal,
+    stage: Stage,
+    id: &str,
+    sensitivity: &str,
+) -> Action {
+    let (api_collection, cli_group) = match stage {
         Stage::Scheduled => ("scheduled", "scheduled"),
         Stage::Outbox => ("outbox", "events"),
     };
@@ -54,15 +62,17 @@ pub(crate) fn read_payload(who: &Principal, stage: Stage, id: &str, sensitivity:
         effect: format!(
             "Shows the payload, which its contract classifies as {sensitivity}. The read is recorded in the audit log."
         ),
-        unavailable: missing(who, &[Permission::Payload]),
-        path: format!("/{collection}/{id}/payload"),
-        command: shell::command(&format!("{group} payload"), id),
+        unavailable: missing(principal, &[Permission::Payload]),
+        path: format!("/{api_collection}/{id}/payload"),
+        command: shell::command(&format!("{cli_group} payload"), id),
         ..Action::default()
     }
 }
 
-fn decision(
-    who: &Principal,
+/// The action that changes the event's state. Later events of its aggregate are *parked* behind a
+/// failed event until it is resolved.
+fn state_change(
+    principal: &Principal,
     event: &EventDetails,
     state: Option<State>,
     decision: Disposition,
@@ -71,7 +81,9 @@ fn decision(
     let behind = match event.blocks {
         0 => String::new(),
         1 => " and releases the event parked behind it".to_owned(),
-        some => format!(" and releases the {} events parked behind it", at_least(some, 1_000)),
+        parked => {
+            format!(" and releases the {} events parked behind it", at_least(parked, COUNT_LIMIT))
+        }
     };
 
     let (word, name, effect) = match decision {
@@ -105,6 +117,7 @@ fn decision(
     );
 
     let (generation, row_version) = seen.split_once('.').unwrap_or_default();
+    // A malformed version becomes one that the API rejects.
     let number = |text: &str| text.parse::<i64>().unwrap_or(-1);
     let possible = state.and_then(|state| state.after(decision)).is_some();
 
@@ -113,7 +126,7 @@ fn decision(
         name,
         effect,
         unavailable: if possible {
-            missing(who, Permission::of(decision))
+            missing(principal, Permission::of(decision))
         } else {
             Some(format!("the event is {}", label(&event.state).to_lowercase()))
         },
@@ -146,29 +159,30 @@ pub(super) fn confirmation(decision: Disposition) -> &'static str {
     }
 }
 
-fn legal_hold(who: &Principal, event: &EventDetails, held: bool) -> Action {
-    let (word, name, effect) = if held {
-        ("keep", "Place legal hold", "Exempts this event from deletion by retention.")
-    } else {
-        (
-            "release",
-            "Remove legal hold",
-            "Allows retention to delete this event once it is old enough.",
-        )
-    };
-
+fn place_legal_hold(principal: &Principal, event: &EventDetails) -> Action {
     Action {
-        word,
-        name,
-        effect: effect.to_owned(),
-        unavailable: missing(who, &[Permission::Control]),
+        word: "keep",
+        name: "Place legal hold",
+        effect: "Exempts this event from deletion by retention.".to_owned(),
+        unavailable: missing(principal, &[Permission::Control]),
         path: format!("/outbox/{}/legal-hold", event.event_id),
-        body: json!({ "held": held }),
-        command: shell::command(
-            if held { "events place-legal-hold" } else { "events remove-legal-hold" },
-            &event.event_id,
-        ),
-        confirmation: if held { "Placed the legal hold." } else { "Removed the legal hold." },
+        body: json!({ "held": true }),
+        command: shell::command("events place-legal-hold", &event.event_id),
+        confirmation: "Placed the legal hold.",
+        ..Action::default()
+    }
+}
+
+fn remove_legal_hold(principal: &Principal, event: &EventDetails) -> Action {
+    Action {
+        word: "release",
+        name: "Remove legal hold",
+        effect: "Allows retention to delete this event once it is old enough.".to_owned(),
+        unavailable: missing(principal, &[Permission::Control]),
+        path: format!("/outbox/{}/legal-hold", event.event_id),
+        body: json!({ "held": false }),
+        command: shell::command("events remove-legal-hold", &event.event_id),
+        confirmation: "Removed the legal hold.",
         ..Action::default()
     }
 }

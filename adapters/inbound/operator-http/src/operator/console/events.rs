@@ -1,4 +1,7 @@
-//! The list of events that need an operator, or that an operator has resolved.
+//! The console page that lists events that need an operator, or that an operator has resolved.
+//!
+//! A *disposition* is an action that changes an event's state, such as a requeue. Later events of
+//! an aggregate are *parked* behind its failed event.
 
 use super::remedy::keep_events;
 use crate::console::action::{
@@ -18,8 +21,10 @@ use domain_core::failure::FailureClass;
 use library_operator_api::view::{EventLine, Events, LISTED, OutboxStatus};
 use maud::{Markup, html};
 
-/// The status does not count the other states, so they are counted by listing up to this many
-/// events.
+/// The API stops counting parked events at this number.
+const PARKED_COUNT_LIMIT: u64 = 1_000;
+/// The outbox's status counts only exhausted and held events. The other states are counted by
+/// listing up to this many events.
 const LISTED_TO_COUNT: usize = 100;
 
 const FIELDS: &[Filter] = &[
@@ -80,6 +85,17 @@ struct StateCount {
     more: bool,
 }
 
+/// A link to the events in a state.
+struct Tab {
+    label: &'static str,
+    /// `None` for all states that need an operator.
+    state: Option<&'static str>,
+    events: u64,
+    /// Whether counting stopped at a limit.
+    more: bool,
+    needs_operator: bool,
+}
+
 async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
     let mut counts = Vec::new();
@@ -100,30 +116,37 @@ async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
 
 /// A link for each state, with its count. The counts ignore the filter, and so do the links.
 fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
-    let tab = |label: &str, state: Option<&str>, events: u64, more: bool, alarm: bool| {
-        html! {
-            a href={ "/console/events" @if let Some(state) = state { "?state=" (state) } }
-                aria-current=[(state == current).then_some("true")] {
-                (label) " " span.count data-still[alarm && events > 0] { (count(events)) @if more { "+" } }
-            }
-        }
-    };
-
     let open = || counts.iter().filter(|count| count.state.needs_operator());
+    let mut tabs = vec![Tab {
+        label: "Needs an operator",
+        state: None,
+        events: open().map(|count| count.events).sum(),
+        more: open().any(|count| count.more),
+        needs_operator: true,
+    }];
+
+    for &StateCount { state, events, more } in counts {
+        let (label, is_always_shown) = match state {
+            State::Exhausted => ("Exhausted", true),
+            State::Hold => ("On hold", true),
+            State::Skipped => ("Skipped", true),
+            State::Compensated => ("Compensated", true),
+            State::LegacyRecordedUnverified => ("Unverified", false),
+            _ => ("Accepted", false),
+        };
+        if is_always_shown || events > 0 || current == Some(state.as_str()) {
+            let needs_operator = state.needs_operator();
+            tabs.push(Tab { label, state: Some(state.as_str()), events, more, needs_operator });
+        }
+    }
+
     html! {
         nav.tabs aria-label="Event states" {
-            (tab("Needs an operator", None, open().map(|one| one.events).sum(), open().any(|one| one.more), true))
-            @for one in counts {
-                @let (label, common) = match one.state {
-                    State::Exhausted => ("Exhausted", true),
-                    State::Hold => ("On hold", true),
-                    State::Skipped => ("Skipped", true),
-                    State::Compensated => ("Compensated", true),
-                    State::LegacyRecordedUnverified => ("Unverified", false),
-                    _ => ("Accepted", false),
-                };
-                @if common || one.events > 0 || current == Some(one.state.as_str()) {
-                    (tab(label, Some(one.state.as_str()), one.events, one.more, one.state.needs_operator()))
+            @for tab in &tabs {
+                a href={ "/console/events" @if let Some(state) = tab.state { "?state=" (state) } }
+                    aria-current=[(tab.state == current).then_some("true")] {
+                    (tab.label) " "
+                    span.count data-still[tab.needs_operator && tab.events > 0] { (count(tab.events)) @if tab.more { "+" } }
                 }
             }
         }
@@ -187,7 +210,7 @@ fn row(event: &EventLine, selectable: bool) -> Markup {
             td { (badge(&event.state)) }
             td.line title=[&event.failure] { @if let Some(failure) = &event.failure { (failure) } }
             td.wide title={ "to " (event.destination) } { (event.contract) }
-            td.number data-label="parked" { @if event.blocks > 0 { span.blocks { (at_least(event.blocks, 1_000)) } } }
+            td.number data-label="parked" { @if event.blocks > 0 { span.blocks { (at_least(event.blocks, PARKED_COUNT_LIMIT)) } } }
             td.when { (time(&event.since)) }
         }
     }

@@ -14,16 +14,16 @@ use maud::html;
 use serde_json::Value;
 
 /// The file is built in memory, so that a failure never yields a truncated one.
-const MAX_BYTES: usize = 8 << 20;
+const MAX_BYTES: usize = 8 * 1024 * 1024;
 
-pub(crate) fn action(who: &Principal, id: &str) -> Action {
+pub(crate) fn action(principal: &Principal, id: &str) -> Action {
     Action {
         word: "export",
         name: "Export events",
         effect:
             "Downloads the selected events with their payloads. Each is recorded in the audit log."
                 .to_owned(),
-        unavailable: missing(who, &[Permission::Payload]),
+        unavailable: missing(principal, &[Permission::Payload]),
         path: format!("/bulk/{}/export", segment(id)),
         command: shell::command("bulk export", id),
         ..Action::default()
@@ -35,6 +35,7 @@ pub(crate) async fn form(
     Path(id): Path<String>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
+    // Fails if the bulk action does not exist, or the principal may not see it.
     context.get::<Value>(&format!("/bulk/{}", segment(&id))).await?;
     let action = action(&context.who, &id);
     let mut refused = None;
@@ -54,12 +55,12 @@ async fn download(context: &Context, action: &Action, form: &Form) -> Result<Res
     let mut request = action.request(&form.params);
     let mut lines = String::new();
     while lines.len() < MAX_BYTES {
-        let mut answer = context.post(&action.path, &form.key, &request).await?;
-        for event in answer["events"].as_array().into_iter().flatten() {
+        let mut batch = context.post(&action.path, &form.key, &request).await?;
+        for event in batch["events"].as_array().into_iter().flatten() {
             lines += &format!("{event}\n");
         }
 
-        request["cursor"] = answer["next_cursor"].take();
+        request["cursor"] = batch["next_cursor"].take();
         if request["cursor"].is_null() {
             let headers = [
                 (CONTENT_TYPE, "application/x-ndjson"),

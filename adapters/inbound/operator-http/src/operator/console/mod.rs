@@ -1,4 +1,4 @@
-//! Console pages and their actions.
+//! The console's pages and actions for the outbox, its events, bulk actions and the audit log.
 
 pub(crate) mod aggregates;
 pub(crate) mod audit;

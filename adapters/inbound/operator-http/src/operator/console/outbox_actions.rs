@@ -1,4 +1,6 @@
-//! Actions on the outbox as a whole: pauses, rebinding, freezes and epoch changes.
+//! Describes the console's actions on the outbox as a whole. A *pause* stops delivery, a *freeze*
+//! makes appends fail, and a *rebind* reassigns pending events to a topic's current partitions. The
+//! *authority* is the system that publishes, and each switch of it starts a new *epoch*.
 //!
 //! Form URLs and request members use the API's names: `fence` and `lift` pause and unpause,
 //! and `resume` unfreezes.
@@ -16,33 +18,34 @@ use serde_json::json;
 const NEEDED: &[Permission] = &[Permission::Control];
 
 /// The actions that the overview offers: pausing, and undoing a pause or a freeze.
-pub(crate) fn actions_on_outbox(who: &Principal, status: &OutboxStatus) -> Vec<Action> {
+pub(crate) fn actions_on_outbox(principal: &Principal, status: &OutboxStatus) -> Vec<Action> {
     let params = Params::default();
-    let mut actions = vec![pause(who, &params), unpause(who, status, &params)];
-    actions.extend(status.frozen.then(|| unfreeze(who, status)));
+    let mut actions = vec![pause(principal, &params), unpause(principal, status, &params)];
+    actions.extend(status.frozen.then(|| unfreeze(principal, status)));
     actions
 }
 
 /// The actions that only the Controls page offers, because they are rarely needed and can stop
 /// applications.
-pub(super) fn controls(who: &Principal, status: &OutboxStatus) -> Vec<Action> {
-    let admission = if status.frozen { unfreeze(who, status) } else { freeze(who, status) };
-    vec![rebind(who), admission, switch_authority(who, status, &Params::default())]
+pub(super) fn controls(principal: &Principal, status: &OutboxStatus) -> Vec<Action> {
+    let admission =
+        if status.frozen { unfreeze(principal, status) } else { freeze(principal, status) };
+    vec![rebind(principal), admission, switch_authority(principal, status, &Params::default())]
 }
 
 /// Every action, whatever the state, with the values of its form.
-pub(super) fn forms(who: &Principal, status: &OutboxStatus, params: &Params) -> Vec<Action> {
+pub(super) fn forms(principal: &Principal, status: &OutboxStatus, params: &Params) -> Vec<Action> {
     vec![
-        pause(who, params),
-        unpause(who, status, params),
-        rebind(who),
-        freeze(who, status),
-        unfreeze(who, status),
-        switch_authority(who, status, params),
+        pause(principal, params),
+        unpause(principal, status, params),
+        rebind(principal),
+        freeze(principal, status),
+        unfreeze(principal, status),
+        switch_authority(principal, status, params),
     ]
 }
 
-fn pause(who: &Principal, params: &Params) -> Action {
+fn pause(principal: &Principal, params: &Params) -> Action {
     let kinds = [
         ("EVERYTHING", "The whole outbox"),
         ("DESTINATION", "A destination"),
@@ -59,7 +62,7 @@ fn pause(who: &Principal, params: &Params) -> Action {
                  Appends continue, and so do subscriptions and their retries."
                 .to_owned(),
         confirmation: "Paused publishing. Appends continue.",
-        unavailable: missing(who, NEEDED),
+        unavailable: missing(principal, NEEDED),
         path: "/fences".to_owned(),
         body: json!({ "raised": true }),
         fields: vec![
@@ -72,13 +75,13 @@ fn pause(who: &Principal, params: &Params) -> Action {
 }
 
 /// Its form lists the active pauses, each as `KIND:NAME`. A link selects one by `kind` and `name`.
-fn unpause(who: &Principal, status: &OutboxStatus, params: &Params) -> Action {
+fn unpause(principal: &Principal, status: &OutboxStatus, params: &Params) -> Action {
     let linked = params.get("kind").map(|kind| (kind, params.get("name").unwrap_or_default()));
     let first = status.pauses.first().map(|pause| (&*pause.kind, &*pause.name));
     let chosen = params.get("pause").and_then(|value| value.split_once(':')).or(linked).or(first);
     let (kind, name) = chosen.unwrap_or(("EVERYTHING", ""));
 
-    // A browser selects the first entry.
+    // The chosen pause is listed first, because a browser selects the first entry.
     let is_chosen = |pause: &PauseLine| pause.kind == kind && pause.name == name;
     let mut pauses = Vec::from_iter(&status.pauses);
     pauses.sort_by_key(|pause| !is_chosen(pause));
@@ -93,7 +96,7 @@ fn unpause(who: &Principal, status: &OutboxStatus, params: &Params) -> Action {
         name: "Unpause outbox publishing",
         effect: "Removes an operator pause, so that publishing resumes.".to_owned(),
         confirmation: "Removed the pause.",
-        unavailable: missing(who, NEEDED).or(obstacle.map(str::to_owned)),
+        unavailable: missing(principal, NEEDED).or(obstacle.map(str::to_owned)),
         path: "/fences".to_owned(),
         body: json!({ "raised": false, "kind": kind, "name": name }),
         fields: vec![Field {
@@ -110,7 +113,7 @@ fn target(kind: &str, name: &str) -> PauseLine {
     PauseLine { kind: kind.to_owned(), name: name.to_owned(), aggregate: None }
 }
 
-fn rebind(who: &Principal) -> Action {
+fn rebind(principal: &Principal) -> Action {
     let hint = "Its name in the profile and the contracts.";
     Action {
         word: "rebind",
@@ -118,7 +121,7 @@ fn rebind(who: &Principal) -> Action {
         effect: "Reassigns a destination's pending events to its topic's current partitions."
             .to_owned(),
         confirmation: "Reassigned the pending events.",
-        unavailable: missing(who, NEEDED),
+        unavailable: missing(principal, NEEDED),
         path: "/rebindings".to_owned(),
         body: json!({}),
         fields: vec![
@@ -130,14 +133,14 @@ fn rebind(who: &Principal) -> Action {
     }
 }
 
-fn freeze(who: &Principal, status: &OutboxStatus) -> Action {
+fn freeze(principal: &Principal, status: &OutboxStatus) -> Action {
     let obstacle = status.frozen.then(|| "appends are frozen already".to_owned());
     Action {
         word: "freeze",
         name: "Freeze appends",
         effect: "Makes every append fail. Delivery continues, and so do transactions that append no event.".to_owned(),
         confirmation: "Froze the outbox. Every append fails until you unfreeze it.",
-        unavailable: missing_or_limited(who, NEEDED).or(obstacle),
+        unavailable: missing_or_limited(principal, NEEDED).or(obstacle),
         path: "/admission".to_owned(),
         body: json!({ "frozen": true }),
         command: "countersign outbox freeze".to_owned(),
@@ -145,14 +148,14 @@ fn freeze(who: &Principal, status: &OutboxStatus) -> Action {
     }
 }
 
-fn unfreeze(who: &Principal, status: &OutboxStatus) -> Action {
+fn unfreeze(principal: &Principal, status: &OutboxStatus) -> Action {
     let obstacle = (!status.frozen).then(|| "appends are not frozen".to_owned());
     Action {
         word: "resume",
         name: "Unfreeze appends",
         effect: "Allows applications to append events again.".to_owned(),
         confirmation: "Appends are accepted again.",
-        unavailable: missing_or_limited(who, NEEDED).or(obstacle),
+        unavailable: missing_or_limited(principal, NEEDED).or(obstacle),
         path: "/admission".to_owned(),
         body: json!({ "frozen": false }),
         command: "countersign outbox unfreeze".to_owned(),
@@ -161,7 +164,7 @@ fn unfreeze(who: &Principal, status: &OutboxStatus) -> Action {
 }
 
 /// The form keeps the epoch that was current when it was first shown.
-fn switch_authority(who: &Principal, status: &OutboxStatus, params: &Params) -> Action {
+fn switch_authority(principal: &Principal, status: &OutboxStatus, params: &Params) -> Action {
     let expected = params.get("seen").and_then(|epoch| epoch.parse().ok()).unwrap_or(status.epoch);
     let authority = quoted(params.get("authority").unwrap_or("AUTHORITY"));
     let choices = Input::choice(Authority::ALL.iter().map(|choice| (choice, choice)));
@@ -172,7 +175,7 @@ fn switch_authority(who: &Principal, status: &OutboxStatus, params: &Params) -> 
         effect: "Starts a new epoch in which another system is responsible for publishing."
             .to_owned(),
         confirmation: "Switched the authority. Appends fail until you unfreeze them.",
-        unavailable: missing_or_limited(who, NEEDED).or(obstacle),
+        unavailable: missing_or_limited(principal, NEEDED).or(obstacle),
         seen: expected.to_string(),
         path: "/epoch".to_owned(),
         body: json!({ "expected": expected }),

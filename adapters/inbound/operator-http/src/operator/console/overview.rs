@@ -20,6 +20,12 @@ use library_operator_api::view::OutboxStatus;
 use maud::{Markup, html};
 use url::form_urlencoded::Serializer;
 
+/// The API stops counting blocked aggregates, and the events of a cause, at this number.
+const COUNT_LIMIT: u64 = 1_000;
+/// The age from which the oldest undelivered event is highlighted. An event in flight is only
+/// seconds old, which is no reason for alarm.
+const ALARMING_AGE_SECONDS: u64 = 60;
+
 pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
     let deployment: DeploymentStatus = context.get("/status").await?;
     if deployment.is_unknown() {
@@ -50,7 +56,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
         @if !causes.is_empty() {
             section aria-labelledby="causes" {
                 h2 #causes { "Failed events by cause" }
-                ol.events { @for one in &causes { li { (cause(one)) } } }
+                ol.events { @for group in &causes { li { (cause(group)) } } }
                 @if more { p.fine { "The scan reached its limit, so there may be more causes and more events than shown." } }
             }
         }
@@ -81,17 +87,16 @@ pub(crate) async fn action_form(
 fn figures(status: &OutboxStatus) -> Markup {
     let seconds = status.oldest.as_ref().and_then(|oldest| seconds_between(oldest, &status.at));
     let oldest = seconds.map(duration);
-    // An event in flight is only seconds old, which is no reason for alarm.
-    let old = seconds >= Some(60);
+    let is_old = seconds.is_some_and(|seconds| seconds >= ALARMING_AGE_SECONDS);
 
-    let undelivered = match status.exhausted + status.held {
+    let undelivered_url = match status.exhausted + status.held {
         0 => "/console/history?state=READY&first=oldest",
         _ => "/console/events",
     };
     html! {
         ul.figures {
-            (figure("Oldest undelivered", undelivered, old, &html! { (oldest.as_deref().unwrap_or("none")) }))
-            (figure("Blocked aggregates", "/console/scopes", status.aggregates > 0, &html! { (at_least(status.aggregates, 1_000)) }))
+            (figure("Oldest undelivered", undelivered_url, is_old, &html! { (oldest.as_deref().unwrap_or("none")) }))
+            (figure("Blocked aggregates", "/console/scopes", status.aggregates > 0, &html! { (at_least(status.aggregates, COUNT_LIMIT)) }))
             (figure("Exhausted events", "/console/events?state=EXHAUSTED", status.exhausted > 0, &html! { (at_least(status.exhausted, OutboxStatus::COUNTED)) }))
             (figure("Events on hold", "/console/events?state=HOLD", status.held > 0, &html! { (at_least(status.held, OutboxStatus::COUNTED)) }))
         }
@@ -105,17 +110,18 @@ fn figures(status: &OutboxStatus) -> Markup {
 fn cause(cause: &Cause) -> Markup {
     let class = cause.failure.as_deref().and_then(FailureClass::from_name);
     let advised = class.map(advice);
-    let alike = match &cause.failure {
+    let failure_filter = match &cause.failure {
         Some(failure) => ("failure", failure.as_str()),
         None => ("state", "HOLD"),
     };
-    let alike = [alike, ("destination", &cause.destination), ("contract", &cause.contract)];
-    let alike = Serializer::new(String::new()).extend_pairs(alike).finish();
+    let filters =
+        [failure_filter, ("destination", &cause.destination), ("contract", &cause.contract)];
+    let query = Serializer::new(String::new()).extend_pairs(filters).finish();
 
     html! {
         div.first {
-            a href={ "/console/events?" (alike) } { (cause.failure.as_deref().unwrap_or("Held by an operator")) }
-            strong { (quantity(&at_least(cause.events, 1_000), "events")) }
+            a href={ "/console/events?" (query) } { (cause.failure.as_deref().unwrap_or("Held by an operator")) }
+            strong { (quantity(&at_least(cause.events, COUNT_LIMIT), "events")) }
             @if cause.blocks > 0 { span.blocks { (at_least(cause.blocks, cause.blocks_counted_to())) " more parked behind them" } }
         }
         p.fine { (cause.contract) " to " (cause.destination) ", first failure " (timestamp(&cause.first)) }
@@ -124,6 +130,7 @@ fn cause(cause: &Cause) -> Markup {
     }
 }
 
+/// A key figure that links to the page at `to`. With `alarm`, it is highlighted.
 fn figure(name: &str, to: &str, alarm: bool, value: &Markup) -> Markup {
     html! { li data-still[alarm] { a href=(to) { span.name { (name) } strong { (value) } } } }
 }

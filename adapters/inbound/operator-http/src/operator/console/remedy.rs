@@ -10,7 +10,7 @@ use maud::{Markup, html};
 /// A link to the bulk compensation of a contract's events, if that suits the failure, which starts
 /// with its class. It keeps the list's filter.
 pub(super) fn keep_events(
-    who: &Principal,
+    principal: &Principal,
     filter: &Params,
     contract: &str,
     failure: Option<&str>,
@@ -31,7 +31,7 @@ pub(super) fn keep_events(
     Some(html! {
         p.notice {
             strong { "To keep the events of " (contract) ": " } (when)
-            @if who.may(Permission::Destroy) && !who.is_limited() {
+            @if principal.may(Permission::Destroy) && !principal.is_limited() {
                 a href=(form) { "re-append them in order" } "."
             } @else {
                 "ask an operator with unrestricted roles to run " code { "countersign bulk compensate" } "."

@@ -66,8 +66,8 @@ pub(crate) async fn action_form(
     };
 
     // A cancelled event has no page to return to.
-    let is_stranded = word == CANCEL && form.origin_or(&event_url) == event_url;
-    let done = is_stranded.then_some(scheduled::URL);
+    let would_return_to_cancelled = word == CANCEL && form.origin_or(&event_url) == event_url;
+    let done = would_return_to_cancelled.then_some(scheduled::URL);
     let placement = Placement { subject: &subject, back: &event_url, done };
     serve_form(&context, actions, &word, form, placement).await
 }
@@ -97,40 +97,44 @@ fn url(id: &str) -> String {
     format!("{}/{}", scheduled::URL, segment(id))
 }
 
-fn actions(who: &Principal, event: &ScheduledLine) -> Vec<Action> {
+fn actions(principal: &Principal, event: &ScheduledLine) -> Vec<Action> {
     let id = &event.event_id;
-    let mut send_now = send_now(who, id);
+    let mut send_now = send_now(principal, id);
     if let Some(reason) = why_not_sendable(event) {
         send_now.unavailable = Some(reason.to_owned());
     }
     let sensitivity = event.sensitivity.as_deref().unwrap_or("unknown");
-    vec![send_now, cancel(who, id), read_payload(who, Stage::Scheduled, id, sensitivity)]
+    vec![
+        send_now,
+        cancel(principal, id),
+        read_payload(principal, Stage::Scheduled, id, sensitivity),
+    ]
 }
 
-fn send_now(who: &Principal, id: &str) -> Action {
+fn send_now(principal: &Principal, id: &str) -> Action {
     let confirmation = "The event is due now. A running relay moves it to the outbox.";
     Action {
         word: SEND_NOW,
         name: "Send now",
         confirmation,
-        ..action(who, id, ActionKind::SendScheduledNow)
+        ..action(principal, id, ActionKind::SendScheduledNow)
     }
 }
 
-fn cancel(who: &Principal, id: &str) -> Action {
+fn cancel(principal: &Principal, id: &str) -> Action {
     let confirmation = "Cancelled the scheduled event.";
     Action {
         word: CANCEL,
         name: "Cancel event",
         confirmation,
-        ..action(who, id, ActionKind::CancelScheduled)
+        ..action(principal, id, ActionKind::CancelScheduled)
     }
 }
 
 /// The page names the event, so the form has no field for it.
-fn action(who: &Principal, id: &str, kind: ActionKind) -> Action {
+fn action(principal: &Principal, id: &str, kind: ActionKind) -> Action {
     let target = Params::default().with("eventId", Some(id));
-    Action { fields: Vec::new(), ..described::action(kind.descriptor(), who, &target) }
+    Action { fields: Vec::new(), ..described::action(kind.descriptor(), principal, &target) }
 }
 
 fn why_not_sendable(event: &ScheduledLine) -> Option<&'static str> {

@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 /// A selected row.
 struct Row {
     id: String,
+    /// The version that the operator saw.
     seen: String,
     /// The request members that carry `seen`.
     version: Value,
@@ -74,8 +75,8 @@ pub(crate) async fn events(
         let path = format!("/outbox/{}", segment(id));
         let event: Option<EventDetails> = context.find(&path).await?;
         let (generation, row_version) = seen.split_once('.').unwrap_or_default();
-        let generation = number(generation);
-        let row_version = number(row_version);
+        let generation = parse_version(generation);
+        let row_version = parse_version(row_version);
 
         // A changed event is left to the API, which recognizes a repeated request.
         let unchanged = event.as_ref().filter(|event| {
@@ -84,9 +85,9 @@ pub(crate) async fn events(
 
         let mut excluded = None;
         if let Some(event) = unchanged {
-            let own = super::event::actions(&context, event, &Params::default()).await?;
-            excluded = match own.into_iter().find(|own| own.word == word) {
-                Some(own) => own.unavailable,
+            let possible = super::event::actions(&context, event, &Params::default()).await?;
+            excluded = match possible.into_iter().find(|action| action.word == word) {
+                Some(action) => action.unavailable,
                 None => Some(format!("the event is {}", label(&event.state).to_lowercase())),
             };
         }
@@ -128,9 +129,10 @@ pub(crate) async fn records(
         rows.push(Row {
             id: id.to_owned(),
             seen: seen.to_owned(),
-            version: json!({ "rowVersion": number(seen) }),
+            version: json!({ "rowVersion": parse_version(seen) }),
+            // A record that has been released for a retry can only be retried again.
             current: held.as_ref().is_some_and(|held| {
-                (word == "retry" || !held.released) && held.row_version == number(seen)
+                (word == "retry" || !held.released) && held.row_version == parse_version(seen)
             }),
             cells: html! {
                 td.name { span.id title=(id) { (id) } }
@@ -166,10 +168,12 @@ fn selection(params: &Params) -> Result<Vec<(&str, &str)>, ErrorPage> {
 }
 
 /// A malformed version becomes one that the API rejects.
-fn number(text: &str) -> i64 {
+fn parse_version(text: &str) -> i64 {
     text.parse().unwrap_or(-1)
 }
 
+/// Executes the action on the rows if the form was submitted. Otherwise, or if it is rejected,
+/// shows the form with the selection.
 async fn handle(
     context: &Context,
     mut action: Action,
@@ -207,21 +211,33 @@ async fn handle(
         }
     }
 
+    let body = selection_form(&action, form, refused.as_ref(), source, &rows);
+    Ok(form_page(context, &action, refused.as_ref(), &body))
+}
+
+/// The action's form, above a table of the selected rows.
+fn selection_form(
+    action: &Action,
+    form: &Form,
+    refused: Option<&ErrorPage>,
+    source: &Source,
+    rows: &[Row],
+) -> Markup {
+    let included = rows.iter().filter(|row| row.excluded.is_none()).count();
     let subject = html! {
         p.subject { (quantity(&rows.len().to_string(), source.noun)) " selected"
-            @if included.len() < rows.len() { "; the action applies to " (included.len()) } }
+            @if included < rows.len() { "; the action applies to " (included) } }
     };
 
-    let body = html! { @for row in &rows { tr {
+    let table_rows = html! { @for row in rows { tr {
         (row.cells)
         td.line.wrap { @if let Some(why) = &row.excluded { "Left out: " (why) "." } }
     } } };
-    let body = html! {
-        (sheet(&action, form, refused.as_ref(), &source.url, &subject))
+    html! {
+        (sheet(action, form, refused, &source.url, &subject))
         h2 { "Selection" }
-        (table("Selection", &html! { (source.head) th { "Note" } }, &body))
-    };
-    Ok(form_page(context, &action, refused.as_ref(), &body))
+        (table("Selection", &html! { (source.head) th { "Note" } }, &table_rows))
+    }
 }
 
 /// Turns a destructive action on single rows into the preview of a bulk action on `targets`.

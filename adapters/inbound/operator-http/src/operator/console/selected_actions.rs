@@ -12,7 +12,7 @@ use serde_json::json;
 
 /// The actions on selected events for which `offered` holds.
 pub(crate) fn actions_on_selected_events(
-    who: &Principal,
+    principal: &Principal,
     offered: impl Fn(Disposition) -> bool,
 ) -> Vec<Action> {
     let all = [
@@ -48,7 +48,7 @@ pub(crate) fn actions_on_selected_events(
             word,
             name,
             effect: effect.to_owned(),
-            unavailable: missing(who, Permission::of(disposition)),
+            unavailable: missing(principal, Permission::of(disposition)),
             destructive: disposition.is_destructive(),
             approval: disposition.is_destructive(),
             path: "/outbox".to_owned(),
@@ -61,7 +61,7 @@ pub(crate) fn actions_on_selected_events(
 }
 
 /// The actions on selected held records.
-pub(crate) fn actions_on_selected_records(who: &Principal) -> Vec<Action> {
+pub(crate) fn actions_on_selected_records(principal: &Principal) -> Vec<Action> {
     let all = [
         Button {
             decision: Resume::Retry,
@@ -77,17 +77,17 @@ pub(crate) fn actions_on_selected_records(who: &Principal) -> Vec<Action> {
         },
     ];
 
-    let action = |Button { decision: how, word, name, effect }: Button<Resume>| Action {
+    let action = |Button { decision, word, name, effect }: Button<Resume>| Action {
         word,
         name,
         effect: effect.to_owned(),
-        unavailable: missing(who, record_actions::required_permissions(how)),
-        destructive: how == Resume::Skip,
-        approval: how == Resume::Skip,
+        unavailable: missing(principal, record_actions::required_permissions(decision)),
+        destructive: decision == Resume::Skip,
+        approval: decision == Resume::Skip,
         path: "/inbox".to_owned(),
-        body: json!({ "disposition": how.as_str() }),
+        body: json!({ "disposition": decision.as_str() }),
         command: format!("countersign inbox {word}"),
-        confirmation: record_actions::confirmation(how),
+        confirmation: record_actions::confirmation(decision),
         ..Action::default()
     };
     all.map(action).into()

@@ -53,9 +53,12 @@ async fn bad_requests_have_their_code_and_change_nothing() {
     let replay = json!({ "consumer": "billing", "topic": "shop.events", "begin": 7, "anew": false, "rate": 0,
                          "reasonCode": "TEST", "reason": "a test", "reference": "INC-1" });
 
+    // Each case is a request, its error code, and a text that its validation errors must contain.
     for (request, code, named) in [
+        // A start offset without a partition, and a leap second that never occurred.
         (post(&format!("{BASE}/replays"), "k", &replay), Code::INVALID_REQUEST, "/partition"),
         (list("before=2026-05-10T23:59:60Z"), Code::INVALID_REQUEST, "/before"),
+        // Missing, invalid and unknown fields. A reason has at most 1,000 bytes.
         (act(&without("reference")), Code::INVALID_REQUEST, "reference"),
         (act(&without("rowVersion")), Code::INVALID_REQUEST, "rowVersion"),
         (act(&without("deliveryGeneration")), Code::INVALID_REQUEST, "deliveryGeneration"),
@@ -74,6 +77,7 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         (act(&with("reason", json!("x".repeat(1_001)))), Code::INVALID_REQUEST, "/reason"),
         (act(&with("reason", json!("ä".repeat(501)))), Code::INVALID_REQUEST, "1002 bytes"),
         (act(&with("horizon", json!("9999d"))), Code::INVALID_REQUEST, "horizon"),
+        // Bodies that are not one plain JSON object of at most 64 KiB.
         (act(&json!([])), Code::INVALID_REQUEST, "object"),
         (raw(json, String::new()), Code::INVALID_REQUEST, "body"),
         (raw(json, "{\"a\":1,\"\\u0061\":1}".to_owned()), Code::INVALID_REQUEST, "twice"),
@@ -81,9 +85,11 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         (raw(json, "[".repeat(10_000)), Code::INVALID_REQUEST, "deep"),
         (raw("text/plain", "{}".to_owned()), Code::NOT_JSON, ""),
         (zipped, Code::NOT_JSON, ""),
+        // Invalid idempotency keys.
         (post(&dispositions, "", &decision("HOLD")), Code::KEY_MISSING, ""),
         (post(&dispositions, "a b", &decision("HOLD")), Code::KEY_MISSING, ""),
         (post(&dispositions, &"k".repeat(129), &decision("HOLD")), Code::KEY_MISSING, ""),
+        // Invalid query parameters. This list has neither pending nor delivered events.
         (list("limit=-1"), Code::INVALID_REQUEST, "/limit"),
         (list("limit=0"), Code::INVALID_REQUEST, "/limit"),
         (list("state=READY"), Code::INVALID_REQUEST, "/state"),
@@ -94,6 +100,7 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         (list("state=EXHAUSTED'--"), Code::INVALID_REQUEST, "/state"),
         (list("cursor=-1"), Code::INVALID_REQUEST, "/cursor"),
         (list("before=yesterday"), Code::INVALID_REQUEST, "/before"),
+        // Unknown or malformed ids, control characters, and unknown routes and methods.
         (get(&path("nobody", "")), Code::NOT_FOUND, ""),
         (get(&path("..%2f..%2fetc%2fpasswd", "")), Code::NOT_FOUND, ""),
         (get(&path("%ff", "")), Code::NOT_FOUND, ""),
@@ -106,16 +113,17 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         (get(&dispositions), Code::NO_SUCH_METHOD, ""),
         (post(OUTBOX, "k", &json!({})), Code::NO_SUCH_METHOD, ""),
     ] {
-        let asked = format!("{} {}", request.method(), request.uri());
+        let request_line = format!("{} {}", request.method(), request.uri());
         let (status, problem) = call(&router, request).await;
         let found = (status, problem["code"].as_str().unwrap_or_default());
-        assert_eq!(found, (code.status(), code.as_str()), "{asked} {named}: {problem}");
-        assert!(problem["errors"].to_string().contains(named), "{asked} {named}: {problem}");
+        assert_eq!(found, (code.status(), code.as_str()), "{request_line} {named}: {problem}");
+        assert!(problem["errors"].to_string().contains(named), "{request_line} {named}: {problem}");
         assert_eq!(problem["request_id"].as_str().unwrap().len(), 32);
     }
     assert_eq!(harness.store.acts(), action_count);
 
-    // One response lists every validation error.
+    // One response lists every validation error: three invalid fields, an unknown one, and the
+    // missing `deliveryGeneration`, `reasonCode` and `reference`.
     let wrong = json!({ "disposition": "x", "rowVersion": -1, "reason": "", "more": 1 });
     let (_, problem) = call(&router, act(&wrong)).await;
     assert_eq!(problem["errors"].as_array().unwrap().len(), 7, "{problem}");
@@ -198,9 +206,10 @@ async fn rejects_stale_invalid_and_conflicting_dispositions() {
 
     let (status, _) = call(&router, post(&dispositions, "k", &decision("SKIP_WITH_GAP"))).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
-    // An action on an in-flight event conflicts, and the response has the time to retry.
-    harness.send(&harness.event).await;
 
+    // An action on an in-flight event conflicts, and the response has the time to retry. The
+    // requeue has started delivery generation 2.
+    harness.send(&harness.event).await;
     let body = with("HOLD", "deliveryGeneration", json!(2));
     let response = respond(&router, post(&dispositions, "k2", &body)).await;
     assert_eq!(response.status(), StatusCode::CONFLICT, "{}", response.body());
@@ -214,18 +223,19 @@ async fn concurrent_identical_requests_apply_once_and_get_the_same_response() {
     let router = harness.authenticated();
     let (path, body) = (path(&harness.event, "/dispositions"), decision("SKIP_WITH_GAP"));
     let action_count = harness.store.acts();
-    let asked = (0..50).map(|_| {
+    let tasks = (0..50).map(|_| {
         let (router, request) = (router.clone(), post(&path, "once", &body));
         tokio::spawn(async move { call(&router, request).await })
     });
-    let asked: Vec<_> = asked.collect();
+    let tasks: Vec<_> = tasks.collect();
 
     let mut responses = Vec::new();
-    for one in asked {
-        responses.push(one.await.unwrap());
+    for task in tasks {
+        responses.push(task.await.unwrap());
     }
-    assert_eq!(responses[0].0, StatusCode::OK, "{}", responses[0].1);
-    assert!(responses.iter().all(|one| *one == responses[0]));
+    let (status, first_body) = &responses[0];
+    assert_eq!(*status, StatusCode::OK, "{first_body}");
+    assert!(responses.iter().all(|response| *response == responses[0]));
     assert_eq!(harness.store.acts(), action_count + 1);
 }
 
@@ -253,6 +263,7 @@ async fn a_compensated_event_names_its_replacement() {
 async fn events_are_found_by_the_id_of_their_aggregate() {
     let harness = ApiHarness::new().await;
     let owner = harness.owner("ada");
+    // The list has only failed events, and the harness's is of aggregate `a`.
     for (aggregate, found) in [("a", 1), ("b", 0)] {
         let list = get(&format!("{OUTBOX}?aggregate={aggregate}"));
         let (_, page) = call(&owner, list).await;
@@ -268,6 +279,8 @@ async fn status_caps_the_count_of_unresolved_events() {
         transaction.append(&Append::order("b")).unwrap();
     }
     transaction.commit().unwrap();
+
+    // With the harness's three events there are 10,003.
     let (_, summary) = call(&harness.owner("ada"), get(&format!("{BASE}/standing"))).await;
     assert_eq!(summary["unresolved"], 10_000);
 }

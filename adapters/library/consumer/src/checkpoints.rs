@@ -29,10 +29,12 @@ pub struct Checkpoints {
     owner: CheckpointOwner,
     /// The saved offset of each owned partition, and whether the source has it.
     pub(crate) saved: Mutex<Ownership>,
+    /// Identifies the current assignment of each partition in `saved`.
     grants: Mutex<BTreeMap<i32, Grant>>,
     /// The offsets that the source has committed for the owned partitions.
     committed: Mutex<BTreeMap<i32, i64>>,
-    /// Those offsets when the decisions before them were last deleted.
+    /// The value of `committed` at the last deletion of *decisions*, the stored notes that a record
+    /// was dead-lettered or skipped.
     forgotten: Mutex<BTreeMap<i32, i64>>,
     /// Identifies the database as of the first assignment.
     /// The lock also keeps a save from overlapping an assignment.

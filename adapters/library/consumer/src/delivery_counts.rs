@@ -21,11 +21,16 @@ pub(crate) struct DeliveryCounts {
     last_write: Option<Instant>,
 }
 
-/// Applied and failed deliveries.
 #[derive(Debug, Default)]
 struct Minute {
-    counted: (u64, u64),
-    saved: (u64, u64),
+    counted: Totals,
+    saved: Totals,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Totals {
+    applied: u64,
+    failed: u64,
 }
 
 impl Default for DeliveryCounts {
@@ -46,8 +51,8 @@ impl DeliveryCounts {
             self.minutes.retain(|old, _| old + KEPT_MINUTES > number);
         }
         let minute = self.minutes.entry(number).or_default();
-        minute.counted.0 += applied;
-        minute.counted.1 += failed;
+        minute.counted.applied += applied;
+        minute.counted.failed += failed;
     }
 
     /// The totals to write now. `None` if all are saved, or if the last write was too recent.
@@ -60,8 +65,8 @@ impl DeliveryCounts {
         let counts = Vec::from_iter(unsaved.map(|(number, minute)| DeliveryCount {
             minute: *number,
             age: (now - self.started).saturating_sub(Duration::from_secs(number * 60)),
-            applied: minute.counted.0,
-            failed: minute.counted.1,
+            applied: minute.counted.applied,
+            failed: minute.counted.failed,
         }));
         if counts.is_empty() {
             return None;
@@ -74,7 +79,7 @@ impl DeliveryCounts {
     pub(crate) fn mark_saved(&mut self, counts: &[DeliveryCount]) {
         for count in counts {
             if let Some(minute) = self.minutes.get_mut(&count.minute) {
-                minute.saved = (count.applied, count.failed);
+                minute.saved = Totals { applied: count.applied, failed: count.failed };
             }
         }
     }
@@ -84,6 +89,7 @@ impl DeliveryCounts {
 mod tests {
     use super::*;
 
+    /// Each count as (minute, age in seconds, applied, failed).
     fn totals(counts: &[DeliveryCount]) -> Vec<(u64, u64, u64, u64)> {
         let total = |count: &DeliveryCount| {
             (count.minute, count.age.as_secs(), count.applied, count.failed)

@@ -27,8 +27,9 @@ const SHORT_WAIT_POLL: Duration = Duration::from_millis(20);
 /// The memory that taken records count against.
 #[derive(Clone, Copy)]
 enum Memory {
-    /// The consumer's own. The function returns the account's room under a limit.
+    /// The consumer's share of the budget. The function returns the account's room under a limit.
     Share(fn(&Account, usize) -> usize),
+    /// Memory that other consumers do not use, and that must be returned when they need it.
     Loan,
 }
 
@@ -135,6 +136,7 @@ impl Feed {
             records.push(lock(&self.buffer).release(next, &shared.subscription));
         }
 
+        // Count the taken records against the share or the loan.
         let mut buffer = lock(&self.buffer);
         let mut borrowed = self.loan.borrowed();
         match memory {
@@ -146,24 +148,38 @@ impl Feed {
             shared.status.queued(self.partition, last.offset);
         }
 
-        let is_drained = buffer.is_empty();
-        if is_drained
-            && buffer.out_of_range.take_if(|ticket| shared.session.is_verified(*ticket)).is_some()
+        self.report_out_of_range_if_verified(&mut buffer);
+        let was_refused = granted == Some(0);
+        self.report_memory_needs(&mut buffer, limit, was_refused);
+        records
+    }
+
+    /// Reports an offset that has left the log, once the earlier records are taken and a check has
+    /// shown that the topic was not recreated.
+    fn report_out_of_range_if_verified(&self, buffer: &mut Buffer) {
+        let session = &self.shared.session;
+        if buffer.is_empty()
+            && buffer.out_of_range.take_if(|ticket| session.is_verified(*ticket)).is_some()
         {
-            self.report_out_of_range(&buffer);
+            self.report_out_of_range(buffer);
         }
+    }
 
-        let needs_turn = self.fetched.is_empty() && is_drained && buffer.is_paused();
-        let was_refused = self.fetched.is_empty() && granted == Some(0);
-        shared.status.waits_for_memory(self.partition, needs_turn || was_refused);
+    /// Tells the status whether the partition waits for memory, and wakes the prefetcher if it
+    /// should fetch more.
+    fn report_memory_needs(&self, buffer: &mut Buffer, limit: usize, was_refused: bool) {
+        let shared = &self.shared;
+        let is_idle = self.fetched.is_empty();
+        let waits_for_fetch = is_idle && buffer.is_empty() && buffer.is_paused();
+        shared.status.waits_for_memory(self.partition, waits_for_fetch || (is_idle && was_refused));
 
-        let is_starving = needs_turn && self.fetched.room(limit) > 0;
+        // A starving worker has room for records, but its partition's fetching is paused.
+        let is_starving = waits_for_fetch && self.fetched.room(limit) > 0;
         buffer.starving_since =
             is_starving.then(|| buffer.starving_since.unwrap_or_else(Instant::now));
         if is_starving || buffer.has_freed_enough() {
             shared.prefetcher.wake();
         }
-        records
     }
 
     /// Prepares a fetched record, and returns whether it is ready.
@@ -233,7 +249,8 @@ impl Feed {
     /// About how many stored records would fit.
     pub(crate) fn stored_room(&self) -> usize {
         let records = self.stored.room(self.shared.share.stored()).div_ceil(self.stored_size);
-        records.max(usize::from(self.stored.is_empty()))
+        // An empty account can always ask for one record.
+        if self.stored.is_empty() { records.max(1) } else { records }
     }
 
     /// Prepares a stored record and counts its memory.

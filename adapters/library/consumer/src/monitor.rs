@@ -1,6 +1,10 @@
 //! Measures a session's lag, and reports it to the store with the reason for any stall. The store's
 //! answer shows whether the subscription was reset, paused or resumed.
 //!
+//! A *session* is one period of group membership, for one topic identity and one count of resets;
+//! those form its *stamp*. A *checkpoint* is an offset saved in the database. *Peers* are the other
+//! members of the group, which can accept other contracts during a rolling deploy.
+//!
 //! Invariant: offsets are reported only for the topic that the session is attached to.
 
 use crate::changes::Changes;
@@ -45,7 +49,7 @@ impl<'a> Monitor<'a> {
         let Self { member, source, session } = *self;
         let mut filter_recorded = Instant::now();
         let mut changes = Changes::of(&*member.stores.checkpoints);
-        let mut reported = None::<(MemberReport, Instant)>;
+        let mut last_report = None::<(MemberReport, Instant)>;
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
             let report = self.measure().await;
@@ -53,11 +57,13 @@ impl<'a> Monitor<'a> {
             // While other replicas accept contracts that this one lacks, always report: time alone
             // makes that overdue.
             let has_changed = changes.any() || !lock(&session.peers).contracts.is_empty();
-            reported.take_if(|(last, at)| {
+
+            // Forgetting the last report makes a new one due.
+            last_report.take_if(|(last, at)| {
                 has_changed || *last != report || at.elapsed() >= IDLE_REPORT_INTERVAL
             });
 
-            if let Some(store) = member.topic_store().filter(|_| reported.is_none()) {
+            if let Some(store) = member.topic_store().filter(|_| last_report.is_none()) {
                 let topic = &member.topic;
                 let group = &member.group;
                 let saved = member.stores.checkpoints.report_status(topic, group, &report).await;
@@ -80,7 +86,7 @@ impl<'a> Monitor<'a> {
                             changes.polled();
                         }
 
-                        reported = Some((report.clone(), Instant::now()));
+                        last_report = Some((report.clone(), Instant::now()));
                         *lock(&session.state) = state;
                     }
                     Err(error @ StoreError::Refused { .. }) => return Err(error),
@@ -90,7 +96,7 @@ impl<'a> Monitor<'a> {
             }
 
             // After a failed report, a second request would only wait for the store again.
-            if reported.is_some() {
+            if last_report.is_some() {
                 self.save_delivery_counts().await;
                 if let Some(store) = member.topic_store() {
                     // The next round repeats what fails.
@@ -114,16 +120,13 @@ impl<'a> Monitor<'a> {
                 let next = checkpoint.filter(|_| self.has_checkpoints()).unwrap_or(next);
 
                 // A wait for another member has its own reason and limit.
-                let waits = lock(&session.waiting_for_peer).contains(&partition.partition);
-                member.status.measured(
-                    partition.partition,
-                    next,
-                    next < end && !waits && !session.is_paused,
-                );
+                let waits_for_peer = lock(&session.waiting_for_peer).contains(&partition.partition);
+                let has_work = next < end && !waits_for_peer && !session.is_paused;
+                member.status.measured(partition.partition, next, has_work);
 
-                member
-                    .status
-                    .lags(partition.partition, (end - next).max(0).saturating_add_unsigned(stored));
+                // Records that the inbox has stored for later count as lag too.
+                let lag = (end - next).max(0).saturating_add_unsigned(stored);
+                member.status.lags(partition.partition, lag);
             }
         }
     }

@@ -34,7 +34,8 @@ impl Copied {
     pub fn memory(&self) -> usize {
         let headers = self.raw.iter().flat_map(|raw| &raw.headers);
         let sizes = headers.map(|header| {
-            size_of_val(header) + header.0.len() + header.1.as_ref().map_or(0, Vec::len)
+            let (name, value) = header;
+            size_of_val(header) + name.len() + value.as_ref().map_or(0, Vec::len)
         });
         self.record.memory() + sizes.sum::<usize>()
     }

@@ -36,6 +36,7 @@ pub struct Session {
     id_rule_used: AtomicBool,
     id_rule_saved: AtomicBool,
     checks: Mutex<Checks>,
+    /// Whether each assigned partition began at a saved offset, and not at the start of its log.
     resumed: Mutex<BTreeMap<i32, bool>>,
     ended: AtomicBool,
 }
@@ -103,6 +104,7 @@ impl Session {
     /// Returns the ticket for a batch that has just been fetched.
     /// `ready` is notified when it is verified.
     pub fn request_check(&self, ready: &Arc<Notify>, may_filter: bool) -> u64 {
+        // Without a topic id or a filter there is nothing to check. Ticket 0 is always verified.
         if self.stamp.identity.topic_id.is_none() && !may_filter {
             ready.notify_one();
             return 0;

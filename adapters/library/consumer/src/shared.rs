@@ -63,13 +63,14 @@ pub struct Shared {
     pub(crate) incidents: Arc<Incidents>,
     /// The offset after the last finished record of each owned partition.
     pub ownership: Mutex<Ownership>,
-    /// Absent if the inbox keeps no checkpoints.
+    /// The offsets that are saved in the database.
     pub checkpoints: Checkpoints,
     /// Stops the consumer when the store rejects a partition's request or a partition's task
     /// panics.
     pub failed: mpsc::UnboundedSender<ConsumerError>,
     pub replay: Option<Arc<Plan>>,
     pub session: Arc<Session>,
+    /// The session's part of the process's memory budget.
     pub share: Share,
     pub prefetcher: Wakeup,
     /// The memory that workers use for records fetched from the source, and for those read back
@@ -87,7 +88,7 @@ impl Shared {
         dead_letters: Option<Arc<dyn DeadLetters>>,
         failed: mpsc::UnboundedSender<ConsumerError>,
     ) -> Self {
-        let consume = Arc::new(use_case(member, session, dead_letters));
+        let consume = Arc::new(build_consume(member, session, dead_letters));
         let by_key = member.by_key.as_ref();
         let default_drain = by_key.map_or(DRAIN_TIMEOUT, |by_key| by_key.policy.drain_timeout);
         let owner = CheckpointOwner {
@@ -207,7 +208,7 @@ impl Shared {
         }
     }
 
-    /// Returns whether that succeeded.
+    /// Saves the finished offsets now, and returns whether that succeeded.
     pub async fn save_checkpoints(&self) -> bool {
         let saved = self.checkpoints.save(&self.ownership, &self.session.filtered).await;
         saved.map_err(|error| self.checkpoint_failed(error)).is_ok()
@@ -233,7 +234,7 @@ impl Shared {
     }
 }
 
-fn use_case(
+fn build_consume(
     member: &Member,
     session: &Arc<Session>,
     dead_letters: Option<Arc<dyn DeadLetters>>,

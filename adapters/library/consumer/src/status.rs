@@ -62,7 +62,7 @@ struct State {
     /// The client reports an error once, however long it lasts.
     fetch_errors: BTreeMap<i32, (String, Instant)>,
     /// Each partition's lag: its uncommitted offsets plus its stored records.
-    behind: BTreeMap<i32, u64>,
+    lag: BTreeMap<i32, u64>,
     /// For each partition with unread records, its next offset and the time since which it has made
     /// no progress.
     waiting: BTreeMap<i32, (i64, Instant)>,
@@ -70,6 +70,7 @@ struct State {
     open_transactions: BTreeMap<i32, i64>,
     /// The current broker, ACL or topic error.
     client: Option<String>,
+    /// The client has reported an error, and no test request to the brokers has succeeded since.
     needs_probe: bool,
     /// Keys are delivered in parallel, so a retry does not stall its partition.
     by_key: bool,
@@ -154,15 +155,16 @@ impl ConsumerStatus {
 
     /// Uncommitted offsets plus stored records of its partitions; measured every 2 seconds.
     pub fn lag(&self) -> u64 {
-        self.state().behind.values().sum()
+        self.state().lag.values().sum()
     }
 
+    /// Records a partition's lag.
     pub(crate) fn lags(&self, partition: i32, records: i64) {
         let mut state = self.state();
         // The partition may have been revoked during the measurement.
         if state.partitions.contains_key(&partition) {
             let records = u64::try_from(records).unwrap_or_default();
-            state.behind.insert(partition, records);
+            state.lag.insert(partition, records);
         }
     }
 
@@ -185,13 +187,14 @@ impl ConsumerStatus {
         let state = self.state();
         let limit = limit + state.attempt_timeout.unwrap_or_default();
         let overdue = state.waiting.iter().filter(|(_, (_, since))| since.elapsed() > limit);
+        // Each cause starts with the offset of the open transaction that blocks it, if any.
         let causes = overdue.map(|(partition, (next, _))| {
             let open = state.open_transactions.get(partition);
             (open.filter(|first| *first <= next), partition, next)
         });
 
-        // Prefer a partition that no open transaction blocks, because only that case pages an
-        // operator.
+        // `None` sorts first, so `min` prefers a partition that no open transaction blocks. Only
+        // that case pages an operator.
         Some(match causes.min()? {
             (None, partition, next) => Stall {
                 kind: StallKind::Other,
@@ -249,7 +252,7 @@ impl ConsumerStatus {
         let mut state = self.state();
         state.partitions.remove(&partition);
         state.fetch_errors.remove(&partition);
-        state.behind.remove(&partition);
+        state.lag.remove(&partition);
         state.waiting.remove(&partition);
         state.queued_to.remove(&partition);
         state.without_memory.remove(&partition);
@@ -290,6 +293,7 @@ impl ConsumerStatus {
         self.state().needs_probe
     }
 
+    /// Records the result of a test request, unless the brokers have recently rejected the client.
     #[doc(hidden)]
     pub fn probed(&self, found: Result<(), String>) {
         let mut state = self.state();

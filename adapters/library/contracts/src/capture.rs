@@ -36,8 +36,9 @@ pub fn capture(record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Re
     pack(record, headers, is_null, &Mapping::default())
 }
 
-/// The mapping decides only which headers are kept. A record with its own id loses the origin
-/// header, and an envelope is packed only if it has a header to forward.
+/// Like [`capture`], with a subscription's `mapping`, which decides only which headers are kept.
+/// The *origin* header holds the record's place in its topic, from which an id can be derived, so a
+/// record with its own id loses it. An envelope is packed only if it has a header to forward.
 pub(crate) fn pack(
     mut record: Record,
     mut headers: Vec<RawHeader<'_>>,
@@ -55,26 +56,31 @@ pub(crate) fn pack(
         content: Content::Malformed(NOT_READ),
     };
 
-    let (rebuilt, payload);
+    let (rebuilt_envelope, payload);
     let is_encoded = SchemaId::split(&captured).is_some();
 
+    // The branches are: an outbox event whose metadata must be rebuilt into an envelope, a plain
+    // envelope, a foreign JSON record with an `id` header, and anything else.
     if let Some(envelope) =
         rebuild(&captured, if is_encoded { Some(ENCODED_PAYLOAD) } else { captured.value })
     {
-        rebuilt = envelope;
-        let document = rebuilt
+        rebuilt_envelope = envelope;
+        // An encoded payload is only a placeholder in the envelope, so hash the original value.
+        let document = rebuilt_envelope
             .as_ref()
             .ok()
             .filter(|_| !is_encoded)
             .map_or(&record.value[..], String::as_bytes);
         captured.sha256 = envelope_sha256(document);
-        captured.content = match &rebuilt {
+        captured.content = match &rebuilt_envelope {
             Ok(envelope) => Content::Envelope(envelope.as_bytes()),
             Err(reason) => Content::Malformed(reason),
         };
 
         // Holds and replays identify a record by these headers, which `CloudEvents` do not have.
-        if let Some(envelope) = rebuilt.as_deref().ok().and_then(|text| Envelope::read(text).ok()) {
+        if let Some(envelope) =
+            rebuilt_envelope.as_deref().ok().and_then(|text| Envelope::read(text).ok())
+        {
             record.headers.id = EventId::parse(envelope.event_id).ok().map(|id| id.to_string());
             record.headers.contract_id =
                 ContractId::parse(envelope.contract_id).ok().map(|id| id.to_string());
@@ -151,17 +157,18 @@ fn is_integer(text: &str) -> bool {
 /// Whether the fields have an outbox's syntax.
 /// One damaged field does not make the record another producer's.
 fn has_outbox_syntax(get: impl Fn(Field) -> Option<String>) -> bool {
-    let integers = [metadata::PAYLOAD_VERSION, metadata::SEQUENCE, metadata::EVENT_INDEX]
+    let are_integers = [metadata::PAYLOAD_VERSION, metadata::SEQUENCE, metadata::EVENT_INDEX]
         .map(|field| get(field).is_some_and(|text| is_integer(&text)));
     if get(metadata::CONTRACT_ID).is_some_and(|id| is_contract_id(&id)) {
-        integers.contains(&true)
+        // A valid contract id needs one integer beside it; without one, all three are needed.
+        are_integers.contains(&true)
     } else {
-        !integers.contains(&false)
+        !are_integers.contains(&false)
     }
 }
 
-/// The envelope of a record in the `payload` or a `CloudEvents` format; `None` for any other
-/// record.
+/// The envelope of an outbox event whose metadata is in `CloudEvents` headers, in plain headers, or
+/// in a structured `CloudEvent`; `None` for any other record. An error says why it is malformed.
 pub(crate) fn rebuild(
     record: &Captured<'_>,
     value: Option<&[u8]>,

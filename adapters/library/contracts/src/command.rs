@@ -1,5 +1,9 @@
 //! `countersign contracts add`, `list`, `check` and `lock`. Each returns the text to print.
 //!
+//! A contract version's files are named after its *stem*, `NAME.vN`: a JSON Schema, a `.toml` file
+//! with its settings (*terms*), and optionally the schema from a schema registry. A version is
+//! *locked* once `contracts.lock` records it. `to` is the contract's destination.
+//!
 //! Invariant: nothing is written unless all checks pass, and a locked version is never overwritten.
 
 use crate::add::{Draft, WARNING, admit, from_samples, from_schema, from_source, settings};
@@ -320,13 +324,14 @@ pub fn lock(folder: &Path) -> Result<String, Findings> {
     Ok(format!("Locked: {}", added.join(", ")))
 }
 
+/// Validates a draft, writes its files, and reports what changed and what needs a review.
 fn write(
     folder: &Path,
     draft: &Draft,
     registry: Option<&RegistrySchema>,
 ) -> Result<String, Findings> {
     let stem = &draft.stem;
-    let (id, version) = parse_stem(stem)?;
+    let (_, version) = parse_stem(stem)?;
     let schema = folder.join(format!("{stem}{SCHEMA}"));
     let terms = folder.join(format!("{stem}{TERMS}"));
     admit(&draft.schema)?;
@@ -344,19 +349,8 @@ fn write(
     }
 
     let mut output = Vec::new();
-    // Listing the folder keeps a version such as 2000000000 from probing every number below it.
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let names: Vec<String> =
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    let earlier = |ending: &str| {
-        let stems = names.iter().filter_map(|name| parse_stem(name.strip_suffix(ending)?).ok());
-        let numbers = stems.filter(|(other, _)| *other == id).map(|(_, number)| number.value());
-        let newest = numbers.filter(|number| *number < version.value()).max();
-        newest.map(|number| read(folder, &format!("{id}.v{number}"), ending)).transpose()
-    };
-
-    let earlier_terms = earlier(TERMS)?;
-    let earlier_schema = earlier(SCHEMA)?;
+    let earlier_terms = read_previous_version(folder, stem, TERMS)?;
+    let earlier_schema = read_previous_version(folder, stem, SCHEMA)?;
     let current = terms.exists().then(|| read(folder, stem, TERMS)).transpose()?;
     let text = settings::render(draft, current.as_deref().or(earlier_terms.as_deref()), &lock)?;
     fs::create_dir_all(folder).map_err(|error| file_error(folder, error))?;
@@ -385,6 +379,23 @@ fn write(
         newly_required(&json(&earlier), &json(&draft.schema), "", &mut output);
     }
     Ok(output.join("\n"))
+}
+
+/// The text of the file with this `ending` of the newest version before `stem` that has one.
+fn read_previous_version(
+    folder: &Path,
+    stem: &str,
+    ending: &str,
+) -> Result<Option<String>, String> {
+    let (id, version) = parse_stem(stem)?;
+
+    // Listing the folder keeps a version such as 2000000000 from probing every number below it.
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let stems = names.filter_map(|name| parse_stem(name.strip_suffix(ending)?).ok());
+    let numbers = stems.filter(|(other, _)| *other == id).map(|(_, number)| number.value());
+    let newest = numbers.filter(|number| *number < version.value()).max();
+    newest.map(|number| read(folder, &format!("{id}.v{number}"), ending)).transpose()
 }
 
 /// Writes a file, or removes it if there is no `text`, and returns a line of output. Differing

@@ -90,6 +90,8 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
+    /// Lists why `new` may reject a value of `old`, at the payload's JSON pointer `at`. It reduces
+    /// `old` to a single type, and then checks each keyword of `new` against it.
     fn compare(&mut self, old: &Value, new: &Value, at: &str) -> Vec<String> {
         let problem = |reason: &str| vec![problem(at, reason)];
         self.steps += 1;
@@ -114,7 +116,7 @@ impl Comparison<'_> {
             return found;
         }
 
-        if let Some(values) = listed(old) {
+        if let Some(values) = enumerated_values(old) {
             let rejected = values.iter().find(|value| !accepts(self.new, new, value));
             return rejected.map_or_else(Vec::new, |value| {
                 problem(&format!("{} {value}", self.wording.value))
@@ -125,6 +127,7 @@ impl Comparison<'_> {
             return branches.iter().flat_map(|branch| self.compare(branch, new, at)).collect();
         }
 
+        // Compare each of several types separately.
         let kinds = types(old);
         let [kind] = kinds[..] else {
             let each = kinds
@@ -140,7 +143,7 @@ impl Comparison<'_> {
         };
 
         if let Some(branches) = branches(new) {
-            return self.one_branch(old, &branches, new.get("oneOf").is_some(), at);
+            return self.compare_with_union(old, &branches, new.get("oneOf").is_some(), at);
         }
         if !allows(new, kind) {
             return problem(&format!("{} the type {kind}", self.wording.value));
@@ -148,23 +151,23 @@ impl Comparison<'_> {
 
         let keywords = new.as_object().into_iter().flatten();
         keywords
-            .flat_map(|(keyword, value)| self.keyword(old, new, kind, (keyword, value), at))
+            .flat_map(|(keyword, value)| self.check_keyword(old, new, kind, (keyword, value), at))
             .collect()
     }
 
     /// One of the new union's branches must accept everything; in a `oneOf`, the others must accept
     /// nothing.
-    fn one_branch(
+    fn compare_with_union(
         &mut self,
         old: &Value,
         branches: &[Value],
         exclusive: bool,
         at: &str,
     ) -> Vec<String> {
-        let apart = |branch: &&Value| {
+        let is_disjoint = |branch: &&Value| {
             resolved(self.new, branch).is_some_and(|branch| disjoint(old, &branch))
         };
-        let candidates: Vec<_> = branches.iter().filter(|branch| !apart(branch)).collect();
+        let candidates: Vec<_> = branches.iter().filter(|branch| !is_disjoint(branch)).collect();
         if exclusive && candidates.len() > 1 {
             return vec![problem(at, "may match several alternatives of `oneOf`")];
         }
@@ -172,7 +175,8 @@ impl Comparison<'_> {
         results.min_by_key(Vec::len).unwrap_or_else(|| vec![problem(at, self.wording.alternative)])
     }
 
-    fn keyword(
+    /// Lists why a value of `old`, whose type is `kind`, may violate one keyword of `new`.
+    fn check_keyword(
         &mut self,
         old: &Value,
         new: &Value,
@@ -181,7 +185,7 @@ impl Comparison<'_> {
         at: &str,
     ) -> Vec<String> {
         let any = Value::Bool(true);
-        let further = |schema: &Value| match schema.get("patternProperties") {
+        let undeclared_field_schema = |schema: &Value| match schema.get("patternProperties") {
             Some(_) => any.clone(),
             None => schema.get("additionalProperties").unwrap_or(&any).clone(),
         };
@@ -201,7 +205,10 @@ impl Comparison<'_> {
             "properties" => {
                 let fields = value.as_object().into_iter().flatten();
                 let before = |name: &str| {
-                    old["properties"].get(name).cloned().unwrap_or_else(|| further(old))
+                    old["properties"]
+                        .get(name)
+                        .cloned()
+                        .unwrap_or_else(|| undeclared_field_schema(old))
                 };
                 return fields
                     .flat_map(|(name, field)| {
@@ -254,6 +261,7 @@ impl Comparison<'_> {
                 without(old, "description") == without(new, "description")
                     && self.old.get("$defs") == self.new.get("$defs")
             }
+            // Any other keyword must be unchanged, as must the definitions that it may refer to.
             _ => {
                 old.get(keyword) == Some(value)
                     && (!value.to_string().contains("\"$ref\"")
@@ -316,25 +324,29 @@ fn requires(schema: &Value, name: &str) -> bool {
         .is_some_and(|names| names.iter().any(|candidate| candidate == name))
 }
 
-fn listed(schema: &Value) -> Option<&[Value]> {
+fn enumerated_values(schema: &Value) -> Option<&[Value]> {
     schema.get("const").map(std::slice::from_ref).or_else(|| Some(schema.get("enum")?.as_array()?))
 }
 
 /// Whether no value can satisfy both: their types differ, or a required field tells them apart.
 fn disjoint(one: &Value, other: &Value) -> bool {
-    let meets = |a: &Value, b: &Value| types(a).iter().any(|kind| allows(b, kind));
+    let shares_a_type = |a: &Value, b: &Value| types(a).iter().any(|kind| allows(b, kind));
     let tells_apart = |a: &Value, b: &Value| {
         let mut required = a["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        required.any(|name| match (listed(&a["properties"][name]), b["properties"].get(name)) {
-            (Some(ours), Some(theirs)) => listed(theirs)
-                .is_some_and(|theirs| !ours.iter().any(|value| theirs.contains(value))),
-            (_, None) => b["additionalProperties"] == false && b.get("patternProperties").is_none(),
-            _ => false,
+        required.any(|name| {
+            match (enumerated_values(&a["properties"][name]), b["properties"].get(name)) {
+                (Some(ours), Some(theirs)) => enumerated_values(theirs)
+                    .is_some_and(|theirs| !ours.iter().any(|value| theirs.contains(value))),
+                (_, None) => {
+                    b["additionalProperties"] == false && b.get("patternProperties").is_none()
+                }
+                _ => false,
+            }
         })
     };
 
     let objects = types(one) == ["object"];
-    !(meets(one, other) || meets(other, one))
+    !(shares_a_type(one, other) || shares_a_type(other, one))
         || (objects && (tells_apart(one, other) || tells_apart(other, one)))
 }
 
@@ -363,6 +375,7 @@ fn merged(beside: &Value, schema: &Value) -> Option<Value> {
     Some(keywords.into())
 }
 
+/// The schema with its `$ref` replaced by the target in `root`; `None` if that is not possible.
 fn resolved(root: &Value, schema: &Value) -> Option<Value> {
     match schema.get("$ref") {
         Some(target) => {
@@ -372,12 +385,14 @@ fn resolved(root: &Value, schema: &Value) -> Option<Value> {
     }
 }
 
+/// The alternatives of a union, each merged with the keywords beside the union.
 fn branches(schema: &Value) -> Option<Vec<Value>> {
     let keyword = ["anyOf", "oneOf"].into_iter().find(|keyword| schema.get(keyword).is_some())?;
     let beside = without(schema, keyword);
     schema[keyword].as_array()?.iter().map(|branch| merged(&beside, branch)).collect()
 }
 
+/// Whether a subschema of `root` accepts `value`.
 fn accepts(root: &Value, schema: &Value, value: &Value) -> bool {
     let wrapper =
         json!({"$defs": root.get("$defs").unwrap_or(&json!({})), "properties": {"value": schema}});

@@ -61,6 +61,7 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
     }
 
     let refused = |error: json::Error| Findings::from(format!("the envelope is {error}"));
+    // The envelope adds one level of nesting to its payload.
     let Value::Object(members) = json::read(document, MAXIMUM_DEPTH + 1).map_err(refused)? else {
         return Err("the envelope is not a JSON object".to_owned().into());
     };
@@ -81,7 +82,7 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
         (kind == "application/json").then_some(()).ok_or("must be application/json")
     });
 
-    let value = envelope.0.remove("payload").unwrap_or_default();
+    let value = envelope.unread.remove("payload").unwrap_or_default();
     let event_id = envelope.text("eventId", str::parse::<EventId>);
     let contract_id = envelope.text("contractId", str::parse::<ContractId>);
     let payload_version = envelope.number("payloadVersion", PayloadVersion::new);
@@ -91,14 +92,14 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
     let causation_id = envelope.optional("causationId", str::parse::<CausationId>);
     let tenant_id = envelope.optional("tenantId", str::parse::<TenantId>);
 
-    let mut aggregate = envelope.inside("aggregate");
+    let mut aggregate = envelope.take_aggregate();
     let aggregate_type = aggregate.text("type", str::parse::<AggregateType>);
     let aggregate_id = aggregate.text("id", str::parse::<AggregateId>);
     let sequence = aggregate.number("sequence", AggregateSequence::new);
     let index = aggregate.number("eventIndex", EventIndex::new);
 
-    let mut findings = envelope.end();
-    findings.extend(aggregate.end());
+    let mut findings = envelope.into_findings();
+    findings.extend(aggregate.into_findings());
     let event = || {
         Some(Event {
             event_id: event_id?,
@@ -129,22 +130,27 @@ fn instant(text: &str) -> Result<OccurredAt, &'static str> {
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
     let moment = PrimitiveDateTime::parse(text, form).map_err(|_| RULE)?.assume_utc();
     // The parser is more lenient than the format. For example, it accepts a sign.
-    if text.len() != 24 || moment.year() < 1 {
+    if text.len() != "YYYY-MM-DDThh:mm:ss.sssZ".len() || moment.year() < 1 {
         return Err(RULE);
     }
     OccurredAt::new(moment.unix_timestamp(), moment.nanosecond()).map_err(|_| RULE)
 }
 
-/// An object's unread members, its JSON pointer, and the problems found so far.
-struct Members(Map<String, Value>, &'static str, Vec<String>);
+/// Takes an object's members one by one, and collects their problems.
+struct Members {
+    unread: Map<String, Value>,
+    /// The object's JSON pointer.
+    at: &'static str,
+    findings: Vec<String>,
+}
 
 impl Members {
     fn new(at: &'static str, members: Map<String, Value>) -> Self {
-        Self(members, at, Vec::new())
+        Self { unread: members, at, findings: Vec::new() }
     }
 
     fn reject(&mut self, name: &str, rule: impl Display) {
-        self.2.push(format!("{}/{name}: {rule}", self.1));
+        self.findings.push(format!("{}/{name}: {rule}", self.at));
     }
 
     fn text<T, E: Display>(
@@ -152,7 +158,7 @@ impl Members {
         name: &str,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
-        match self.0.remove(name) {
+        match self.unread.remove(name) {
             Some(Value::String(text)) => {
                 parse(&text).map_err(|error| self.reject(name, error)).ok()
             }
@@ -168,7 +174,7 @@ impl Members {
         name: &str,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
-        self.0.contains_key(name).then(|| self.text(name, parse)).flatten()
+        self.unread.contains_key(name).then(|| self.text(name, parse)).flatten()
     }
 
     /// Rejects `1.0`, `1e2` and `-0`, which parsers in other languages may not read as integers.
@@ -177,7 +183,7 @@ impl Members {
         name: &str,
         parse: impl FnOnce(i64) -> Result<T, E>,
     ) -> Option<T> {
-        match self.0.remove(name).as_ref().and_then(Value::as_i64) {
+        match self.unread.remove(name).as_ref().and_then(Value::as_i64) {
             Some(number) => parse(number).map_err(|error| self.reject(name, error)).ok(),
             None => {
                 self.reject(
@@ -189,8 +195,9 @@ impl Members {
         }
     }
 
-    fn inside(&mut self, name: &'static str) -> Self {
-        match self.0.remove(name) {
+    fn take_aggregate(&mut self) -> Self {
+        let name = "aggregate";
+        match self.unread.remove(name) {
             Some(Value::Object(members)) => Self::new("/aggregate", members),
             _ => {
                 self.reject(name, "is required and must be an object");
@@ -199,11 +206,15 @@ impl Members {
         }
     }
 
-    fn end(self) -> Vec<String> {
-        let Self(left, at, mut findings) = self;
+    /// All problems, including the members that were never taken.
+    fn into_findings(self) -> Vec<String> {
+        const MAX_NAMES: usize = 20;
+        const MAX_NAME_CHARACTERS: usize = 64;
+
+        let Self { unread, at, mut findings } = self;
         // The names come from the record and reach logs, so they are bounded and escaped.
-        findings.extend(left.keys().take(20).map(|name| {
-            let name: String = name.chars().take(64).collect();
+        findings.extend(unread.keys().take(MAX_NAMES).map(|name| {
+            let name: String = name.chars().take(MAX_NAME_CHARACTERS).collect();
             format!("{at}/{}: unknown envelope field", name.escape_debug())
         }));
         findings

@@ -1,6 +1,10 @@
 //! Assigns a contract and an event id to other producers' records, such as those of Debezium's
 //! outbox event router.
 //!
+//! A `Captured` is a record with its original headers and value. A *framed* value starts with a
+//! schema registry's id. A `Trouble` is the reason why a record is *held*, that is, stored for an
+//! operator instead of being applied.
+//!
 //! Invariant: such a record is skipped only if its type is known and not mapped.
 //! Otherwise it is applied or held.
 
@@ -239,6 +243,7 @@ impl Mapping {
             .part(captured.value.unwrap_or_default())
             .finish();
 
+        // The first four bytes identify the type header that the hash was computed with.
         Some(
             [&Sha256Digest::of(configured.as_bytes()).as_bytes()[..4], &hash.as_bytes()[..]]
                 .concat(),
@@ -324,16 +329,16 @@ impl Mapping {
 
         let tombstone = self.tombstones.as_ref().filter(|_| is_tombstone);
         let Some(target) = tombstone.or(by_type).or(self.default.as_ref()) else {
-            let reason = match (self.types.is_empty(), kind) {
-                (false, Some(_)) => return Ok(None),
-                (false, None) if self.reads_schema_type => {
+            let reason = match kind {
+                _ if self.types.is_empty() => {
+                    "the record names no contract; map its event type to a contract or set the subscription's default contract"
+                }
+                Some(_) => return Ok(None),
+                None if self.reads_schema_type => {
                     "the record has no schema that names its type; set the subscription's default contract or tombstone contract"
                 }
-                (false, None) => {
+                None => {
                     "the record has no event type header; correct the subscription's type header or set its default contract"
-                }
-                (true, _) => {
-                    "the record names no contract; map its event type to a contract or set the subscription's default contract"
                 }
             };
             return Err(Trouble::new(TroubleClass::UnknownContract, reason));
@@ -356,7 +361,7 @@ impl Mapping {
             .as_deref()
             .ok_or_else(|| unreadable(missing_id(self.id_rule.as_ref())))?;
 
-        let target = target?;
+        let (contract_id, payload_version) = target?;
         let occurred_at =
             OccurredAt::from_epoch_millis(captured.timestamp.clamp(0, LATEST_TIMESTAMP))
                 .map_err(unreadable)?;
@@ -369,14 +374,14 @@ impl Mapping {
             }?;
             let aggregate_type = self
                 .aggregates
-                .get(target.0.as_str())
+                .get(contract_id.as_str())
                 .cloned()
                 .map_or_else(|| AggregateType::parse(EXTERNAL), Ok)?;
 
             Ok::<_, IdentityError>(Event {
                 event_id: EventId::parse(id)?,
-                contract_id: target.0.clone(),
-                payload_version: target.1,
+                contract_id: contract_id.clone(),
+                payload_version: *payload_version,
                 destination: LogicalDestinationId::parse(EXTERNAL)?,
                 aggregate: AggregateIdentity::new(aggregate_type, aggregate_id),
                 order: AggregateOrder::new(

@@ -72,7 +72,11 @@ impl Subscription {
             record.captured().and_then(|captured| match self.mapping.type_of(&captured) {
                 Some(name) => Some(String::from_utf8_lossy(&name).into_owned()),
                 None if record.headers.contract_id.is_some() => None,
-                None => Some(self.mapping.contract_of(&captured, false).ok()??.0.to_string()),
+                None => {
+                    let is_tombstone = false;
+                    let (id, _) = self.mapping.contract_of(&captured, is_tombstone).ok()??;
+                    Some(id.to_string())
+                }
             });
         foreign.or_else(|| record.headers.contract_id.clone())
     }
@@ -88,6 +92,7 @@ impl Subscription {
             }
         }
 
+        // The filter may need the type. An error other than a wait is reported after the filter.
         if self.mapping.reads_schema_type
             && let Err(wait @ (DecodeError::Loading | DecodeError::Unavailable(_))) =
                 self.look_up_type(record)
@@ -113,9 +118,11 @@ impl Subscription {
             target.is_ok_and(|target| target.is_none_or(|(id, _)| !self.accepts(id.as_str())))
         };
         let is_tombstone = || external::payload(captured).is_ok_and(|payload| payload.is_empty());
+        let is_unwanted_with_value = || is_unwanted(false);
+        let is_unwanted_as_tombstone = || is_unwanted(true);
         !matches!(captured.content, Content::Envelope(_))
-            && is_unwanted(false)
-            && (is_unwanted(true) || !is_tombstone())
+            && is_unwanted_with_value()
+            && (is_unwanted_as_tombstone() || !is_tombstone())
             && rebuild(captured, captured.value).is_none()
     }
 
@@ -168,10 +175,11 @@ impl Subscription {
 
         let malformed = |reason: &str| DecodeError::Unreadable(reason.to_owned());
         let stored = captured.content;
-        let text = self.decode(record, &captured)?;
+        let decoded_json = self.decode(record, &captured)?;
 
+        // Choose the content. It borrows from whichever of these strings gets a value.
         let (envelope, payload, data);
-        captured.content = match (&text, stored) {
+        captured.content = match (&decoded_json, stored) {
             (Some(json), _) => {
                 // An outbox's event was appended without its union's wrapper.
                 let appended = union_branch(&captured, json).unwrap_or(json);
@@ -197,6 +205,7 @@ impl Subscription {
             }
         };
 
+        // A structured `CloudEvent` behind a schema id has its `data` as the payload.
         if matches!(captured.content, Content::Foreign(_))
             && let Some(found) =
                 self.mapping.framed_cloud_event(&captured).map(|event| external::payload(&event))
@@ -205,6 +214,7 @@ impl Subscription {
             captured.content = Content::Foreign(data.as_bytes());
         }
 
+        // Identify a foreign payload, unless it has an id that still applies.
         let is_changed = captured.content != stored;
         let mut is_by_rule = false;
         if let Content::Foreign(payload) = captured.content
@@ -214,6 +224,7 @@ impl Subscription {
             (record.headers.id, is_by_rule) = self.mapping.identify(record, &captured, &payload);
         }
 
+        // Save the results in the record.
         let lacks_twin_hash = is_by_rule && captured.header(TWIN_HASH_HEADER).is_none();
         let twin_hash =
             lacks_twin_hash.then(|| self.mapping.twin_hash(record, &captured)).flatten();
@@ -356,6 +367,7 @@ impl Subscription {
         }
         self.validate(&event, payload)?;
 
+        // The payload is a slice of the record's value. Its range outlives that borrow.
         let start = event.payload.as_ptr().addr() - record.value.as_ptr().addr();
         let payload = start..start + event.payload.len();
         let sha256 = *Record::sha256_of(&record.value).as_bytes();

@@ -8,8 +8,10 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::LazyLock;
 use std::thread::JoinHandle;
 
+/// The end of the proxy's header for `ada:hunter2`, in lower case, as `respond` returns it.
 const CREDENTIALS: &str = "authorization: basic ywrhomh1bnrlcji=";
 
+/// A client configuration that trusts a self-signed certificate, and a server's that presents it.
 #[expect(deprecated, reason = "the alternative would link a third cryptography library")]
 pub(crate) static TLS: LazyLock<(ClientConfig, Arc<ServerConfig>)> = LazyLock::new(|| {
     let key = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
@@ -75,6 +77,7 @@ pub(crate) fn respond(mut stream: impl Read + Write, status: u16, body: &str) ->
     head.join("\n").to_lowercase()
 }
 
+/// Fetches a body of at most 16 bytes.
 pub(crate) async fn get(client: &Client, url: String) -> Result<Bytes, Error> {
     let request = Request::get(url).body("").unwrap();
     Ok(client.fetch(request, 16, Duration::from_secs(60)).await?.into_body())
@@ -88,14 +91,14 @@ async fn tunnels_https_and_keeps_proxy_credentials_from_the_server() {
 
     for scheme in ["http", "https"] {
         let (server, _) = listen(1, drop);
-        let (proxy, seen) = listen(1, move |stream| match scheme {
+        let (proxy, proxy_thread) = listen(1, move |stream| match scheme {
             "http" => tunnel(stream),
             _ => tunnel(secure(stream)),
         });
         let body = get(&client(scheme, &proxy), format!("https://{server}/keys")).await;
         assert_eq!(body.unwrap(), "tunnelled");
 
-        let (outer, inner) = seen.join().unwrap().remove(0);
+        let (outer, inner) = proxy_thread.join().unwrap().remove(0);
         assert!(outer.starts_with(&format!("connect {server} ")), "{outer}");
         assert!(outer.contains(CREDENTIALS), "{outer}");
         assert_eq!(inner, format!("get /keys http/1.1\nhost: {server}"));
@@ -105,12 +108,12 @@ async fn tunnels_https_and_keeps_proxy_credentials_from_the_server() {
 #[tokio::test]
 async fn forwards_plain_http_in_absolute_form() {
     let (server, _) = listen(1, drop);
-    let (proxy, seen) = listen(1, |stream| respond(stream, 200, "forwarded"));
+    let (proxy, proxy_thread) = listen(1, |stream| respond(stream, 200, "forwarded"));
     let body = get(&client("http", &proxy), format!("http://{server}/a")).await;
     assert_eq!(body.unwrap(), "forwarded");
     let route = client("http", &proxy).route(&Uri::from_static("http://a.test/secret"));
     assert_eq!(route, format!("a.test (through the proxy http://{proxy}/; see NO_PROXY)"));
-    let head = seen.join().unwrap().remove(0);
+    let head = proxy_thread.join().unwrap().remove(0);
     assert!(head.starts_with(&format!("get http://{server}/a ")), "{head}");
     assert!(head.contains(CREDENTIALS), "{head}");
 }

@@ -1,3 +1,6 @@
+//! The size limits, pipe timeouts and text encodings of input. Most tests use `SECRET`, whose limit
+//! is 1 MiB.
+
 use super::*;
 use crate::source::{SILENCE_TIMEOUT, WRITER_TIMEOUT};
 use std::io::Write as _;
@@ -37,6 +40,7 @@ fn accepts_the_limit_and_refuses_one_byte_more() {
 fn limits_each_line_and_not_the_file() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     let line = "x".repeat(SECRET.bytes() - 1) + "\n";
+    // The third line is one byte too long, and its error ends the iteration.
     write!(file, "{line}{line}x{line}{line}").unwrap();
     let lines = SECRET.lines(file.path()).unwrap();
     let lines: Vec<_> = lines.map(|one| one.map_err(|error| error.kind())).collect();
@@ -112,6 +116,7 @@ fn lines_of(bytes: &[u8]) -> Vec<Result<String, String>> {
 
 #[test]
 fn reads_the_same_text_from_every_marked_encoding() {
+    // U+FFFD must not count as a decoding error, and U+010A has a line feed's byte in UTF-16.
     let lines = ["Größe \u{fffd}\r\n", "\u{10a} 🚚\n"];
     let text = lines.concat();
     let marked = format!("\u{feff}{text}");
@@ -164,6 +169,7 @@ fn says_how_to_convert_a_binary_certificate() {
 
 #[test]
 fn the_limit_also_applies_to_the_decoded_text() {
+    // This character takes two bytes in UTF-16 and three in UTF-8.
     let bytes = utf16(&format!("\u{feff}{}", "語".repeat(400_000)), u16::to_le_bytes);
     assert!(bytes.len() < SECRET.bytes());
     assert_eq!(SECRET.read_from(&bytes[..]).unwrap_err().kind(), ErrorKind::FileTooLarge);

@@ -34,7 +34,7 @@ impl Connection {
 
         let mut writable = Vec::new();
         for topic in topics {
-            let explain = |code| {
+            let diagnose = |code| {
                 let error = explain(topic, code);
                 match diagnostics.diagnose(&code) {
                     Some(failure) => AclError { reason: failure.reason, ..error },
@@ -45,10 +45,10 @@ impl Connection {
                 None => match is_authorized(client, topic, Access::Write, self.timeout) {
                     // Write implies Describe.
                     Err(Code::TopicAuthorizationFailed) => false,
-                    result => result.map_err(explain)?,
+                    result => result.map_err(diagnose)?,
                 },
                 Some(principal) => {
-                    let acls = describe_acls(client, topic, self.timeout).map_err(explain)?;
+                    let acls = describe_acls(client, topic, self.timeout).map_err(diagnose)?;
                     // librdkafka drops the response's error code, so a refusal is an empty list
                     // too.
                     if acls.is_empty() {
@@ -97,16 +97,20 @@ mod tests {
     /// Principal, host, and whether it allows.
     type Acl = (&'static str, &'static str, bool);
 
+    const ALLOW: bool = true;
+    const DENY: bool = false;
+
     #[test]
     fn a_deny_overrides_the_allows_that_it_covers() {
+        // The topic's ACLs, and whether `User:connect` may write.
         let cases: [(&[Acl], bool); 7] = [
-            (&[("User:other", "*", true)], false),
-            (&[("User:connect", "*", true)], true),
-            (&[("User:*", "*", true)], true),
-            (&[("User:*", "*", true), ("User:connect", "*", false)], false),
-            (&[("User:connect", "*", true), ("User:other", "*", false)], true),
-            (&[("User:connect", "*", true), ("User:connect", "a", false)], true),
-            (&[("User:connect", "a", true), ("User:*", "a", false)], false),
+            (&[("User:other", "*", ALLOW)], false),
+            (&[("User:connect", "*", ALLOW)], true),
+            (&[("User:*", "*", ALLOW)], true),
+            (&[("User:*", "*", ALLOW), ("User:connect", "*", DENY)], false),
+            (&[("User:connect", "*", ALLOW), ("User:other", "*", DENY)], true),
+            (&[("User:connect", "*", ALLOW), ("User:connect", "a", DENY)], true),
+            (&[("User:connect", "a", ALLOW), ("User:*", "a", DENY)], false),
         ];
 
         for (acls, expected) in cases {

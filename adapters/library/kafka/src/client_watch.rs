@@ -22,6 +22,9 @@
 //! Separately, each partition is *unconfirmed* until its leader has reported its cluster id, or has
 //! not answered in time. Any new connection makes all partitions unconfirmed again.
 //!
+//! *Listed* brokers are the configured bootstrap servers. The [`ClusterWatch`] asks them for their
+//! cluster id through clients of its own.
+//!
 //! Invariant: a client is replaced only after the [`ClusterWatch`] has reached the cluster, so an
 //! outage creates no clients.
 
@@ -61,6 +64,7 @@ const LEADER_REQUESTS: usize = 20;
 #[derive(Debug)]
 pub struct ClientWatch {
     cluster: Arc<ClusterWatch>,
+    /// The client's brokers and credentials.
     login: Arc<Connection>,
     /// Why the client cannot connect.
     pub connections: Arc<ConnectionLog>,
@@ -73,7 +77,9 @@ pub struct ClientWatch {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The cluster id that the owner requires; see [`ClientWatch::pin`].
     pinned: Option<String>,
+    /// When a check last succeeded.
     answered_at: Option<Instant>,
     /// The first and the latest of a series of failed checks.
     failing: Option<(Instant, Instant)>,
@@ -83,6 +89,7 @@ struct State {
     moved_at: Option<Instant>,
     foreign_at: Option<Instant>,
     log_lines: u64,
+    /// How many connections the client has opened so far.
     connections: u64,
     /// When it last lost a connection to an advertised broker.
     disconnected_at: Option<Instant>,
@@ -216,10 +223,10 @@ impl ClientWatch {
         client: fn(&T) -> &Client<C>,
         topic: &str,
     ) {
-        let mut turn = tokio::time::interval(CHECK_TIMEOUT);
-        turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval(CHECK_TIMEOUT);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            turn.tick().await;
+            ticks.tick().await;
             let watch = Arc::clone(self);
             let owner = owner.clone();
             let topic = topic.to_owned();
@@ -250,13 +257,16 @@ impl ClientWatch {
             (.., Some((at, _))) => (at, "it cannot fetch metadata, although the cluster answers"),
             _ => return false,
         };
-        let failed_at = state.failing.filter(|_| state.foreign_at.or(state.moved_at).is_none());
+        let only_failing = state.failing.filter(|_| state.foreign_at.or(state.moved_at).is_none());
         let grace = if state.answered_at.is_some() { RECONNECT_GRACE } else { STARTUP_GRACE };
         drop(state);
         self.cluster.alert();
 
+        // Only an answer that was requested after the problem began shows that a new client could
+        // work. A client that is only failing also gets its grace period, counted while the
+        // cluster answers.
         let reachable = self.cluster.reachable().filter(|series| series.asked_at >= since);
-        let is_outdated = reachable.is_some_and(|series| match failed_at {
+        let is_outdated = reachable.is_some_and(|series| match only_failing {
             Some((_, latest)) => latest >= since.max(series.since) + grace + self.jitter,
             None => since.elapsed() >= self.jitter,
         });
@@ -286,9 +296,9 @@ impl ClientWatch {
 
         state.failing = None;
         for broker in brokers {
-            if *state.addresses.entry(broker.id()).or_insert_with(|| address(broker))
-                != address(broker)
-            {
+            let first_address =
+                state.addresses.entry(broker.id()).or_insert_with(|| address(broker));
+            if *first_address != address(broker) {
                 state.moved_at.get_or_insert(now);
             }
         }
@@ -339,24 +349,31 @@ impl ClientWatch {
         }
 
         let connections = || lock(&self.state).connections;
-        let mut before = connections();
+        let mut connections_before = connections();
         for _ in 0..LEADER_REQUESTS {
             let left = LEADER_TIMEOUT.saturating_sub(start.elapsed());
             if self.is_foreign(client) || self.is_confirmed(topic, partitions) || left.is_zero() {
                 break;
             }
-            before = connections();
+            connections_before = connections();
             if let Ok(found) = self.metadata(client, topic, left)
                 && !self.is_foreign(client)
             {
-                self.mark_confirmed(topic, led_by(&found, found.orig_broker_id()), before, start);
+                self.mark_confirmed(
+                    topic,
+                    led_by(&found, found.orig_broker_id()),
+                    connections_before,
+                    start,
+                );
             }
         }
 
         if !self.is_confirmed(topic, partitions) {
             self.confirm_addresses(client, topic, partitions, start);
         }
-        self.mark_confirmed(topic, partitions.iter().copied(), before, start);
+
+        // Trust the leaders that have not answered.
+        self.mark_confirmed(topic, partitions.iter().copied(), connections_before, start);
     }
 
     /// Asks each unconfirmed leader through a fresh client. The client's own Metadata requests
@@ -383,12 +400,12 @@ impl ClientWatch {
                 continue;
             }
 
-            let before = lock(&self.state).connections;
+            let connections_before = lock(&self.state).connections;
             let ids = id_at(&self.login, &address, left).zip(cluster_id(client, Duration::ZERO));
             if ids.is_some_and(|(found, own)| found != own) {
                 self.mark_foreign(&mut lock(&self.state));
             }
-            self.mark_confirmed(topic, led.into_iter(), before, answered_at);
+            self.mark_confirmed(topic, led.into_iter(), connections_before, answered_at);
         }
     }
 

@@ -3,7 +3,8 @@
 //! A running client follows whichever brokers answer it, so only a fresh one can tell. One thread
 //! per list asks through such a client: rarely while all is well, and every two seconds while any
 //! client fails. *Listed* addresses are the configured bootstrap servers, and *advertised* ones
-//! come from the cluster's metadata.
+//! come from the cluster's metadata. A *login* is one client's `Connection`, whose credentials the
+//! thread borrows.
 //!
 //! Invariant: only the listed addresses establish or change the cluster id, and they change it only
 //! if no advertised address still answers with the old one.
@@ -24,7 +25,7 @@ const FAILING_INTERVAL: Duration = Duration::from_secs(2);
 const AWAITED_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a client counts as failing after it has reported a failure.
 /// It may be blocked in a request meanwhile.
-const ALERT: Duration = Duration::from_secs(15);
+const ALERT_DURATION: Duration = Duration::from_secs(15);
 /// How long another cluster is assumed to be at a broker's address after a client has found it.
 const FOREIGN_PRESENCE: Duration = Duration::from_secs(30);
 /// How long the fresh client waits for metadata before its errors are read.
@@ -63,6 +64,7 @@ struct State {
     /// The clients' logins. The first is used next.
     logins: VecDeque<Weak<Connection>>,
     alerted_at: Option<Instant>,
+    /// Whether a caller is blocked until the first answer.
     is_awaited: bool,
     /// When a client last reached another cluster.
     foreign_at: Option<Instant>,
@@ -70,6 +72,7 @@ struct State {
 
 struct Answer {
     id: ClusterId,
+    /// The addresses that the answering client started from.
     through: Vec<String>,
     /// Closed only after the answer is published.
     _client: Arc<BaseConsumer<Diagnostics>>,
@@ -77,14 +80,16 @@ struct Answer {
 
 impl State {
     fn is_failing(&self) -> bool {
-        self.reachable.is_none() || self.alerted_at.is_some_and(|at| at.elapsed() < ALERT)
+        self.reachable.is_none() || self.alerted_at.is_some_and(|at| at.elapsed() < ALERT_DURATION)
     }
 
     fn interval(&self) -> Duration {
-        match (self.is_awaited && self.id.is_none(), self.is_failing()) {
-            (true, _) => AWAITED_INTERVAL,
-            (false, true) => FAILING_INTERVAL,
-            (false, false) => HEALTHY_INTERVAL,
+        if self.is_awaited && self.id.is_none() {
+            AWAITED_INTERVAL
+        } else if self.is_failing() {
+            FAILING_INTERVAL
+        } else {
+            HEALTHY_INTERVAL
         }
     }
 }
@@ -172,10 +177,12 @@ impl ClusterWatch {
         known.extend(addresses);
     }
 
+    /// Probes the cluster until no client has used this watch for two minutes.
     fn run(&self) {
         let mut used_at = Instant::now();
         loop {
             let asked_at = Instant::now();
+            // The lock keeps a new client from joining a watch that is about to end.
             let mut watches = lock(&WATCHES);
             let login = self.login();
             if login.is_none() && used_at.elapsed() > 2 * HEALTHY_INTERVAL {
@@ -186,9 +193,10 @@ impl ClusterWatch {
 
             if let Some(login) = login {
                 used_at = asked_at;
-                self.publish(self.find(&login).as_ref(), &login, asked_at);
+                self.publish(self.find_cluster(&login).as_ref(), &login, asked_at);
             }
 
+            // Wait for the next round. A notification can shorten the interval.
             let mut state = lock(&self.state);
             while let Some(left) = state.interval().checked_sub(asked_at.elapsed()) {
                 state = self
@@ -207,7 +215,8 @@ impl ClusterWatch {
         logins.iter().find_map(Weak::upgrade)
     }
 
-    fn find(&self, login: &Connection) -> Option<Answer> {
+    /// Asks the listed addresses. If they do not lead to the known cluster, asks advertised ones.
+    fn find_cluster(&self, login: &Connection) -> Option<Answer> {
         let listed = probe_addresses(login, &self.listed);
         let (known, advertised) = {
             let state = lock(&self.state);

@@ -170,7 +170,8 @@ impl AdminRequest {
     ) -> Result<Self, Code> {
         let start = Instant::now();
         // The first answers can come from bootstrap addresses, which have no broker id.
-        for _ in 0..5 {
+        const METADATA_ATTEMPTS: usize = 5;
+        for _ in 0..METADATA_ATTEMPTS {
             let metadata = client
                 .fetch_metadata(topic, timeout.saturating_sub(start.elapsed()))
                 .map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
@@ -265,6 +266,8 @@ fn describe_with<C: ClientContext, T>(
     }
 }
 
+/// Reads a topic's partitions and permissions.
+///
 /// # Safety
 /// The description is alive.
 unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Described, Code> {
@@ -289,6 +292,7 @@ unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Describe
         let partitions = partitions.collect();
 
         let allowed = rd_kafka_TopicDescription_authorized_operations(topic, &raw mut count);
+        // The list is null if the brokers report no operations, and then everything is allowed.
         let allows = |operation: rd_kafka_AclOperation_t| {
             allowed.is_null() || list(allowed.cast::<u32>(), count).contains(&(operation as u32))
         };

@@ -41,6 +41,7 @@ impl WatchedConsumer {
             match self.consumer.poll(Duration::ZERO) {
                 Some(event) => errors.extend(event.err()),
                 None if self.watch.log_lines() == lines => return errors,
+                // A poll that served a log line also returns nothing, so more events may follow.
                 None => {}
             }
         }

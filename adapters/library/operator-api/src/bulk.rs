@@ -1,4 +1,6 @@
-//! Bulk actions on events: their filter and their progress.
+//! The filter and the progress of a bulk action, which applies one operator action (its
+//! *disposition*) to many events or held records. It is *previewed* first, which fixes its
+//! selection, and changes nothing until it is applied.
 
 use crate::bulk_records::{RecordFilter, Requested};
 use crate::republish::Republish;

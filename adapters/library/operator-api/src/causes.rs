@@ -56,7 +56,9 @@ pub struct FieldCause {
 impl Cause {
     /// The value from which `blocks` is only a lower bound. With more than 100 events it always is.
     pub fn blocks_counted_to(&self) -> u64 {
-        if self.events > 100 { 0 } else { 1_000 }
+        const EXAMINED_EVENTS: u64 = 100;
+        const MAX_COUNTED_BLOCKS: u64 = 1_000;
+        if self.events > EXAMINED_EVENTS { 0 } else { MAX_COUNTED_BLOCKS }
     }
 }
 

@@ -18,6 +18,7 @@ use application_core::operator::ports::{EventHistory, RetryDetails};
 use domain_core::consumption::Consumption;
 use domain_core::delivery::State;
 use domain_core::identity::EventId;
+use domain_core::instant::DatabaseInstant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -415,6 +416,41 @@ impl TimelineEntry {
     }
 }
 
+/// A timeline entry with the instant to sort it by.
+type TimedEntry = (DatabaseInstant, TimelineEntry);
+
+fn timed_entry(at: DatabaseInstant, stage: &str, what: String, by: Option<String>) -> TimedEntry {
+    let entry = TimelineEntry {
+        at: timestamp::format(at),
+        stage: stage.to_owned(),
+        what,
+        by,
+        why: None,
+        approval: None,
+    };
+    (at, entry)
+}
+
+/// A subscription's failed attempts, followed by its current state.
+fn subscription_steps(
+    delivery: &SubscriptionDelivery,
+    outcome_at: Option<DatabaseInstant>,
+) -> Vec<TimedEntry> {
+    let step = |at, what| timed_entry(at, "subscription", what, Some(delivery.name()));
+    let mut steps = Vec::new();
+
+    // The current state must sort after the attempts that led to it.
+    let mut latest = outcome_at;
+    for attempt in delivery.details.iter().flat_map(|details| &details.failures) {
+        let at = timestamp::parse(&attempt.at);
+        steps.extend(at.map(|at| step(at, format!("attempt failed: {}", attempt.reason))));
+        latest = latest.max(at);
+    }
+
+    steps.extend(latest.map(|at| step(at, delivery.to_string())));
+    steps
+}
+
 impl EventDetails {
     /// Adds the event's compensations. A bulk compensation's replacement was appended by an
     /// operator, and later than the event whose place it took.
@@ -445,76 +481,53 @@ impl EventDetails {
         notes: EventNotes,
         mut records: BTreeMap<String, RetryDetails>,
     ) -> Self {
-        let entry = |at, stage: &str, what, by| {
-            let entry = TimelineEntry {
-                at: timestamp::format(at),
-                stage: stage.to_owned(),
-                what,
-                by,
-                why: None,
-                approval: None,
-            };
-            (at, entry)
-        };
-
-        let appended = "appended".to_owned();
         let user = details.created_by.clone();
-        let mut steps = vec![entry(details.created_at, "append", appended, user)];
+        let mut steps =
+            vec![timed_entry(details.created_at, "append", "appended".to_owned(), user)];
+
+        // The relay's attempts and failures.
         for attempt in &history.attempts {
             let what = HistoryEntry::from(attempt.clone()).what;
-            steps.push(entry(attempt.sent_at, "publish", what, None));
+            steps.push(timed_entry(attempt.sent_at, "publish", what, None));
         }
-
         for PastFailure { at, state, failure } in notes.failures {
-            steps.push(entry(
-                at,
-                "publish",
-                format!("failed and entered {state}: {failure}"),
-                None,
-            ));
+            let what = format!("failed and entered {state}: {failure}");
+            steps.push(timed_entry(at, "publish", what, None));
         }
 
-        // In the order of the entries of `EventDetails::history`, whose approvals are reworded
-        // below.
+        // Operator actions, sorted as in `EventDetails::history`, so that `history_reasons` can be
+        // paired with its entries below.
         history.decisions.sort_by_key(|row| row.acted_at);
-
-        let mut explained = Vec::new();
+        let mut history_reasons = Vec::new();
         for row in &history.decisions {
             let action = &row.entry;
             let by = Some(action.operator.clone());
-            let (at, mut step) = entry(row.acted_at, "operator", action.act.clone(), by);
+            let (at, mut step) = timed_entry(row.acted_at, "operator", action.act.clone(), by);
             let approval = approvals.iter().find(|approval| approval.number == row.number);
             let suffix = approval.map_or_else(String::new, |approval| format!(", {approval}"));
             let why = action.reason.as_ref().zip(action.reference.as_ref());
-            explained.push(why.map(|(reason, ticket)| format!("{reason} ({ticket}{suffix})")));
+            history_reasons
+                .push(why.map(|(reason, ticket)| format!("{reason} ({ticket}{suffix})")));
             step.why = why.map(|(reason, ticket)| format!("{reason} ({ticket})"));
             step.approval = approval.cloned();
             steps.push((at, step));
         }
 
+        // Each subscription's attempts and outcome.
         let mut subscriptions = Vec::new();
         for outcome in outcomes {
             let mut delivery = SubscriptionDelivery::from(outcome);
             let stored = delivery.record.as_ref().and_then(|id| records.remove(id));
             delivery.details = stored.map(Into::into);
-            let step = |at, what| entry(at, "subscription", what, Some(delivery.name()));
-
-            // The current state comes after the attempts that led to it.
-            let mut latest = outcome.at;
-            for attempt in delivery.details.iter().flat_map(|details| &details.failures) {
-                let at = timestamp::parse(&attempt.at);
-                steps.extend(at.map(|at| step(at, format!("attempt failed: {}", attempt.reason))));
-                latest = latest.max(at);
-            }
-
-            steps.extend(latest.map(|at| step(at, delivery.to_string())));
+            steps.extend(subscription_steps(&delivery, outcome.at));
             subscriptions.push(delivery);
         }
         steps.sort_by_key(|(at, _)| *at);
 
+        // The `history` field has no member for an approval, so its reasons include that.
         let mut base = EventDetails::new(event_id, details, history);
         let actions = base.history.iter_mut().filter(|entry| entry.by.is_some());
-        for (action, why) in actions.zip(explained) {
+        for (action, why) in actions.zip(history_reasons) {
             action.why = why;
         }
 

@@ -1,4 +1,6 @@
-//! Reconciliation: how far the events are accounted for, and those that are not.
+//! Responses about reconciliation, which checks that each event was published to its topic and
+//! consumed by its subscriptions. An *account* is the result for one destination's publication, or
+//! for one subscription. A *discrepancy* is a missing event, or a record without an event.
 
 use crate::schema::query_parameters;
 use crate::timestamp;

@@ -1,4 +1,8 @@
-//! Events and the status of the outbox.
+//! Queries and responses for the list of failed events, an event's details and the outbox's status.
+//!
+//! A *parked* event waits behind a failed event of its aggregate. An event's *delivery generation*
+//! grows with each requeue. The *authority* is the system that publishes, and each change of it
+//! starts a new *epoch*. Attributes such as `as = Story` keep the names that the API has released.
 //!
 //! Invariant: none of these types carries a payload.
 
@@ -21,7 +25,7 @@ use utoipa::ToSchema;
 use utoipa::openapi::schema::Schema;
 
 /// The states that a list can filter by.
-/// The store keeps no per-event record of the others, or not of their end.
+/// For the other states, the store has no row for each event, or does not record when one leaves.
 pub const LISTED: [State; 6] = [
     State::Exhausted,
     State::Hold,

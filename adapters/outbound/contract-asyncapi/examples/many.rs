@@ -1,6 +1,9 @@
 //! Measures reading and checking a large bundle: `cargo run --release -p outbound-contract-asyncapi
 //! --example many`.
 //!
+//! A *bundle* is a folder of `AsyncAPI` documents (*contracts*) for NATS that import each other.
+//! Checking it yields a proof, whose time is the column `prove s`.
+//!
 //! It reports CPU time, which other load on the machine hardly affects. Each contract has ten
 //! channels, a stream and a consumer, and sends on five of the channels to the next contract, to
 //! which it is linked.
@@ -14,15 +17,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("contracts  channels  read s  prove s");
     for contracts in [250, 500, 1000, 2000] {
         let folder = tempfile::tempdir()?;
-        write(folder.path(), contracts)?;
+        write_bundle(folder.path(), contracts)?;
         Bundle::read(folder.path())?.lock(None)?;
 
-        let start = processor()?;
+        let start = cpu_seconds()?;
         let bundle = Bundle::read(folder.path())?;
-        let between = processor()?;
+        let after_read = cpu_seconds()?;
         let proof = bundle.check(&Options::default())?;
-        let read = between - start;
-        let proved = processor()? - between;
+        let read = after_read - start;
+        let proved = cpu_seconds()? - after_read;
         assert!(proof.to_string().starts_with(&format!("{contracts} contracts")));
 
         println!("{contracts:9}  {:8}  {read:6.2}  {proved:7.2}", contracts * 10);
@@ -31,35 +34,36 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// This thread's CPU time in seconds, from Linux's scheduler statistics.
-fn processor() -> Result<f64, Box<dyn std::error::Error>> {
+fn cpu_seconds() -> Result<f64, Box<dyn std::error::Error>> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat")?;
     let nanoseconds = text.split(' ').next().unwrap_or_default().parse::<f64>()?;
     Ok(nanoseconds / 1e9)
 }
 
-fn write(folder: &Path, contracts: usize) -> std::io::Result<()> {
+fn write_bundle(folder: &Path, contracts: usize) -> std::io::Result<()> {
     // In reverse order, because each contract contains the digest of the next.
-    let mut next = None;
-    for at in (0..contracts).rev() {
-        let text = contract(at, next.as_deref()).unwrap_or_default();
-        let path = folder.join(format!("c{at}"));
+    let mut next_sha256 = None;
+    for index in (0..contracts).rev() {
+        let text = contract(index, next_sha256.as_deref()).unwrap_or_default();
+        let path = folder.join(format!("c{index}"));
         std::fs::create_dir(&path)?;
         std::fs::write(path.join("asyncapi.yaml"), &text)?;
-        next = Some(Sha256Digest::of(text.as_bytes()).to_hex());
+        next_sha256 = Some(Sha256Digest::of(text.as_bytes()).to_hex());
     }
     Ok(())
 }
 
-fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
+/// The YAML of contract number `index`, which imports the next one, if any, by its hash.
+fn contract(index: usize, next_sha256: Option<&str>) -> Result<String, std::fmt::Error> {
     let mut channels = String::new();
     let mut operations = String::new();
     let mut links = String::new();
-    let mut parameters = String::new();
-    let mut profile = String::new();
-    let before = at.checked_sub(1);
+    let mut channel_parameters = String::new();
+    let mut operation_transports = String::new();
+    let previous = index.checked_sub(1);
 
     for number in 0..5 {
-        let ends = [("out", Some(at), "send"), ("in", before, "receive")];
+        let ends = [("out", Some(index), "send"), ("in", previous, "receive")];
         for (name, team, action) in ends {
             // The first contract receives from a team that has no contract.
             let team = team.map_or("none".to_owned(), |team| format!("team{team}"));
@@ -74,12 +78,12 @@ fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
                 "  {name}: {{action: {action}, channel: {{$ref: '#/channels/{name}'}}}}"
             )?;
 
-            writeln!(parameters, "    {name}: {{parameters: {{peer: Peer}}}}")?;
+            writeln!(channel_parameters, "    {name}: {{parameters: {{peer: Peer}}}}")?;
             let transport = match action {
                 "send" => "publish: {api: jetstream, confirmation: stream-ack, stream: own}",
                 _ => "subscribe: {api: core}",
             };
-            writeln!(profile, "    {name}: {{{transport}}}")?;
+            writeln!(operation_transports, "    {name}: {{{transport}}}")?;
         }
 
         writeln!(
@@ -88,18 +92,18 @@ fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
         )?;
     }
 
-    let imports = match next {
+    let imports = match next_sha256 {
         None => String::new(),
         Some(sha256) => format!(
             "  imports: {{next: {{contract: 'urn:team:{0}', version: 1.0.0, path: c{0}/asyncapi.yaml, sha256: '{sha256}'}}}}\n  links:\n{links}",
-            at + 1
+            index + 1
         ),
     };
 
     Ok(format!(
         "asyncapi: 3.1.0
-id: urn:team:{at}
-info: {{title: Team {at}, version: 1.0.0}}
+id: urn:team:{index}
+info: {{title: Team {index}, version: 1.0.0}}
 channels:
 {channels}operations:
 {operations}components:
@@ -110,11 +114,11 @@ x-nats-contract:
   deployment: {{binding: all, minimumServerVersion: 2.11.0}}
 {imports}  tokenTypes: {{Peer: {{kind: token, alphabet: lower, first: letter, minLength: 2, maxLength: 20, prefix: ''}}}}
   channels:
-{parameters}  operations:
-{profile}  streams:
-    own: {{authority: contract, config: {{name: T{at}, subjects: [team{at}.>], retention: limits, storage: file, num_replicas: 3, max_age: 3600000000000, max_msgs: 100000, max_bytes: 268435456, discard: new, duplicate_window: 3600000000000}}}}
+{channel_parameters}  operations:
+{operation_transports}  streams:
+    own: {{authority: contract, config: {{name: T{index}, subjects: [team{index}.>], retention: limits, storage: file, num_replicas: 3, max_age: 3600000000000, max_msgs: 100000, max_bytes: 268435456, discard: new, duplicate_window: 3600000000000}}}}
   consumers:
-    all: {{stream: own, authority: contract, config: {{durable_name: audit, filter_subject: team{at}.>, ack_policy: explicit, deliver_policy: all, ack_wait: 30000000000, max_deliver: 100, max_ack_pending: 1000, replay_policy: instant}}}}
+    all: {{stream: own, authority: contract, config: {{durable_name: audit, filter_subject: team{index}.>, ack_policy: explicit, deliver_policy: all, ack_wait: 30000000000, max_deliver: 100, max_ack_pending: 1000, replay_policy: instant}}}}
 "
     ))
 }

@@ -77,7 +77,10 @@ impl Account {
         let even = half.div_ceil(pool.accounts).saturating_sub(self.bytes).min(free);
         // A busy partition holds at most half as much as it leaves free.
         let busy = half.saturating_sub(pool.bytes + 2 * self.bytes) / 3;
-        even.max(busy).max(usize::from(self.is_empty() && pool.holders < MIN_HOLDERS))
+        // Any room admits a whole record, so one byte is enough for the guaranteed holders.
+        let is_guaranteed_a_record = self.is_empty() && pool.holders < MIN_HOLDERS;
+        let room = even.max(busy);
+        if is_guaranteed_a_record { room.max(1) } else { room }
     }
 
     /// The bytes that it may take now. An empty account that gets none joins the queue.
@@ -86,7 +89,8 @@ impl Account {
         let mut pool = lock(&self.pool);
         pool.waiting.retain(|(_, asked_at)| asked_at.elapsed() < WAITER_TTL);
         let place = pool.waiting.iter().position(|(other, _)| Arc::ptr_eq(other, &self.ready));
-        if room > 0 && place.unwrap_or(pool.waiting.len()) == 0 {
+        let is_next = place == Some(0) || pool.waiting.is_empty();
+        if room > 0 && is_next {
             pool.waiting.pop_front();
             return room;
         }
@@ -149,6 +153,7 @@ mod tests {
     fn stuck_partitions_leave_the_last_one_its_even_part() {
         let mut all = accounts(60);
         all.iter_mut().for_each(|account| fill(account, 100));
+        // The first stops at a third of the busy half. The last still gets 1/60 of the even half.
         assert_eq!((all[0].bytes, all[59].bytes), (LIMIT / 6, LIMIT / 120));
         assert!(all[0].free(LIMIT) > 0);
     }
@@ -168,6 +173,8 @@ mod tests {
         let mut all = accounts(6);
         all.iter_mut().for_each(|account| fill(account, 2 * LIMIT));
         assert_eq!(all.iter().filter(|account| !account.is_empty()).count(), MIN_HOLDERS);
+
+        // Accounts 4 and 5 are queued in that order, so only 4 gets the place that 0 gives up.
         all[0].set(0);
         assert_eq!([0, 5, 4].map(|index| all[index].request(LIMIT)), [0, 0, 1]);
     }

@@ -2,7 +2,8 @@
 //! of contracts.
 //!
 //! Invariant: every change is reported.
-//! The only one that makes the schema stricter is closing an object.
+//! The only one that makes the schema stricter is *closing* an object, which forbids undeclared
+//! fields. Throughout, `at` is the JSON pointer of the subschema being converted.
 
 use super::Draft;
 use super::bundle::{Bundle, Target};
@@ -28,7 +29,8 @@ const USE_SAMPLE: &str = "if the file is a sample event, pass it with --sample i
 
 type Keywords = Map<String, Value>;
 
-/// Imports the text of the schema file at `path`. With `open`, no object is closed.
+/// Imports the text of the schema file at `path` as the contract version `stem` (`NAME.vN`). With
+/// `open`, no object is closed.
 pub(crate) fn from_schema(
     stem: String,
     path: &Path,
@@ -177,8 +179,8 @@ impl Import {
         };
 
         match self.bundle.as_mut().map(|bundle| bundle.resolve(reference)) {
-            None => *reference = moved(reference),
-            Some(Ok(Target::Root(fragment))) => *reference = moved(&fragment),
+            None => *reference = follow_renames(reference),
+            Some(Ok(Target::Root(fragment))) => *reference = follow_renames(&fragment),
             Some(Ok(Target::Definition(name))) => *reference = format!("#/$defs/{name}"),
             Some(Err(error)) => drop(self.errors.insert(error)),
         }
@@ -192,7 +194,7 @@ impl Import {
         self.upgrade(keywords, at);
         self.relink(keywords, at);
         self.warn(keywords, at);
-        self.strings(keywords, at);
+        self.convert_patterns_and_formats(keywords, at);
 
         keywords.retain(|name, _| {
             let keep = is_known(name) && name != "$schema";
@@ -318,7 +320,7 @@ impl Import {
 
     /// Keeps the formats and patterns that every client checks alike and that the tools'
     /// serializers satisfy.
-    fn strings(&mut self, keywords: &mut Keywords, at: &str) {
+    fn convert_patterns_and_formats(&mut self, keywords: &mut Keywords, at: &str) {
         let compiles = |keyword: &str, value: &Value| {
             Schema::compile(&json!({keyword: value}).to_string()).is_ok()
         };
@@ -372,18 +374,18 @@ impl Import {
     fn close_objects(&mut self, root: &mut Value) {
         // A definition that describes only part of an object must stay open.
         // Each pass may find more of them.
-        let mut parts = BTreeSet::new();
+        let mut partial_schemas = BTreeSet::new();
         loop {
-            let before = parts.len();
-            find_parts(root, "", false, &mut parts);
-            if parts.len() == before {
+            let before = partial_schemas.len();
+            find_partial_schemas(root, "", false, &mut partial_schemas);
+            if partial_schemas.len() == before {
                 break;
             }
         }
-        self.close(root, "", &parts);
+        self.close(root, "", &partial_schemas);
     }
 
-    fn close(&mut self, schema: &mut Value, at: &str, parts: &BTreeSet<String>) {
+    fn close(&mut self, schema: &mut Value, at: &str, partial_schemas: &BTreeSet<String>) {
         let has = |keyword: &str| schema.get(keyword).is_some();
         let settled = ["additionalProperties", "unevaluatedProperties", "oneOf", "anyOf", "$ref"];
 
@@ -391,7 +393,7 @@ impl Import {
             && !settled.into_iter().any(has)
         {
             let composed = ["allOf", "if", "dependentSchemas"].into_iter().any(has);
-            let open = self.open || composed || parts.contains(at) || !has("properties");
+            let open = self.open || composed || partial_schemas.contains(at) || !has("properties");
             schema["additionalProperties"] = open.into();
 
             self.note(
@@ -408,20 +410,25 @@ impl Import {
         }
 
         for (_, below, child) in children(schema, at) {
-            self.close(child, &below, parts);
+            self.close(child, &below, partial_schemas);
         }
     }
 }
 
 /// Collects the places of schemas that describe only some of an object's fields.
-fn find_parts(schema: &mut Value, at: &str, is_part: bool, parts: &mut BTreeSet<String>) {
-    let is_part = is_part || parts.contains(at);
-    let shares_fields = is_part || schema.get("properties").is_some();
-    if is_part {
-        parts.insert(at.to_owned());
+fn find_partial_schemas(
+    schema: &mut Value,
+    at: &str,
+    is_partial: bool,
+    partial_schemas: &mut BTreeSet<String>,
+) {
+    let is_partial = is_partial || partial_schemas.contains(at);
+    let shares_fields = is_partial || schema.get("properties").is_some();
+    if is_partial {
+        partial_schemas.insert(at.to_owned());
     }
     if let Some(target) = schema.get("$ref").and_then(Value::as_str).filter(|_| shares_fields) {
-        parts.insert(target.trim_start_matches('#').to_owned());
+        partial_schemas.insert(target.trim_start_matches('#').to_owned());
     }
 
     // Pydantic 1 wraps a described reference in an `allOf` of one.
@@ -432,7 +439,7 @@ fn find_parts(schema: &mut Value, at: &str, is_part: bool, parts: &mut BTreeSet<
             "allOf" if wrapper => shares_fields,
             keyword => PARTIAL.contains(&keyword),
         };
-        find_parts(child, &below, part, parts);
+        find_partial_schemas(child, &below, part, partial_schemas);
     }
 }
 
@@ -459,7 +466,7 @@ fn children<'a>(schema: &'a mut Value, at: &str) -> Vec<(&'a str, String, &'a mu
 
 /// Follows the renamed keywords in a reference.
 /// A step after `properties` or `$defs` is a name, not a keyword.
-fn moved(reference: &str) -> String {
+fn follow_renames(reference: &str) -> String {
     let steps: Vec<&str> = reference.split('/').collect();
     let mut is_name = false;
     let renamed = steps.iter().enumerate().map(|(index, step)| {

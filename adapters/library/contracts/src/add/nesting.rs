@@ -25,6 +25,7 @@ pub(super) fn admit(source: &str) -> Result<(), TooDeep> {
     source.parse().map_or(Ok(()), |tokens| admit_at(tokens, 0))
 }
 
+/// Checks the tokens inside `depth` levels. `level` adds the nesting of the type being scanned.
 fn admit_at(tokens: TokenStream, depth: usize) -> Result<(), TooDeep> {
     let tokens = Vec::from_iter(tokens);
     let mut level = depth;
@@ -45,11 +46,12 @@ fn admit_at(tokens: TokenStream, depth: usize) -> Result<(), TooDeep> {
             level = depth;
         }
 
-        match (mark(before.last()), mark(Some(token))) {
+        match (punctuation(before.last()), punctuation(Some(token))) {
             (_, '<') => {
                 level += 1;
                 angles.push(level);
             }
+            // The arrow of a return type closes no `<`.
             ('-', '>') => {}
             (_, '>') => level = angles.pop().map_or(level, |inside| inside - 1),
             (_, ',') => level = angles.last().copied().unwrap_or(depth),
@@ -64,29 +66,33 @@ fn admit_at(tokens: TokenStream, depth: usize) -> Result<(), TooDeep> {
 /// Whether a token cannot be part of a type, so that any open `<` was an operator.
 fn ends_every_type(before: &[TokenTree], token: &TokenTree, next: Option<&TokenTree>) -> bool {
     // A constant can be a type's argument, as in `A<1, B>` and `A<{ N }>`.
-    let is_argument = matches!(mark(next), ',' | '>');
+    let is_argument = matches!(punctuation(next), ',' | '>');
 
     match (before, token) {
+        // The ABI in `extern "C" fn()` is part of a type.
         ([.., TokenTree::Ident(word)], TokenTree::Literal(_)) if word == "extern" => false,
+        // A literal after `<<` or `<=` is an operand.
         ([.., first, second], TokenTree::Literal(_))
-            if mark(Some(first)) == '<' && matches!(mark(Some(second)), '<' | '=') =>
+            if punctuation(Some(first)) == '<'
+                && matches!(punctuation(Some(second)), '<' | '=') =>
         {
             true
         }
         (_, TokenTree::Literal(_)) => !is_argument,
         (_, TokenTree::Group(group)) => {
-            let is_macro = mark(before.last()) == '!'
+            // A macro can be a type, as in `<m!{} as Trait>`.
+            let is_macro = punctuation(before.last()) == '!'
                 && matches!(next, Some(TokenTree::Ident(word)) if word == "as");
             group.delimiter() == Delimiter::Brace && !is_argument && !is_macro
         }
-        _ => mark(Some(token)) == ';',
+        _ => punctuation(Some(token)) == ';',
     }
 }
 
 /// A punctuation token's character, and otherwise a space.
-fn mark(token: Option<&TokenTree>) -> char {
+fn punctuation(token: Option<&TokenTree>) -> char {
     match token {
-        Some(TokenTree::Punct(mark)) => mark.as_char(),
+        Some(TokenTree::Punct(punctuation)) => punctuation.as_char(),
         _ => ' ',
     }
 }

@@ -1,7 +1,8 @@
 //! Derives the schema of a Rust type's `serde_json` output.
 //!
 //! Invariant: only the type's own file is read.
-//! Types from other files are left for the user to specify.
+//! Types from other files are left for the user to specify. Throughout, `at` is the path of the
+//! field or variant being read, such as `Order.total`, for notes to the user.
 
 #[path = "../../../../../shared-contract/clients/derive/src/attribute.rs"]
 mod attribute;
@@ -146,8 +147,8 @@ impl Reader<'_> {
         if let Some(into) = serde.into {
             let written = nesting::admit(&into).ok().and_then(|()| syn::parse_str(&into).ok());
             return match written {
-                Some(written) => self.of(&written, at),
-                None => self.left_open(at, "the serialized type"),
+                Some(written) => self.schema_of(&written, at),
+                None => self.cannot_infer(at, "the serialized type"),
             };
         }
 
@@ -156,7 +157,7 @@ impl Reader<'_> {
                 syn::Fields::Named(fields) => {
                     let one = fields.named.iter().find(|field| !Serde::of(&field.attrs).skipped);
                     match one.filter(|_| serde.transparent) {
-                        Some(field) => self.of(&field.ty, at),
+                        Some(field) => self.schema_of(&field.ty, at),
                         None => self.fields(fields, serde.rename_all.as_deref(), at).closed(),
                     }
                 }
@@ -166,12 +167,12 @@ impl Reader<'_> {
                 syn::Fields::Unit => kind("null"),
             },
             Item::Enum(item) => self.variants(item, at),
-            Item::Type(item) => self.of(&item.ty, at),
+            Item::Type(item) => self.schema_of(&item.ty, at),
             _ => unknown(),
         }
     }
 
-    fn fields(&mut self, fields: &FieldsNamed, rule: Option<&str>, at: &str) -> Fields {
+    fn fields(&mut self, fields: &FieldsNamed, rename_rule: Option<&str>, at: &str) -> Fields {
         let mut all = Fields::none();
         for field in &fields.named {
             let serde = Serde::of(&field.attrs);
@@ -179,18 +180,18 @@ impl Reader<'_> {
                 continue;
             };
 
-            let name = serde.name(&ident.unraw().to_string(), rule, Named::Field);
+            let name = serde.name(&ident.unraw().to_string(), rename_rule, Named::Field);
             let at = format!("{at}.{ident}");
             if serde.flatten {
                 self.flatten(&mut all, &field.ty, &at);
                 continue;
             }
 
-            let inner = option_of(&field.ty);
+            let inner = option_argument(&field.ty);
             let written = inner.unwrap_or(&field.ty);
             let schema = match &serde.with {
                 Some(with) => self.with(with, &at),
-                None => self.of_plain(written, &at),
+                None => self.nested_schema(written, &at),
             };
             let schema =
                 if inner.is_some() && !serde.sometimes { nullable(schema) } else { schema };
@@ -200,9 +201,9 @@ impl Reader<'_> {
     }
 
     /// Adds the fields of a flattened struct or map.
-    fn flatten(&mut self, all: &mut Fields, of: &Type, at: &str) {
-        let inner = option_of(of);
-        if let Some(more) = self.struct_fields(inner.unwrap_or(of), at) {
+    fn flatten(&mut self, all: &mut Fields, ty: &Type, at: &str) {
+        let inner = option_argument(ty);
+        if let Some(more) = self.struct_fields(inner.unwrap_or(ty), at) {
             all.properties.extend(more.properties);
             if more.further != Json::Bool(false) {
                 all.further = more.further;
@@ -211,22 +212,23 @@ impl Reader<'_> {
                 all.required.extend(more.required);
             }
         } else if let Some(value) =
-            last(of).filter(|segment| segment.ident.to_string().ends_with("Map"))
+            last_segment(ty).filter(|segment| segment.ident.to_string().ends_with("Map"))
         {
-            all.further = arguments(value).get(1).map_or_else(unknown, |value| self.of(value, at));
+            all.further =
+                arguments(value).get(1).map_or_else(unknown, |value| self.schema_of(value, at));
         } else {
-            all.further = self.left_open(at, "the flattened fields");
+            all.further = self.cannot_infer(at, "the flattened fields");
         }
     }
 
-    fn struct_fields(&mut self, of: &Type, at: &str) -> Option<Fields> {
-        let item = *self.types.get(&last(of)?.ident.to_string())?;
+    fn struct_fields(&mut self, ty: &Type, at: &str) -> Option<Fields> {
+        let item = *self.types.get(&last_segment(ty)?.ident.to_string())?;
         self.warn_about_attributes(item);
         match item {
             Item::Struct(item) => match &item.fields {
                 syn::Fields::Named(fields) => {
-                    let rule = Serde::of(&item.attrs).rename_all;
-                    self.nested(|reader| reader.fields(fields, rule.as_deref(), at))
+                    let rename_rule = Serde::of(&item.attrs).rename_all;
+                    self.nested(|reader| reader.fields(fields, rename_rule.as_deref(), at))
                 }
                 _ => None,
             },
@@ -234,42 +236,47 @@ impl Reader<'_> {
         }
     }
 
+    /// The schema of an enum in any of serde's four representations.
     fn variants(&mut self, item: &ItemEnum, at: &str) -> Json {
         let serde = Serde::of(&item.attrs);
         let variants: Vec<_> = item
             .variants
             .iter()
             .map(|variant| (variant, Serde::of(&variant.attrs)))
-            .filter(|(_, own)| !own.skipped)
+            .filter(|(_, variant_serde)| !variant_serde.skipped)
             .collect();
 
-        let name = |(variant, own): &(&Variant, Serde)| {
-            own.name(
+        let name = |(variant, variant_serde): &(&Variant, Serde)| {
+            variant_serde.name(
                 &variant.ident.unraw().to_string(),
                 serde.rename_all.as_deref(),
                 Named::Variant,
             )
         };
-        let plain = variants.iter().all(|(variant, _)| matches!(variant.fields, syn::Fields::Unit));
-        if plain && serde.tag.is_none() && !serde.untagged {
+        let has_only_unit_variants =
+            variants.iter().all(|(variant, _)| matches!(variant.fields, syn::Fields::Unit));
+        if has_only_unit_variants && serde.tag.is_none() && !serde.untagged {
             let names = variants.iter().map(|variant| Json::Text(name(variant))).collect();
             return object([("type", "string".into()), ("enum", Json::List(names))]);
         }
 
         let mut forms = Vec::new();
         for one in &variants {
-            let (variant, own) = one;
-            let rule = own.rename_all.as_deref().or(serde.rename_all_fields.as_deref());
+            let (variant, variant_serde) = one;
+            let rename_rule =
+                variant_serde.rename_all.as_deref().or(serde.rename_all_fields.as_deref());
             let at = format!("{at}::{}", variant.ident);
 
-            let named = object([("const", Json::Text(name(one)))]);
+            let variant_name = object([("const", Json::Text(name(one)))]);
+
+            // Internally tagged: the tag is one of the variant's fields.
             if let (Some(tag), None) = (&serde.tag, &serde.content) {
                 let mut fields = Fields::none();
-                fields.add_required(tag, named);
+                fields.add_required(tag, variant_name);
                 match &variant.fields {
                     syn::Fields::Unit => {}
                     syn::Fields::Named(inside) => {
-                        let inside = self.fields(inside, rule, &at);
+                        let inside = self.fields(inside, rename_rule, &at);
                         fields.properties.extend(inside.properties);
                         fields.required.extend(inside.required);
                     }
@@ -286,7 +293,7 @@ impl Reader<'_> {
 
             let inside = match &variant.fields {
                 syn::Fields::Unit => None,
-                syn::Fields::Named(fields) => Some(self.fields(fields, rule, &at).closed()),
+                syn::Fields::Named(fields) => Some(self.fields(fields, rename_rule, &at).closed()),
                 syn::Fields::Unnamed(fields) => {
                     Some(self.tuple(fields.unnamed.iter().map(|field| &field.ty), &at))
                 }
@@ -294,13 +301,15 @@ impl Reader<'_> {
 
             let mut fields = Fields::none();
             forms.push(match (&serde.tag, &serde.content, inside) {
+                // Adjacently tagged.
                 (Some(tag), Some(content), inside) => {
-                    fields.add_required(tag, named);
+                    fields.add_required(tag, variant_name);
                     inside.into_iter().for_each(|inside| fields.add_required(content, inside));
                     fields.closed()
                 }
                 (_, _, inside) if serde.untagged => inside.unwrap_or_else(|| kind("null")),
-                (_, _, None) => named,
+                // Externally tagged: a unit variant is its name, and any other is wrapped in it.
+                (_, _, None) => variant_name,
                 (_, _, Some(inside)) => {
                     fields.add_required(&name(one), inside);
                     fields.closed()
@@ -315,7 +324,7 @@ impl Reader<'_> {
     /// A single type is serialized as itself, and several as an array.
     fn tuple<'t>(&mut self, types: impl ExactSizeIterator<Item = &'t Type>, at: &str) -> Json {
         let count = types.len();
-        let mut items: Vec<Json> = types.map(|element| self.of(element, at)).collect();
+        let mut items: Vec<Json> = types.map(|element| self.schema_of(element, at)).collect();
         if count == 1 {
             return items.remove(0);
         }
@@ -328,29 +337,30 @@ impl Reader<'_> {
         ])
     }
 
-    fn of(&mut self, of: &Type, at: &str) -> Json {
-        match option_of(of) {
-            Some(inner) => nullable(self.of_plain(inner, at)),
-            None => self.of_plain(of, at),
+    /// The schema of a type. An `Option` also allows null.
+    fn schema_of(&mut self, ty: &Type, at: &str) -> Json {
+        match option_argument(ty) {
+            Some(inner) => nullable(self.nested_schema(inner, at)),
+            None => self.nested_schema(ty, at),
         }
     }
 
-    fn of_plain(&mut self, of: &Type, at: &str) -> Json {
-        self.nested(|reader| reader.describe(of, at)).unwrap_or_else(unknown)
+    fn nested_schema(&mut self, ty: &Type, at: &str) -> Json {
+        self.nested(|reader| reader.describe(ty, at)).unwrap_or_else(unknown)
     }
 
-    fn describe(&mut self, of: &Type, at: &str) -> Json {
+    fn describe(&mut self, ty: &Type, at: &str) -> Json {
         let list = |items| object([("type", "array".into()), ("items", items)]);
-        let segment = match of {
-            Type::Reference(of) => return self.of(&of.elem, at),
-            Type::Paren(of) => return self.of(&of.elem, at),
-            Type::Slice(of) => return list(self.of(&of.elem, at)),
-            Type::Array(of) => return list(self.of(&of.elem, at)),
-            Type::Tuple(of) => return self.tuple(of.elems.iter(), at),
-            _ => last(of),
+        let segment = match ty {
+            Type::Reference(ty) => return self.schema_of(&ty.elem, at),
+            Type::Paren(ty) => return self.schema_of(&ty.elem, at),
+            Type::Slice(ty) => return list(self.schema_of(&ty.elem, at)),
+            Type::Array(ty) => return list(self.schema_of(&ty.elem, at)),
+            Type::Tuple(ty) => return self.tuple(ty.elems.iter(), at),
+            _ => last_segment(ty),
         };
         let Some(segment) = segment else {
-            return self.left_open(at, "the type");
+            return self.cannot_infer(at, "the type");
         };
 
         let name = segment.ident.to_string();
@@ -403,13 +413,15 @@ impl Reader<'_> {
                 ));
                 text_of("date-time")
             }
-            ("Box" | "Rc" | "Arc" | "Cow", [inner]) => self.of(inner, at),
-            ("Vec" | "VecDeque" | "HashSet" | "BTreeSet", [item, ..]) => list(self.of(item, at)),
+            ("Box" | "Rc" | "Arc" | "Cow", [inner]) => self.schema_of(inner, at),
+            ("Vec" | "VecDeque" | "HashSet" | "BTreeSet", [item, ..]) => {
+                list(self.schema_of(item, at))
+            }
             ("HashMap" | "BTreeMap" | "IndexMap", [_, value, ..]) => {
-                let value = self.of(value, at);
+                let value = self.schema_of(value, at);
                 object([("type", "object".into()), ("additionalProperties", value)])
             }
-            _ => self.left_open(at, &format!("the JSON form of `{name}`")),
+            _ => self.cannot_infer(at, &format!("the JSON form of `{name}`")),
         }
     }
 
@@ -425,11 +437,11 @@ impl Reader<'_> {
         } else if has("rust_decimal::serde::") {
             kind("number")
         } else {
-            self.left_open(at, &format!("the output of `{module}`"))
+            self.cannot_infer(at, &format!("the output of `{module}`"))
         }
     }
 
-    fn left_open(&mut self, at: &str, what: &str) -> Json {
+    fn cannot_infer(&mut self, at: &str, what: &str) -> Json {
         self.notes.push(format!(
             "{at}: cannot infer {what} from this source file; specify it in the schema"
         ));
@@ -437,8 +449,8 @@ impl Reader<'_> {
     }
 }
 
-fn last(of: &Type) -> Option<&PathSegment> {
-    match of {
+fn last_segment(ty: &Type) -> Option<&PathSegment> {
+    match ty {
         Type::Path(path) => path.path.segments.last(),
         _ => None,
     }
@@ -455,7 +467,7 @@ fn arguments(segment: &PathSegment) -> Vec<&Type> {
     types.collect()
 }
 
-fn option_of(of: &Type) -> Option<&Type> {
-    let option = last(of).filter(|segment| segment.ident == "Option")?;
+fn option_argument(ty: &Type) -> Option<&Type> {
+    let option = last_segment(ty).filter(|segment| segment.ident == "Option")?;
     arguments(option).first().copied()
 }

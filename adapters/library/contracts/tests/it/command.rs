@@ -54,8 +54,8 @@ impl Folder {
     }
 }
 
-fn refusal(answer: Result<String, Findings>) -> String {
-    answer.expect_err("refused").0.join("\n")
+fn refusal(result: Result<String, Findings>) -> String {
+    result.expect_err("refused").0.join("\n")
 }
 
 #[test]
@@ -81,6 +81,7 @@ fn adds_and_locks_a_type_and_rejects_later_changes() {
     let message = refusal(lock(&contracts));
     assert!(message.contains("destination changed from shop-events to other-events"), "{message}");
     assert!(message.contains("schema-sha256") && message.contains("version 2"), "{message}");
+    // `168h` equals `7d`, so that is no change.
     assert_eq!(message.lines().count(), 2, "{message}");
     assert_eq!(fs::read_to_string(contracts.join("contracts.lock")).expect("read"), before);
 
@@ -204,16 +205,16 @@ fn warns_of_a_newly_required_field() {
         folder.file("bare.json", r#"{"id":1}"#),
     ];
 
-    let named = |version, samples| -> Vec<String> {
-        let (to, about) = (Some("shop-events"), Some("order"));
+    let newly_required = |version, samples| -> Vec<String> {
+        let (to, aggregate) = (Some("shop-events"), Some("order"));
         let report =
-            add_sample(&folder.contracts(), samples, "shop.order.placed", version, to, about)
+            add_sample(&folder.contracts(), samples, "shop.order.placed", version, to, aggregate)
                 .expect("written");
         let notes = report.lines().filter_map(|line| line.split_once(": it is now required"));
         notes.map(|(field, _)| field.to_owned()).collect()
     };
-    assert!(named(1, &samples).is_empty() && named(2, &samples).is_empty());
-    assert_eq!(named(2, &samples[..1]), ["Review /lines", "Review /lines/0/note"]);
+    assert!(newly_required(1, &samples).is_empty() && newly_required(2, &samples).is_empty());
+    assert_eq!(newly_required(2, &samples[..1]), ["Review /lines", "Review /lines/0/note"]);
 }
 
 #[test]
@@ -221,8 +222,8 @@ fn new_version_keeps_its_destination_and_aggregate() {
     let folder = Folder::new();
     let contracts = folder.contracts();
     let sample = [folder.file("order.json", r#"{"total":1.5}"#)];
-    let add = |version, to, about| {
-        add_sample(&contracts, &sample, "shop.order.placed", version, to, about)
+    let add = |version, to, aggregate| {
+        add_sample(&contracts, &sample, "shop.order.placed", version, to, aggregate)
     };
     add(1, Some("shop-events"), Some("order")).expect("written");
     folder.change("shop.order.placed.v1.toml", "7d", "3d");
@@ -257,9 +258,10 @@ fn fields_missing_from_a_sample_are_optional() {
         r#"{"total":1,"coupon":"SPRING","note":null,"lines":[{"sku":"0042","price":"3"},{"sku":"7","price":"-1.50","gift":true}]}"#,
         r#"{"total":1.5,"note":"by hand","lines":[]}"#,
     ];
+    // The length only gives each file its own name.
     let samples = samples.map(|text| folder.file(&format!("{}.json", text.len()), text));
-    let (to, about) = (Some("shop-events"), Some("order"));
-    let report = add_sample(&contracts, &samples, "shop.order.placed", 1, to, about);
+    let (to, aggregate) = (Some("shop-events"), Some("order"));
+    let report = add_sample(&contracts, &samples, "shop.order.placed", 1, to, aggregate);
     assert!(!report.expect("written").contains("cannot infer"));
 
     let schema = fs::read(contracts.join("shop.order.placed.v1.schema.json")).expect("read");
@@ -320,6 +322,7 @@ fn windows_checkout_is_the_same_contract() {
     folder.change("shop.order.placed.v1.toml", "\n", "\r\n");
     assert_eq!(locked(&contracts).expect("publishable"), before);
 
+    // A damaged lock file is still reported: a missing key, then a merge conflict.
     folder.change("contracts.lock", "\naggregate =", "\nkind =");
     assert!(refusal(check(&contracts, None)).contains("has no `aggregate`"));
     folder.change("contracts.lock", "[\"shop", "<<<<<<< HEAD\n[\"shop");
@@ -331,6 +334,7 @@ fn golden_contracts_pass_the_checks() {
     let folder =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared-contract/messaging/contracts");
     let report = check(&folder, None).expect("right");
+    // The report has one `NAME → DESTINATION` line for each of the three contracts.
     assert_eq!(report.matches(" → ").count(), 3, "{report}");
 }
 

@@ -1,4 +1,5 @@
-//! Decodes the golden envelopes and rejects invalid ones.
+//! Decodes the golden envelopes and rejects invalid ones. Each golden vector has the arguments of
+//! an append, and the envelope, hash, key and partition that they must produce.
 
 use contracts::decode;
 use domain_core::envelope::Envelope;
@@ -63,6 +64,7 @@ fn the_encoder_in_rust_makes_the_golden_bytes() {
         );
         assert_eq!(key.as_str(), vector["key"], "{name}");
 
+        // The partition counts for which the vectors were generated.
         let partitions = if envelope.destination == "shop-events" { 12 } else { 7 };
         assert_eq!(partition_of(key.as_bytes(), partitions), vector["partition"], "{name}");
     }
@@ -71,6 +73,7 @@ fn the_encoder_in_rust_makes_the_golden_bytes() {
 #[test]
 fn names_each_invalid_member() {
     let document = golden()[0]["envelope"].as_str().expect("a text").to_owned();
+    // Each case replaces some text of a valid envelope, and gives a part of the expected error.
     for (from, to, place) in [
         ("\"eventId\":\"019f", "\"eventId\":\" 019f", "/eventId"),
         ("\"eventId\":\"019f2d1c-7a6b-7c11-9d55-3f0e8a1b2c3d\"", "\"eventId\":null", "/eventId"),
@@ -133,6 +136,7 @@ fn names_each_invalid_member() {
 fn reports_all_errors_without_values() {
     let document = br#"{"payload":{},"eventId":"hunter 2","aggregate":{"id":" hunter2"},"tenantId":"hunter 2"}"#;
     let refusal = decode(document).expect_err("nearly nothing is right").0;
+    // Seven members are missing at the top level and three in the aggregate; three are invalid.
     assert_eq!(refusal.len(), 13, "{refusal:#?}");
     assert!(!refusal.concat().contains("hunter"));
 }

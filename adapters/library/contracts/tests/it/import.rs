@@ -24,8 +24,8 @@ fn add(folder: &Path, version: u32, schema: impl AsRef<[u8]>) -> Result<String, 
     .map_err(|error| error.to_string())
 }
 
-/// Imports a schema and checks which values of the field `x` it accepts. Returns the report.
-fn imported(schema: impl AsRef<[u8]>, valid: &[Value], invalid: &[Value]) -> String {
+/// Imports a schema and checks which payloads it accepts. Returns the report.
+fn import_and_check(schema: impl AsRef<[u8]>, valid: &[Value], invalid: &[Value]) -> String {
     let folder = tempfile::tempdir().expect("a folder");
     let report = add(folder.path(), 1, schema).expect("imported");
     let contract = load(&folder.path().join("contracts")).expect("valid").remove(0);
@@ -38,30 +38,36 @@ fn imported(schema: impl AsRef<[u8]>, valid: &[Value], invalid: &[Value]) -> Str
     report
 }
 
-fn x(values: Value) -> Vec<Value> {
+/// One payload `{"x": VALUE}` for each item of a JSON array.
+fn payloads_with_x(values: Value) -> Vec<Value> {
     values.as_array().expect("a list").iter().map(|value| json!({"x": value})).collect()
 }
 
 #[test]
 fn exported_schemas_accept_their_models_json() {
+    // A file in `tests/schemas`, the payloads that it must accept, and those that it must reject.
     let cases = [
-        ("draft07", x(json!(["a"])), x(json!([1]))),
-        ("pyd-raw-decimal", x(json!(["1.10", 2])), x(json!([null]))),
-        ("pyd-raw-dictany", x(json!([{"a": [1]}])), x(json!([1]))),
-        ("pyd-raw-nested", x(json!([{"name": "a"}])), x(json!([{"name": "a", "nmae": "a"}]))),
-        ("pyd-raw-optional", x(json!([null, "a"])), x(json!([1]))),
-        ("pyd-raw-plain", x(json!(["a"])), vec![json!({"x": "a", "y": 1})]),
+        ("draft07", payloads_with_x(json!(["a"])), payloads_with_x(json!([1]))),
+        ("pyd-raw-decimal", payloads_with_x(json!(["1.10", 2])), payloads_with_x(json!([null]))),
+        ("pyd-raw-dictany", payloads_with_x(json!([{"a": [1]}])), payloads_with_x(json!([1]))),
+        (
+            "pyd-raw-nested",
+            payloads_with_x(json!([{"name": "a"}])),
+            payloads_with_x(json!([{"name": "a", "nmae": "a"}])),
+        ),
+        ("pyd-raw-optional", payloads_with_x(json!([null, "a"])), payloads_with_x(json!([1]))),
+        ("pyd-raw-plain", payloads_with_x(json!(["a"])), vec![json!({"x": "a", "y": 1})]),
         (
             "pyd-raw-time",
-            x(json!(["09:30:00", "09:30:00.000500Z", "23:59:59+02:00"])),
-            x(json!(["25:00:00"])),
+            payloads_with_x(json!(["09:30:00", "09:30:00.000500Z", "23:59:59+02:00"])),
+            payloads_with_x(json!(["25:00:00"])),
         ),
         (
             "pyd-raw-union",
-            x(json!([{"kind": "room", "room": 1}, {"kind": "video", "url": "u"}])),
-            x(json!([{"kind": "room"}])),
+            payloads_with_x(json!([{"kind": "room", "room": 1}, {"kind": "video", "url": "u"}])),
+            payloads_with_x(json!([{"kind": "room"}])),
         ),
-        ("zod-phone", x(json!(["+491712345678"])), x(json!(["0171"]))),
+        ("zod-phone", payloads_with_x(json!(["+491712345678"])), payloads_with_x(json!(["0171"]))),
         (
             "zod-rootunion",
             vec![json!({"k": "a", "u": ""}), json!({"k": "b"})],
@@ -72,7 +78,7 @@ fn exported_schemas_accept_their_models_json() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/schemas");
     assert_eq!(fs::read_dir(&folder).expect("the cases").count(), cases.len());
     for (name, valid, invalid) in cases {
-        let report = imported(
+        let report = import_and_check(
             fs::read(folder.join(format!("{name}.json"))).expect("a case"),
             &valid,
             &invalid,
@@ -88,6 +94,7 @@ fn earlier_drafts_keep_their_meaning() {
                "definitions": {"text": {"type": "string"}, "a": {"properties": {"a": {"type": "integer"}}}}}).to_string()
     };
 
+    // The schema of the field `x`, with lists of its valid and invalid values.
     for (schema, valid, invalid) in [
         (
             json!({"items": [{"type": "integer"}, {"$ref": "#/properties/x/items/0"}], "additionalItems": false}),
@@ -132,7 +139,7 @@ fn earlier_drafts_keep_their_meaning() {
             json!([1]),
         ),
     ] {
-        imported(field(schema), &x(valid), &x(invalid));
+        import_and_check(field(schema), &payloads_with_x(valid), &payloads_with_x(invalid));
     }
 }
 
@@ -144,8 +151,11 @@ fn a_date_time_is_imported_with_a_warning_from_any_encoding() {
     let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
 
     for file in [schema.as_bytes(), marked.as_bytes(), &utf16] {
-        let report =
-            imported(file, &x(json!(["2026-01-01T10:00:00Z"])), &x(json!(["2026-01-01T10:00:00"])));
+        let report = import_and_check(
+            file,
+            &payloads_with_x(json!(["2026-01-01T10:00:00Z"])),
+            &payloads_with_x(json!(["2026-01-01T10:00:00"])),
+        );
         assert!(
             report.contains("/properties/x: warning: a date-time without a time zone"),
             "{report}"
@@ -162,7 +172,7 @@ fn rules_that_pydantic_applies_more_leniently_get_a_warning() {
         json!({"type": "number", "multipleOf": 0.1}),
         json!({"type": "integer", "enum": [1, 2, 4]}),
     ] {
-        let report = imported(json!({"properties": {"x": field}}).to_string(), &[], &[]);
+        let report = import_and_check(json!({"properties": {"x": field}}).to_string(), &[], &[]);
         assert!(report.contains("/properties/x: warning: "), "{field}: {report}");
     }
 }

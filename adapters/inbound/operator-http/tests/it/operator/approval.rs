@@ -1,5 +1,14 @@
 //! The two-person rule: one person cannot both approve and carry out a destructive action, whatever
 //! the interface.
+//!
+//! The names `local:ada@one`, `local:ada@two` (one system user on two hosts) and `Ada@example.com`
+//! count as one person. A request's idempotency key becomes the id of the bulk action, erasure or
+//! replay that it creates; the console's test form, `FORM`, has the key `k`.
+//!
+//! A selection names each item with the version that the operator saw, as `row.ID=VERSION` in the
+//! console and `ID@VERSION` in the API. An event's version is `GENERATION.ROW_VERSION`, which is
+//! `1.1` after `fail_event`. A held record's id is `CONSUMER:TOPIC:PARTITION:OFFSET`, and its
+//! version is 1 after `hold_record`.
 
 use super::console::{FORM, get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};
@@ -16,7 +25,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Posts a request, and returns its error code or `OK`.
-async fn code(router: &Router, path: &str, key: &str, members: &Value) -> String {
+async fn post_for_code(router: &Router, path: &str, key: &str, members: &Value) -> String {
     let (_, body) = call(router, post(&format!("{BASE}{path}"), key, &action_body(members))).await;
     body["code"].as_str().unwrap_or("OK").to_owned()
 }
@@ -24,13 +33,14 @@ async fn code(router: &Router, path: &str, key: &str, members: &Value) -> String
 /// Takes a step of the bulk action or erasure at `path`.
 async fn step(database: &OperatorDatabase, operator: &str, path: &str, step: &str) -> String {
     let (router, key) = (database.operator(operator), uuid::Uuid::new_v4().to_string());
-    code(&router, &format!("{path}/steps"), &key, &json!({ "step": step })).await
+    post_for_code(&router, &format!("{path}/steps"), &key, &json!({ "step": step })).await
 }
 
 async fn state(database: &OperatorDatabase, event: &str) -> Value {
     database.read(&format!("/outbox/{event}")).await["state"].take()
 }
 
+/// The audit row that denies `action` to `operator`, who is the same person as `earlier`.
 fn self_approval(operator: &str, subject: &str, action: &str, earlier: &str) -> String {
     format!(
         r#"{operator} {subject} {{"act":"{action}","why":"self-approval: the same person as {earlier}"}}"#
@@ -56,6 +66,7 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         }
 
         let ada = database.operator("ada");
+        // `stale` is selected in the wrong version, and `gone` does not exist.
         let form =
             "/console/selected/events/skip?row.e-1=1.1&row.e-2=1.1&row.stale=1.7&row.gone=1.1";
         let page = get_page(&ada, form).await;
@@ -128,16 +139,23 @@ async fn rejects_a_list_with_a_changed_hidden_or_malformed_item() {
         });
 
         for (router, mut request, expected) in [
+            // An event in the wrong version, an event listed twice, a record in the wrong version.
             (&ada, json!({ "events": ["e-1@1.1", "e-2@1.2"] }), "NO_SUCH_STEP"),
             (&ada, json!({ "events": ["e-1@1.1", "e-1@1.1"] }), "NO_SUCH_STEP"),
             (&ada, json!({ "records": ["revenue:shop.events:0:1@2"] }), "NO_SUCH_STEP"),
+            // Items that the role cannot see.
             (&limited, json!({ "events": ["e-1@1.1"] }), "NO_SUCH_STEP"),
             (&limited, json!({ "records": ["revenue:shop.events:0:1@1"] }), "BEYOND_ROLE"),
+            // An item without a version, and no items.
             (&ada, json!({ "events": ["e-1"] }), "INVALID_REQUEST"),
             (&ada, json!({}), "INVALID_REQUEST"),
         ] {
             request["disposition"] = "SKIP_WITH_GAP".into();
-            assert_eq!(code(router, "/selections", "k", &request).await, expected, "{request}");
+            assert_eq!(
+                post_for_code(router, "/selections", "k", &request).await,
+                expected,
+                "{request}"
+            );
         }
         assert_eq!(database.read("/bulk").await["selections"], json!([]));
     })
@@ -149,20 +167,21 @@ async fn a_local_user_on_two_hosts_cannot_approve_and_apply_a_bulk_skip() {
     with_database(async |database| {
         database.fail_event("e-1").await;
         let (approver, skip) = ("local:ada@one", json!({ "disposition": "SKIP_WITH_GAP" }));
-        assert_eq!(code(&database.operator(approver), "/bulk", "b", &skip).await, "OK");
+        assert_eq!(post_for_code(&database.operator(approver), "/bulk", "b", &skip).await, "OK");
 
         // A missing approval is not a self-approval, so it is not audited.
         assert_eq!(step(database, approver, "/bulk/b", "APPLY").await, "NO_APPROVAL");
         assert_eq!(step(database, approver, "/bulk/b", "APPROVE").await, "OK");
 
-        let same = ["local:ada@two", "Ada@example.com"];
-        for operator in same {
+        let same_person = ["local:ada@two", "Ada@example.com"];
+        for operator in same_person {
             assert_eq!(step(database, operator, "/bulk/b", "APPLY").await, "NO_APPROVAL");
         }
 
-        let denials = same.map(|operator| self_approval(operator, "b", "apply_bulk", approver));
+        let denials =
+            same_person.map(|operator| self_approval(operator, "b", "apply_bulk", approver));
         assert_eq!(database.audited("denied").await, denials);
-        for (operator, offered) in [(approver, false), (same[1], false), ("bob", true)] {
+        for (operator, offered) in [(approver, false), (same_person[1], false), ("bob", true)] {
             let page = get_page(&database.operator(operator), "/console/bulk/b").await;
             assert_eq!(page.contains("/console/bulk/b/apply"), offered, "{operator}");
             assert_eq!(page.contains("you approved it"), !offered, "{operator}");
@@ -180,7 +199,7 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
     with_database(async |database| {
         database.fail_event("e-1").await;
         let (ada, subject) = (database.operator("local:ada@one"), json!({ "aggregate": "e-1" }));
-        assert_eq!(code(&ada, "/erasures", "x", &subject).await, "OK");
+        assert_eq!(post_for_code(&ada, "/erasures", "x", &subject).await, "OK");
         assert_eq!(step(database, "local:ada@two", "/erasures/x", "APPROVE").await, "NO_APPROVAL");
 
         let denial = self_approval("local:ada@two", "x", "approve_erasure", "local:ada@one");
@@ -195,6 +214,7 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
             assert_eq!(page.contains("/console/erasures/x/approve"), offered, "{operator}");
         }
 
+        // The table's constraint enforces the rule even for a direct update.
         for (approver, starter, allowed) in [
             ("local:ada@two", "carol", false),
             ("Ada@example.com", "carol", false),
@@ -219,7 +239,8 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
 async fn the_console_offers_a_replays_steps_only_to_operators_who_may_take_them() {
     with_database(async |database| {
         let replay = json!({ "consumer": "billing", "topic": "shop.events", "anew": true });
-        assert_eq!(code(&database.operator("ada"), "/replays", "r", &replay).await, "OK");
+        assert_eq!(post_for_code(&database.operator("ada"), "/replays", "r", &replay).await, "OK");
+        // No consumer runs, so store the count of records that a replay needs for its approval.
         let count = "UPDATE countersign.inbox_replay SET matched = 1, sha256 = sha256('')";
         database.execute(count).await.unwrap();
 
@@ -234,7 +255,7 @@ async fn the_console_offers_a_replays_steps_only_to_operators_who_may_take_them(
     .await;
 }
 
-/// A cutover that changes nothing.
+/// A cutover (a change of the system that publishes events) whose only step does nothing.
 struct Rehearsal;
 
 #[async_trait::async_trait]
@@ -271,7 +292,7 @@ async fn a_local_user_on_two_hosts_cannot_plan_and_approve_a_cutover() {
             observer: Arc::new(Rehearsal),
         };
 
-        let by = |operator: &str| ActionContext {
+        let context_of = |operator: &str| ActionContext {
             operator: operator.parse().unwrap(),
             permission: "outbox:control",
             reason_code: "TEST".parse().unwrap(),
@@ -279,15 +300,15 @@ async fn a_local_user_on_two_hosts_cannot_plan_and_approve_a_cutover() {
             reference: "CHG-1".parse().unwrap(),
             approval: None,
         };
-        let planned = runner.plan(&Rehearsal, &by("local:ada@one")).await.unwrap();
-        let refused = runner.approve(planned.id, &by("local:ada@two")).await;
+        let planned = runner.plan(&Rehearsal, &context_of("local:ada@one")).await.unwrap();
+        let refused = runner.approve(planned.id, &context_of("local:ada@two")).await;
         assert!(matches!(refused, Err(Error::Rejected(_))), "{refused:?}");
 
         let denial =
             self_approval("local:ada@two", "cutover-1", "approve_cutover", "local:ada@one");
         assert_eq!(database.audited("denied").await, [denial]);
 
-        runner.approve(planned.id, &by("local:bob@two")).await.unwrap();
+        runner.approve(planned.id, &context_of("local:bob@two")).await.unwrap();
     })
     .await;
 }

@@ -1,6 +1,8 @@
 //! Through the API: failed events are grouped by cause, a bulk action is previewed and then
 //! applied, a bulk skip needs a second operator, and the audit log's hash chain can be verified
 //! page by page.
+//!
+//! The harness has one event, for `shop-events`, that failed with `RECORD_TOO_LARGE`.
 
 use crate::harness::{ApiHarness, BASE, action_body, call, get, post};
 use application_core::operator::ports::OperatorStore as _;
@@ -11,20 +13,21 @@ use domain_core::permission::Permission;
 use library_operator_api::audit::AuditPage;
 use serde_json::{Value, json};
 
-/// Previews a bulk action.
-async fn select(router: &Router, id: &str, members: &Value) -> (StatusCode, Value) {
+/// Creates the bulk action `id`, which only selects its events until it is applied.
+async fn preview(router: &Router, id: &str, members: &Value) -> (StatusCode, Value) {
     call(router, post(&format!("{BASE}/bulk"), id, &action_body(members))).await
 }
 
+/// Takes a step of the bulk action `id`, with `key` as the idempotency key.
 async fn step(router: &Router, id: &str, step: &str, key: &str) -> (StatusCode, Value) {
     let path = format!("{BASE}/bulk/{id}/steps");
     call(router, post(&path, key, &action_body(&json!({ "step": step })))).await
 }
 
 async fn get_json(router: &Router, path: &str) -> Value {
-    let (status, seen) = call(router, get(&format!("{BASE}{path}"))).await;
-    assert_eq!(status, StatusCode::OK, "{path}: {seen}");
-    seen
+    let (status, body) = call(router, get(&format!("{BASE}{path}"))).await;
+    assert_eq!(status, StatusCode::OK, "{path}: {body}");
+    body
 }
 
 #[tokio::test]
@@ -53,7 +56,7 @@ async fn previews_and_applies_a_bulk_requeue() {
     let on_call =
         harness.with_permissions(&[Permission::Read, Permission::Dispose], Some("shop-events"));
     let requeue = json!({ "disposition": "REMEDIATE_AND_REQUEUE", "events": { "failure": "RECORD_TOO_LARGE" } });
-    let (status, selected) = select(&on_call, "one", &requeue).await;
+    let (status, selected) = preview(&on_call, "one", &requeue).await;
     assert_eq!((status, &selected["matched"]), (StatusCode::OK, &json!(1)));
 
     let progress = get_json(&on_call, "/bulk/one").await;
@@ -67,7 +70,7 @@ async fn previews_and_applies_a_bulk_requeue() {
     let elsewhere = harness.with_permissions(Permission::ALL, Some("mail"));
     assert_eq!(get_json(&elsewhere, "/bulk").await["selections"], json!([]));
     assert_eq!(step(&elsewhere, "one", "APPLY", "k").await.0, StatusCode::NOT_FOUND);
-    assert_eq!(select(&elsewhere, "none", &requeue).await.0, StatusCode::NOT_FOUND);
+    assert_eq!(preview(&elsewhere, "none", &requeue).await.0, StatusCode::NOT_FOUND);
 
     let reader = harness.with_permissions(&[Permission::Read], None);
     let (status, problem) = step(&reader, "one", "APPLY", "k").await;
@@ -95,17 +98,20 @@ async fn a_bulk_skip_needs_a_second_operators_approval() {
     let harness = ApiHarness::new().await;
     let (ada, eve) = (harness.owner("ada"), harness.owner("eve"));
     let skip = json!({ "disposition": "SKIP_WITH_GAP" });
-    assert_eq!(select(&ada, "one", &skip).await.0, StatusCode::OK);
+    assert_eq!(preview(&ada, "one", &skip).await.0, StatusCode::OK);
 
     let on_call = harness.with_permissions(&[Permission::Read, Permission::Dispose], None);
+    const ACCEPTED: &str = "";
     for (router, step_name, code) in [
         (&ada, "APPLY", "NO_APPROVAL"),
         (&on_call, "APPROVE", "MISSING_PERMISSION"),
-        (&ada, "APPROVE", ""),
+        // Ada may approve, but her own approval does not let her apply.
+        (&ada, "APPROVE", ACCEPTED),
         (&ada, "APPLY", "NO_APPROVAL"),
-        (&eve, "APPROVE", ""),
-        (&ada, "APPLY", ""),
+        (&eve, "APPROVE", ACCEPTED),
+        (&ada, "APPLY", ACCEPTED),
     ] {
+        // The number of audited actions keeps a repeated step from reusing an accepted key.
         let key = format!("{}{}", step_name, harness.store.acts());
         let (_, response) = step(router, "one", step_name, &key).await;
         assert_eq!(response["code"].as_str().unwrap_or_default(), code, "{response}");
@@ -132,6 +138,7 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
     let ada = harness.owner("ada");
     let reader = harness.with_permissions(&[Permission::Read], None);
     let freeze = |frozen: bool| action_body(&json!({ "frozen": frozen }));
+    // Each round writes two audit rows: Ada's freeze or unfreeze, and the reader's denial.
     for number in 0..5 {
         let (path, key) = (format!("{BASE}/admission"), format!("k{number}"));
         assert_eq!(call(&ada, post(&path, &key, &freeze(number % 2 == 0))).await.0, StatusCode::OK);
@@ -149,6 +156,7 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
     }
     assert_eq!(check.end(None), Ok(10), "denials are audited too");
 
+    // The tenth row is the reader's, so Ada's newest is the ninth.
     let last = get_json(&ada, "/audit?first=newest&operator=ada&subject=outbox&limit=1").await;
     assert_eq!(last["rows"][0]["number"], 9);
     for (router, code) in [

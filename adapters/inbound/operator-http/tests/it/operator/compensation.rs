@@ -3,7 +3,8 @@
 //! in order.
 //!
 //! The tests run on PostgreSQL as the operator role.
-//! No relay runs, so `park` simulates its failures in SQL.
+//! No relay runs, so `park` simulates its failures in SQL. A *parked* event waits behind a failed
+//! event of its aggregate. A request's idempotency key becomes the id of its bulk action.
 
 use super::console::{get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};
@@ -15,29 +16,41 @@ use domain_core::hashing::envelope_sha256;
 use domain_core::permission::Permission;
 use serde_json::{Value, json};
 
+/// Posting here creates a bulk compensation, which changes nothing until it is applied.
 const PREVIEW: &str = "/contracts/shop.order.noted/compensations";
+/// A payload that is invalid in version 1 and valid in version 2.
 const COUPON: &str = r#"{ "coupon": "SECRET" }"#;
 
 /// Version 1 rejects `coupon`, and version 2 accepts it as a string.
 /// Version 3 has another aggregate type.
-async fn publish(database: &OperatorDatabase) {
-    let publish = r#"
+async fn publish_versions(database: &OperatorDatabase) {
+    let publish_versions = r#"
         SELECT countersign.publish_contract('shop.order.noted', version, 'shop-events', aggregate, true, '7 days', 'INTERNAL', schema)
           FROM (VALUES (1, 'order', '{"properties":{"note":{}},"additionalProperties":false}'),
                        (2, 'order', '{"properties":{"coupon":{"type":"string"}}}'),
                        (3, 'basket', '{}')) AS versions (version, aggregate, schema)"#;
-    database.execute(publish).await.unwrap();
+    database.execute(publish_versions).await.unwrap();
 }
 
-async fn append(database: &OperatorDatabase, id: &str, aggregate: &str, payload: &str, more: &str) {
+/// Appends an event. `extra_arguments` is SQL that continues the call, such as `, version => 2`.
+async fn append(
+    database: &OperatorDatabase,
+    id: &str,
+    aggregate: &str,
+    payload: &str,
+    extra_arguments: &str,
+) {
     let append = format!(
-        "SELECT countersign.append('shop.order.noted', '{aggregate}', '{payload}'::text, event_id => '{id}'{more})"
+        "SELECT countersign.append('shop.order.noted', '{aggregate}', '{payload}'::text, event_id => '{id}'{extra_arguments})"
     );
     database.execute(&append).await.unwrap();
 }
 
-/// Parks the pending events whose ids match a pattern, and fails those that match `failed`, as a
-/// relay does.
+/// As a regular expression, the empty pattern matches every id.
+const ALL: &str = "";
+
+/// Parks the pending events whose ids match the regular expression `parked`, and fails those of
+/// them that match `failed`, as a relay does.
 async fn park(database: &OperatorDatabase, parked: &str, failed: &str) {
     let park = format!(
         "WITH gone AS (
@@ -56,7 +69,8 @@ async fn park(database: &OperatorDatabase, parked: &str, failed: &str) {
     database.execute(&park).await.unwrap();
 }
 
-async fn act(
+/// Posts an action as `operator` with the idempotency key `key`, and returns the response's body.
+async fn post_action(
     database: &OperatorDatabase,
     operator: &str,
     path: &str,
@@ -67,16 +81,17 @@ async fn act(
     call(&database.operator(operator), request).await.1
 }
 
+/// Has one operator approve a bulk action, and another apply it.
 async fn start(database: &OperatorDatabase, bulk: &str) {
     for (operator, step) in [("bob", "APPROVE"), ("ada", "APPLY")] {
         let (path, key) = (format!("/bulk/{bulk}/steps"), format!("{bulk}-{step}"));
-        let outcome = act(database, operator, &path, &key, json!({ "step": step })).await;
+        let outcome = post_action(database, operator, &path, &key, json!({ "step": step })).await;
         assert_eq!(outcome["step"], step, "{outcome}");
     }
 }
 
 /// Approves and starts a bulk action, processes its items, and returns its status.
-async fn run(database: &OperatorDatabase, bulk: &str) -> Value {
+async fn run_bulk(database: &OperatorDatabase, bulk: &str) -> Value {
     start(database, bulk).await;
     database.finish_bulk_actions().await;
     database.read(&format!("/bulk/{bulk}")).await
@@ -98,7 +113,9 @@ fn detail(problem: &Value) -> &str {
 #[tokio::test]
 async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
     with_database(async |database| {
-        publish(database).await;
+        publish_versions(database).await;
+        // One aggregate, whose id needs escaping in JSON. `a-valid` takes index 1 of sequence 1,
+        // so the replacement of `a-failed` will need index 2.
         for (id, payload, sequence) in [
             ("a-failed", COUPON, "1"),
             ("a-valid", "{}", "1, event_index => 1"),
@@ -107,13 +124,15 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             ("late-failure", COUPON, "4"),
             ("pending", COUPON, "5"),
         ] {
-            let more = format!(
+            let extra_arguments = format!(
                 ", tenant_id => 'acme', causation_id => NULL, \
                                 correlation_id => 'c', sequence => {sequence}"
             );
-            append(database, id, r#"a"\é"#, payload, &more).await;
+            append(database, id, r#"a"\é"#, payload, &extra_arguments).await;
         }
 
+        // Three failed events cannot be compensated: one is invalid in version 2 too, one has the
+        // wrong hash, and one has been resent.
         append(database, "b-failed", "b", r#"{"coupon": 7}"#, "").await;
         append(database, "b-parked", "b", "{}", "").await;
         append(database, "corrupt-failed", "c", COUPON, "").await;
@@ -125,25 +144,37 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
                        UPDATE countersign.outbox_delivery SET resent_at = now() \
                        WHERE aggregate_id = 'd'";
         database.execute(changes).await.unwrap();
-        act(database, "ada", "/outbox/a-failed/legal-hold", "hold", json!({ "held": true })).await;
+        post_action(
+            database,
+            "ada",
+            "/outbox/a-failed/legal-hold",
+            "hold",
+            json!({ "held": true }),
+        )
+        .await;
 
         let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') \
                         FROM countersign.outbox_event WHERE event_id = 'a-failed'";
         let original = database.texts(envelope).await;
 
+        // Unusable target versions are rejected.
         for (version, expected) in [
             ("9", "Version 9 of this contract is not published"),
             ("1", "under a version below 1"),
             ("3", "another destination, aggregate type"),
             ("two", "/toVersion: must be a whole number"),
         ] {
-            let problem = act(database, "ada", PREVIEW, "k", json!({ "toVersion": version })).await;
+            let problem =
+                post_action(database, "ada", PREVIEW, "k", json!({ "toVersion": version })).await;
             assert!(problem.to_string().contains(expected), "{problem}");
         }
 
+        // This skip is previewed now, and applied only after the compensation, which matches the
+        // four coupons of the first aggregate.
         let skip = json!({ "disposition": "SKIP_WITH_GAP", "events": { "tenants": ["acme"] } });
-        act(database, "ada", "/bulk", "skip", skip).await;
-        let preview = act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
+        post_action(database, "ada", "/bulk", "skip", skip).await;
+        let preview =
+            post_action(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
         assert_eq!(
             (&preview["matched"], &preview["more"]),
             (&json!(4), &json!(false)),
@@ -158,7 +189,8 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             ])
         );
 
-        let alone = act(database, "ada", "/bulk/fix/steps", "k", json!({ "step": "APPLY" })).await;
+        let alone =
+            post_action(database, "ada", "/bulk/fix/steps", "k", json!({ "step": "APPLY" })).await;
         assert_eq!(alone["code"], "NO_APPROVAL");
         let page = get_page(&database.operator("bob"), "/console/bulk/fix").await;
         assert!(
@@ -166,6 +198,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             "{page}"
         );
 
+        // An event that fails after the preview is still replaced.
         park(database, "^late-", "^late-").await;
         start(database, "fix").await;
 
@@ -205,17 +238,18 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         let hash = envelope_sha256(expected.as_bytes()).to_hex();
         assert_eq!(database.texts(&stored).await, [expected, hash]);
 
+        // The replacement inherits the legal hold.
         let held = "SELECT event_id FROM countersign.outbox_legal_hold \
                     JOIN countersign.outbox_event USING (position) ORDER BY position";
         assert_eq!(database.texts(held).await, [id, "a-failed"]);
         assert_eq!(database.audited("compensate").await.len(), 4);
 
-        // The earlier skip selected version 1.1 of the failed event.
-        // The replacement now has that version too.
+        // The earlier skip selected the failed event at delivery generation 1 and row version 1.
+        // Holding the replacement gives it the same numbers, and the skip must still not apply.
         let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
-        act(database, "ada", &format!("/outbox/{id}/dispositions"), "hold-new", hold).await;
+        post_action(database, "ada", &format!("/outbox/{id}/dispositions"), "hold-new", hold).await;
 
-        let skip = run(database, "skip").await;
+        let skip = run_bulk(database, "skip").await;
         assert_eq!(
             (&skip["applied"], &skip["refusals"][0]["eventId"]),
             (&json!(0), &json!("a-failed")),
@@ -231,13 +265,15 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
 #[tokio::test]
 async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
     with_database(async |database| {
-        publish(database).await;
+        publish_versions(database).await;
         for name in ["gone", "erasing", "kept"] {
             append(database, name, name, COUPON, "").await;
         }
 
-        park(database, "", "").await;
-        act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
+        park(database, ALL, ALL).await;
+        post_action(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
+
+        // After the preview, one event is deleted, one is being erased, and one is backed up.
         let changes = "
             DELETE FROM countersign.outbox_event WHERE event_id = 'gone';
             INSERT INTO countersign.outbox_erasure (erasure_id, state, aggregate_id, \
@@ -248,7 +284,7 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
             WHERE event_id = 'kept'";
         database.execute(changes).await.unwrap();
 
-        let bulk = run(database, "fix").await;
+        let bulk = run_bulk(database, "fix").await;
         assert_eq!(
             ["applied", "conflicted", "failed"].map(|count| &bulk[count]),
             [1, 1, 1],
@@ -260,6 +296,9 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
         let replacement = "SELECT convert_from(envelope_bytes, 'UTF8') \
                            FROM countersign.outbox_event WHERE payload_version = 2";
         let first = database.texts(replacement).await;
+
+        // Restore the backup, and compensate again: the replacement must have the same bytes.
+        // `position >> 16 & 7` is the partition of `outbox_waiting` that a position belongs to.
         let restore = "
             DELETE FROM countersign.outbox_event \
             WHERE partition_key_text = (SELECT partition_key_text FROM backup);
@@ -269,8 +308,8 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
         database.execute(restore).await.unwrap();
         assert_eq!(database.texts(replacement).await, [""; 0]);
 
-        act(database, "ada", PREVIEW, "again", json!({ "toVersion": "2" })).await;
-        run(database, "again").await;
+        post_action(database, "ada", PREVIEW, "again", json!({ "toVersion": "2" })).await;
+        run_bulk(database, "again").await;
         assert_eq!((first.len(), database.texts(replacement).await), (1, first));
     })
     .await;
@@ -279,11 +318,14 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
 #[tokio::test]
 async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
     with_database(async |database| {
-        publish(database).await;
+        publish_versions(database).await;
         append(database, "failed", "a", COUPON, ", tenant_id => 'acme'").await;
         let cause = ", causation_id => 'failed', tenant_id => 'acme'";
         append(database, "failed-too", "b", COUPON, cause).await;
-        park(database, "", "").await;
+        park(database, ALL, ALL).await;
+
+        // More candidates for compensating `failed`. Only `valid` has both a valid payload and
+        // the same tenant.
         append(database, "unchecked", "a", COUPON, cause).await;
         append(database, "foreign", "a", "{}", &cause.replace("acme", "other")).await;
         append(database, "tenantless", "a", "{}", ", causation_id => 'failed'").await;
@@ -293,12 +335,12 @@ async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
         let one = json!({ "disposition": requeue, "deliveryGeneration": 1, "rowVersion": 1 });
         let all = json!({ "disposition": requeue, "events": { "failure": "INVALID_PAYLOAD" } });
         for (path, request) in [(path, one), ("/bulk", all)] {
-            let problem = act(database, "ada", path, "k", request).await;
+            let problem = post_action(database, "ada", path, "k", request).await;
             assert!(detail(&problem).starts_with("A requeue cannot help"), "{problem}");
         }
 
-        act(database, "ada", "/bulk", "all", json!({ "disposition": requeue, "events": {} })).await;
-        let bulk = run(database, "all").await;
+        post_action(database, "ada", "/bulk", "all", json!({ "disposition": requeue, "events": {} })).await;
+        let bulk = run_bulk(database, "all").await;
         assert_eq!(bulk["failed"], 2, "{bulk}");
         assert!(bulk["refusals"][0]["why"].as_str().unwrap().starts_with("A requeue cannot help"));
 
@@ -306,7 +348,7 @@ async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
             let request = json!({
                 "disposition": "COMPENSATE", "deliveryGeneration": 1, "rowVersion": 1, "approval": "CHG-1", "compensatingEventId": with,
             });
-            act(database, "ada", path, "k", request).await
+            post_action(database, "ada", path, "k", request).await
         };
         for with in ["failed-too", "unchecked", "foreign", "tenantless"] {
             assert_eq!(compensate(with).await["code"], "NO_COMPENSATION", "{with}");
@@ -327,15 +369,15 @@ async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
 #[tokio::test]
 async fn exports_every_selected_event_with_an_audit_row() {
     with_database(async |database| {
-        publish(database).await;
+        publish_versions(database).await;
         let many = format!(
             "SELECT countersign.append('shop.order.noted', 'a', '{COUPON}'::text, \
              event_id => 'e-' || n) FROM generate_series(1, 201) AS n"
         );
         database.execute(&many).await.unwrap();
-        park(database, "", "").await;
+        park(database, ALL, ALL).await;
 
-        act(
+        post_action(
             database,
             "ada",
             "/bulk",
@@ -380,8 +422,9 @@ async fn exports_every_selected_event_with_an_audit_row() {
 #[tokio::test]
 async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
     with_database(async |database| {
-        publish(database).await;
-        let append = async |name: &str, events: u32| {
+        publish_versions(database).await;
+        // Appends `NAME-1`, `NAME-2` and so on, each with an event of another contract.
+        let append_many = async |name: &str, events: u32| {
             let append = format!(
                 "SELECT countersign.append('shop.order.noted', 'a' || n, '{{}}'::text, \
                  event_id => '{name}-' || n),
@@ -391,24 +434,29 @@ async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
             database.execute(&append).await.unwrap();
         };
 
+        // The failed and the total events of each reported contract.
         let shares = async || {
             let failing = database.store.failing_contracts().await.unwrap();
             failing.iter().map(|one| (one.failed, one.events)).collect::<Vec<_>>()
         };
-        append("sparse", 200).await;
-        park(database, "^sparse-.*0$", "").await;
+
+        // Every tenth event fails, 20 in all, which is too small a share.
+        append_many("sparse", 200).await;
+        park(database, "^sparse-.*0$", ALL).await;
         assert_eq!(shares().await, [], "one in ten");
 
-        append("quiet", 100).await;
-        append("burst", 10).await;
-        park(database, "^burst-.$", "").await;
+        // Nine failures in a row are too few, and the tenth is reported.
+        append_many("quiet", 100).await;
+        append_many("burst", 10).await;
+        park(database, "^burst-.$", ALL).await;
         assert_eq!(shares().await, [], "only nine");
 
-        park(database, "^burst-", "").await;
+        park(database, "^burst-", ALL).await;
         assert_eq!(shares().await, [(10, 10)]);
-        append("fixed", 200).await;
+        append_many("fixed", 200).await;
         assert_eq!(shares().await, [(10, 10)], "they still need an operator");
 
+        // The cause counts the 20 sparse failures and the 10 of the burst.
         let causes = database.read("/causes").await;
         let fields = json!([{ "field": "/coupon", "problem": "not declared", "events": 30 }]);
         assert_eq!(causes["causes"][0]["fields"], fields);
@@ -419,9 +467,9 @@ async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
 #[tokio::test]
 async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
     with_database(async |database| {
-        publish(database).await;
+        publish_versions(database).await;
         append(database, "failed", "a", COUPON, "").await;
-        park(database, "", "").await;
+        park(database, ALL, ALL).await;
 
         // Leave a gap in the positions, so that compensation moves the failed event to another
         // history index range.
@@ -432,11 +480,12 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
         database.execute(&earlier).await.unwrap();
 
         let appended = database.read("/outbox/failed").await["appendedAt"].take();
-        act(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
-        run(database, "fix").await;
+        post_action(database, "ada", PREVIEW, "fix", json!({ "toVersion": "2" })).await;
+        run_bulk(database, "fix").await;
         database.execute(skip).await.unwrap();
         append(database, "later", "b", "{}", "").await;
 
+        // Discards the recorded append times, and runs the migration that fills them in.
         let upgrade = concat!(
             "UPDATE countersign.outbox_delivery \
              SET appended_at = NULL; UPDATE countersign.outbox_history_index \
@@ -444,6 +493,8 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
             include_str!("../../../../../outbound/persistence-postgres/migrations/0045_append_times.sql")
         );
 
+        // The search must work at once (`SELECT` does nothing), after indexing, and after that
+        // migration.
         for change in ["SELECT", "SELECT countersign.index_history(10)", upgrade] {
             database.execute(change).await.unwrap();
             let found = database.read("/history?state=COMPENSATED&since=2020-01-01T00:00:00Z&until=2020-01-02T00:00:00Z").await;
@@ -460,12 +511,12 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
 #[tokio::test]
 async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
     with_database(async |database| {
-        publish(database).await;
+        publish_versions(database).await;
         for (sequence, id) in (1..).zip(["old-1", "old-2", "old-3", "recent"]) {
             append(database, id, "a", "{}", &format!(", sequence => {sequence}")).await;
         }
 
-        park(database, "", "old-1").await;
+        park(database, ALL, "old-1").await;
         let expire = "UPDATE countersign.outbox_event \
                       SET created_at = now() - interval '9 days' \
                       WHERE event_id ~ 'old';
@@ -473,16 +524,17 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
                       SET state = 'EXHAUSTED', failure_class = 'TOO_OLD'";
         database.execute(expire).await.unwrap();
         for wrong in [json!({}), json!({ "failure": "RECORD_REFUSED" }), json!({ "failure": "TOO_OLD", "toVersion": "2" })] {
-            let problem = act(database, "ada", PREVIEW, "k", wrong).await;
+            let problem = post_action(database, "ada", PREVIEW, "k", wrong).await;
             assert!(detail(&problem).starts_with("Give either"), "{problem}");
         }
 
-        let preview = act(database, "ada", PREVIEW, "fix", json!({ "failure": "TOO_OLD", "canary": "1" })).await;
+        // With a canary of 1, the bulk action pauses after its first event until it is resumed.
+        let preview = post_action(database, "ada", PREVIEW, "fix", json!({ "failure": "TOO_OLD", "canary": "1" })).await;
         assert_eq!(["matched", "waiting"].map(|count| &preview[count]), [3, 1], "{preview}");
-        run(database, "fix").await;
+        run_bulk(database, "fix").await;
         assert_eq!(queue(database).await, ["old-1>1:1.1"]);
 
-        act(database, "ada", "/bulk/fix/steps", "resume", json!({ "step": "RESUME" })).await;
+        post_action(database, "ada", "/bulk/fix/steps", "resume", json!({ "step": "RESUME" })).await;
         database.finish_bulk_actions().await;
         assert_eq!(queue(database).await, ["old-1>1:1.1", "old-2>1:2.1", "old-3>1:3.1", "recent"]);
 
@@ -491,7 +543,7 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
         let path = format!("/outbox/{}/dispositions", replacement.as_str().unwrap());
         for (version, disposition, state) in [(0, "HOLD", "HOLD"), (1, "REMEDIATE_AND_REQUEUE", "READY")] {
             let request = json!({ "disposition": disposition, "deliveryGeneration": 1, "rowVersion": version });
-            let outcome = act(database, "ada", &path, state, request).await;
+            let outcome = post_action(database, "ada", &path, state, request).await;
             assert_eq!(outcome["state"], state, "{outcome}");
         }
 
@@ -505,7 +557,7 @@ async fn replaces_expired_events_one_by_one_without_releasing_an_old_id() {
 #[tokio::test]
 async fn a_compensated_event_keeps_its_failure_and_its_replacement_has_none() {
     with_database(async |database| {
-        publish(database).await;
+        publish_versions(database).await;
         append(database, "failed", "a", COUPON, "").await;
         park(database, "failed", "failed").await;
 
@@ -517,8 +569,8 @@ async fn a_compensated_event_keeps_its_failure_and_its_replacement_has_none() {
         let before = failures("failed").await;
         assert_eq!(before.len(), 1);
 
-        act(database, "ada", PREVIEW, "b", json!({ "toVersion": "2" })).await;
-        assert_eq!(run(database, "b").await["applied"], 1);
+        post_action(database, "ada", PREVIEW, "b", json!({ "toVersion": "2" })).await;
+        assert_eq!(run_bulk(database, "b").await["applied"], 1);
         assert_eq!(failures("failed").await, before);
 
         let replacement =

@@ -1,4 +1,7 @@
 //! The console through the full router: sign-in, page content and action forms.
+//!
+//! The harness has one `EXHAUSTED` event, which failed with `RECORD_TOO_LARGE`, and fixed health
+//! findings for the overview.
 
 mod lists;
 mod sign_out;
@@ -12,6 +15,8 @@ use domain_core::delivery::State;
 use domain_core::identity::EventId;
 use tower::ServiceExt as _;
 
+/// The body of an action form: the idempotency key, the event's version as it was displayed
+/// (delivery generation 1, row version 1), and the justification.
 pub(super) const FORM: &str = "key=k&seen=1.1&reference=INC-1&reason=it+is+a+test";
 
 pub(super) async fn respond(
@@ -123,6 +128,7 @@ async fn pages_render_their_expected_content() {
     let overview = get_page(&router, "/console").await;
     assert!(!overview.contains("Freeze appends") && !overview.contains("Switch authority"));
 
+    // Unknown and malformed paths get an HTML error page.
     for path in [
         "/console/nothing",
         "/console/runbooks/NOTHING",
@@ -161,11 +167,15 @@ async fn requires_sign_in_and_returns_to_the_requested_page() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
     let wanted = "/console/events?state=HOLD";
-    let asked = respond(&router, Request::get(wanted), "").await;
-    assert_eq!(asked.status(), StatusCode::UNAUTHORIZED);
-    assert!(asked.body().contains(&format!("name=\"to\" value=\"{wanted}\"")), "{}", asked.body());
+    let sign_in_page = respond(&router, Request::get(wanted), "").await;
+    assert_eq!(sign_in_page.status(), StatusCode::UNAUTHORIZED);
+    assert!(
+        sign_in_page.body().contains(&format!("name=\"to\" value=\"{wanted}\"")),
+        "{}",
+        sign_in_page.body()
+    );
 
-    let policy = asked.headers()["content-security-policy"].to_str().unwrap();
+    let policy = sign_in_page.headers()["content-security-policy"].to_str().unwrap();
     assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"));
     let sign_in = |token: &str, to: &str| {
         let form = format!("token={token}&to={to}");
@@ -175,6 +185,7 @@ async fn requires_sign_in_and_returns_to_the_requested_page() {
     };
     assert_eq!(sign_in("other", wanted).await.status(), StatusCode::UNAUTHORIZED);
 
+    // Sign-in redirects only to a page of the console.
     for (to, location) in [
         ("/console/events?state=HOLD", wanted),
         ("https://elsewhere.example/console", "/console"),
@@ -214,7 +225,8 @@ async fn a_form_applies_once_and_only_to_the_displayed_version() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
     let event = EventId::parse(&harness.event).unwrap();
-    let act = |word: &str| signed_in(Request::post(format!("/console/events/{event}/{word}")));
+    let action_form =
+        |action: &str| signed_in(Request::post(format!("/console/events/{event}/{action}")));
     let state = async || harness.store.event_details(&event).await.unwrap().unwrap().delivery.state;
 
     // A form from another site or of unknown origin is rejected.
@@ -228,27 +240,30 @@ async fn a_form_applies_once_and_only_to_the_displayed_version() {
         assert_eq!(respond(&router, other, FORM).await.status(), StatusCode::FORBIDDEN);
     }
 
-    let refused = respond(&router, act("skip"), FORM).await;
+    // A skip without an approval is rejected, and the page keeps the form's input.
+    let refused = respond(&router, action_form("skip"), FORM).await;
     assert_eq!(refused.status(), StatusCode::UNPROCESSABLE_ENTITY);
     for kept in ["NO_APPROVAL", "value=\"it is a test\"", "value=\"k\"", "--reason 'it is a test'"]
     {
         assert!(refused.body().contains(kept), "{kept}\n{}", refused.body());
     }
 
-    let invalid_key = respond(&router, act("hold"), &FORM.replace("key=k", "key=%01")).await;
+    let invalid_key =
+        respond(&router, action_form("hold"), &FORM.replace("key=k", "key=%01")).await;
     assert_eq!(invalid_key.status(), StatusCode::BAD_REQUEST);
     assert_eq!(state().await, State::Exhausted);
 
+    // Submitting the same form twice performs one action.
     let action_count = harness.store.acts();
     for _ in 0..2 {
-        let done = respond(&router, act("hold"), FORM).await;
+        let done = respond(&router, action_form("hold"), FORM).await;
         assert_eq!(done.status(), StatusCode::SEE_OTHER, "{}", done.body());
         assert_eq!(done.headers()["location"], format!("/console/events/{event}#latest"));
     }
     assert_eq!((state().await, harness.store.acts()), (State::Hold, action_count + 1));
 
     // A form with a stale version is rejected, and the page shows the current version.
-    let stale = respond(&router, act("requeue"), &FORM.replace("key=k", "key=other")).await;
+    let stale = respond(&router, action_form("requeue"), &FORM.replace("key=k", "key=other")).await;
     assert_eq!(stale.status(), StatusCode::PRECONDITION_FAILED);
     assert!(stale.body().contains("generation 1, version 2"), "{}", stale.body());
 
@@ -266,8 +281,8 @@ async fn a_bulk_form_keeps_its_filter() {
     let refused = respond(&router, signed_in(Request::post(filtered)), &refused).await;
     assert_eq!(refused.status(), StatusCode::BAD_REQUEST);
 
-    let again = "href=\"?failure=RECORD_TOO_LARGE\"";
-    assert!(refused.body().contains(again), "{}", refused.body());
+    let link_with_filter = "href=\"?failure=RECORD_TOO_LARGE\"";
+    assert!(refused.body().contains(link_with_filter), "{}", refused.body());
     let selected = respond(&router, signed_in(Request::post(filtered)), FORM).await;
     let selection = selected.headers()["location"].to_str().unwrap();
     let page = get_page(&router, selection).await;

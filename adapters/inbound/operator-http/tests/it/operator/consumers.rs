@@ -9,8 +9,10 @@ use axum::http::{Request, StatusCode};
 use domain_core::permission::Permission;
 use serde_json::json;
 
+/// The URL-encoded id (`CONSUMER:TOPIC:PARTITION:OFFSET`) of the record that `hold_record(1)`
+/// stores. Its event id is `e-1`.
 const RECORD: &str = "revenue%3Ashop.events%3A0%3A1";
-const ANSWERED: &str = r#"UPDATE countersign.inbox_hold SET failures =
+const RECORD_TWO_FAILED_ATTEMPTS: &str = r#"UPDATE countersign.inbox_hold SET failures =
     '[{"at": "2026-01-31T03:00:00Z", "reason": "timed out"},
       {"at": "2026-01-31T03:01:00Z", "status": 422, "reason": "answered 422", "excerpt": "<b>hunter2"}]'"#;
 
@@ -18,7 +20,7 @@ const ANSWERED: &str = r#"UPDATE countersign.inbox_hold SET failures =
 async fn responses_need_the_payload_permission_and_are_audited() {
     with_database(async |database| {
         database.hold_record(1).await;
-        database.execute(ANSWERED).await.unwrap();
+        database.execute(RECORD_TWO_FAILED_ATTEMPTS).await.unwrap();
 
         let (page, form) =
             (format!("/console/inbox/{RECORD}"), format!("/console/inbox/{RECORD}/responses"));
@@ -57,7 +59,7 @@ async fn a_held_record_without_headers_takes_its_aggregate_and_contract_from_the
         database.hold_record(1).await;
         let plain = "UPDATE countersign.inbox_hold \
                      SET record_value = '{}', contract_id = NULL, payload_version = NULL";
-        database.execute(&format!("{plain}; {ANSWERED}")).await.unwrap();
+        database.execute(&format!("{plain}; {RECORD_TWO_FAILED_ATTEMPTS}")).await.unwrap();
         let details = async || database.read("/inbox").await["records"][0]["details"].take();
         let latest = json!([{ "at": "2026-01-31T03:01:00Z", "status": 422, "reason": "answered 422", "excerpt": null }]);
         assert_eq!(details().await, json!({ "aggregate": null, "contract": null, "inOutbox": false, "failures": latest }));
@@ -96,6 +98,8 @@ async fn does_not_offer_to_retry_a_record_that_is_being_retried() {
 #[tokio::test]
 async fn lists_consumers_without_a_subscription_by_their_latest_receipt() {
     with_database(async |database| {
+        // `billing` has a subscription, so it is not listed. Each receipt is dated one second
+        // earlier for each letter after `a` in its event id, so `m` is 12 seconds before `a`.
         let receive = "
             INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id) VALUES ('billing', 'shop.events', 'billing');
             SELECT countersign.receive_in_transaction(consumer, event, '') FROM (VALUES ('search', 'z'), ('billing', 'b'), ('mail', 'm'), ('search', 'a'))
@@ -119,7 +123,8 @@ async fn lists_consumers_without_a_subscription_by_their_latest_receipt() {
 
 #[tokio::test]
 async fn record_lists_ignore_unknown_parameters_and_clamp_the_limit() {
-    // With the first record, 1,001 are held and 1,001 are retrying.
+    // With the first record, 1,001 are held and 1,001 are retrying: one more than the largest
+    // page of each list. `_` stands for an unknown parameter.
     let copy_record = "INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, \
             partition, record_offset, scope, record_value, envelope_sha256, tenant_scope, reason, \
             trouble, retry_at) \

@@ -1,6 +1,8 @@
 //! A descriptor declares an operator action's route, parameters and permissions. Checks that each
-//! gets a console form, that its permissions are enforced, and that it shares idempotency keys with
-//! the older `Operators::administer` call.
+//! gets a console form, that its permissions are enforced, and that the console shares idempotency
+//! keys with the Rust API's `invoke`.
+//!
+//! The example is forcing a *handover*, so that a destination no longer waits for its consumers.
 
 use super::console::{get_page, respond, signed_in};
 use super::database::with_database;
@@ -58,7 +60,7 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
             .unwrap();
 
         let operators = inbound_operator_http::Api::new(&database.store);
-        let why = Justification {
+        let justification = Justification {
             reason_code: "OPERATOR".parse().unwrap(),
             reason: "retired".parse().unwrap(),
             reference: "INC-1".parse().unwrap(),
@@ -66,7 +68,7 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
         };
         let (ada, key) = (Principal::owner("ada".parse().unwrap()), "k".parse().unwrap());
         let action = Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap();
-        operators.invoke(&ada, &key, why, &action).await.unwrap().unwrap();
+        operators.invoke(&ada, &key, justification, &action).await.unwrap().unwrap();
 
         let router = database.operator("ada");
         for (key, expected) in [("k", "no+longer+waits+for+consumers"), ("new", "UNCHANGED")] {

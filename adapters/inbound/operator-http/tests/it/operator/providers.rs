@@ -81,6 +81,7 @@ impl Provider {
         Authenticator::with_sign_in(issuer, sign_in).with_person_claim(person_claim)
     }
 
+    /// Signs a JWT with these claims. It does not expire, and its role defaults to `admin`.
     fn token(&self, mut claims: Value) -> String {
         claims["iss"] = self.0.clone().into();
         claims["exp"] = u32::MAX.into();
@@ -100,7 +101,13 @@ async fn send(router: &Router, token: &str, mut request: Request<Body>) -> Value
 }
 
 /// Returns the error's code and detail, or `OK`.
-async fn act(router: &Router, token: &str, path: &str, key: &str, members: Value) -> String {
+async fn post_action(
+    router: &Router,
+    token: &str,
+    path: &str,
+    key: &str,
+    members: Value,
+) -> String {
     let body =
         send(router, token, post(&format!("{BASE}{path}"), key, &action_body(&members))).await;
     body["code"].as_str().map_or("OK".to_owned(), |code| format!("{code} {}", body["detail"]))
@@ -108,11 +115,12 @@ async fn act(router: &Router, token: &str, path: &str, key: &str, members: Value
 
 async fn step(router: &Router, token: &str, path: &str, step: &str) -> String {
     let key = uuid::Uuid::new_v4().to_string();
-    act(router, token, &format!("{path}/steps"), &key, json!({ "step": step })).await
+    post_action(router, token, &format!("{path}/steps"), &key, json!({ "step": step })).await
 }
 
-/// Previews a skip, approves it in the console, and starts it through the API.
-async fn skip(
+/// Previews a bulk skip, approves it in the console, and starts it through the API. `approver` and
+/// `starter` are tokens. Returns the result of the start, as [`post_action`] does.
+async fn approve_and_apply_skip(
     database: &OperatorDatabase,
     router: &Router,
     approver: &str,
@@ -120,8 +128,8 @@ async fn skip(
 ) -> String {
     let id = uuid::Uuid::new_v4().to_string();
     database.fail_event(&id).await;
-    let skip = json!({ "disposition": "SKIP_WITH_GAP", "events": {} });
-    assert_eq!(act(router, starter, "/bulk", &id, skip).await, "OK");
+    let approve_and_apply_skip = json!({ "disposition": "SKIP_WITH_GAP", "events": {} });
+    assert_eq!(post_action(router, starter, "/bulk", &id, approve_and_apply_skip).await, "OK");
     let approve = Request::post(format!("/console/bulk/{id}/approve"))
         .header("cookie", format!("countersign={approver}"))
         .header("sec-fetch-site", "same-origin");
@@ -136,25 +144,29 @@ async fn one_person_with_two_subjects_cannot_take_both_steps() {
     let okta = Provider::start("public").await;
 
     with_database(async |database| {
+        // Entra ID: Ada has one subject in the console and another in the CLI, but one `oid`.
         let router = &database.with_authenticator(entra.authenticator(None));
         let console = &entra.token(json!({ "aud": "console", "sub": "s1", "oid": "ada" }));
         let cli = &entra.token(json!({ "aud": "cli", "sub": "s2", "oid": "ada" }));
         let bob = &entra.token(json!({ "aud": "cli", "sub": "s3", "oid": "bob" }));
-        assert!(skip(database, router, console, cli).await.starts_with("NO_APPROVAL"));
+        assert!(
+            approve_and_apply_skip(database, router, console, cli).await.starts_with("NO_APPROVAL")
+        );
 
         let denied = database.audited("denied").await.concat();
         assert!(denied.starts_with("s2 ") && denied.contains("the same person as s1"), "{denied}");
-        assert_eq!(skip(database, router, console, bob).await, "OK");
+        assert_eq!(approve_and_apply_skip(database, router, console, bob).await, "OK");
 
-        // These subjects are new, so only the requests themselves can record them.
+        // The rule also holds for erasures and replays. Ada requests each under a new subject, so
+        // only that request can record which person the subject belongs to.
         let erasure = json!({ "aggregate": "a" });
-
         let replay = json!({ "consumer": "revenue", "topic": "shop.events", "anew": true });
         for (kind, request) in [("erasures", erasure), ("replays", replay)] {
             let ada = &entra.token(json!({ "aud": "console", "sub": kind, "oid": "ada" }));
             let bob_again = &entra.token(json!({ "aud": "console", "sub": "s4", "oid": "bob" }));
-            assert_eq!(act(router, ada, &format!("/{kind}"), kind, request).await, "OK");
+            assert_eq!(post_action(router, ada, &format!("/{kind}"), kind, request).await, "OK");
 
+            // No background job runs, so finish the previews in SQL.
             let counted = "UPDATE countersign.outbox_erasure SET state = 'PREVIEWED';
                            UPDATE countersign.inbox_replay SET matched = 1, sha256 = sha256('')";
             database.execute(counted).await.unwrap();
@@ -170,15 +182,19 @@ async fn one_person_with_two_subjects_cannot_take_both_steps() {
             }
         }
 
+        // Okta: the ID token's `sub` equals the access token's `uid`.
         let router = &database.with_authenticator(okta.authenticator(None));
         let id_token = &okta.token(json!({ "aud": "console", "sub": "00u1" }));
         let access = |login: &str, uid: &str| {
             okta.token(json!({ "aud": "cli", "cid": "c", "sub": login, "uid": uid }))
         };
-        let alone = skip(database, router, id_token, &access("ada@example.com", "00u1")).await;
+        let alone =
+            approve_and_apply_skip(database, router, id_token, &access("ada@example.com", "00u1"))
+                .await;
         assert!(alone.starts_with("NO_APPROVAL"), "{alone}");
         assert_eq!(
-            skip(database, router, id_token, &access("bob@example.com", "00u2")).await,
+            approve_and_apply_skip(database, router, id_token, &access("bob@example.com", "00u2"))
+                .await,
             "OK"
         );
     })
@@ -197,19 +213,26 @@ async fn pairwise_subjects_need_one_client_or_a_person_claim() {
         let authenticator = provider.authenticator(None);
         assert!(authenticator.approval_warning().await.is_some());
         let (router, ada) = (&database.with_authenticator(authenticator), &token("console", "ada"));
-        let refused = skip(database, router, ada, &token("cli", "bob")).await;
+        let refused = approve_and_apply_skip(database, router, ada, &token("cli", "bob")).await;
         assert!(
             refused.starts_with("NO_APPROVAL") && refused.contains("person-claim"),
             "{refused}"
         );
         assert_eq!(database.audited("denied").await, [""; 0]);
-        assert_eq!(skip(database, router, ada, &token("console", "bob")).await, "OK");
+        assert_eq!(
+            approve_and_apply_skip(database, router, ada, &token("console", "bob")).await,
+            "OK"
+        );
 
         let authenticator = provider.authenticator(Some("staff"));
         assert_eq!(authenticator.approval_warning().await, None);
         let router = &database.with_authenticator(authenticator);
-        assert_eq!(skip(database, router, ada, &token("cli", "bob")).await, "OK");
-        assert!(skip(database, router, ada, &token("cli", "ada")).await.starts_with("NO_APPROVAL"));
+        assert_eq!(approve_and_apply_skip(database, router, ada, &token("cli", "bob")).await, "OK");
+        assert!(
+            approve_and_apply_skip(database, router, ada, &token("cli", "ada"))
+                .await
+                .starts_with("NO_APPROVAL")
+        );
     })
     .await;
 }
@@ -222,12 +245,15 @@ async fn correcting_the_person_claim_separates_colleagues() {
     };
 
     with_database(async |database| {
+        // This provider gives everyone the same `oid`, so by default Ada and Bob are one person.
         let (ada, bob) = (&token("console", "ada"), &token("cli", "bob"));
         let router = &database.with_authenticator(provider.authenticator(None));
-        assert!(skip(database, router, ada, bob).await.starts_with("NO_APPROVAL"));
+        assert!(
+            approve_and_apply_skip(database, router, ada, bob).await.starts_with("NO_APPROVAL")
+        );
 
         let request = json!({ "aggregate": "a" });
-        assert_eq!(act(router, ada, "/erasures", "e", request).await, "OK");
+        assert_eq!(post_action(router, ada, "/erasures", "e", request).await, "OK");
         let counted = "UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'";
         database.execute(counted).await.unwrap();
 
@@ -235,9 +261,13 @@ async fn correcting_the_person_claim_separates_colleagues() {
         let router = &database.with_authenticator(provider.authenticator(Some("staff")));
         let ada_again = &token("cli", "ada");
         let own = step(router, ada_again, "/erasures/e", "APPROVE").await;
-        assert_eq!(skip(database, router, ada, bob).await, "OK");
+        assert_eq!(approve_and_apply_skip(database, router, ada, bob).await, "OK");
         assert!(own.starts_with("NO_APPROVAL"), "{own}");
-        assert!(skip(database, router, ada, ada_again).await.starts_with("NO_APPROVAL"));
+        assert!(
+            approve_and_apply_skip(database, router, ada, ada_again)
+                .await
+                .starts_with("NO_APPROVAL")
+        );
     })
     .await;
 }
@@ -279,6 +309,7 @@ async fn signs_in_when_expires_in_is_a_string() {
     with_database(async |database| {
         let router = database.with_authenticator(entra.authenticator(None));
         let token = entra.token(json!({ "aud": "console", "sub": "ada", "nonce": "s" }));
+        // The cookie stands for a sign-in in progress with the state `s`, which is also the nonce.
         let callback = Request::get(format!("/console/callback?state=s&code={token}"));
         let response =
             respond(&router, callback.header("cookie", "countersign-sso.s=verifier=v"), "").await;

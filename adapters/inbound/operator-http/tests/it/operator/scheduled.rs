@@ -8,6 +8,7 @@ use domain_core::permission::Permission;
 use serde_json::{Value, json};
 
 const PAYLOAD: &str = r#"{"customer": "hunter2"}"#;
+/// Moves the scheduled events that are due into the outbox.
 const RELEASE: &str = "SELECT countersign.release_scheduled()";
 
 /// Schedules an event for the year 2100 under the key `remind ada@example.org`, and returns its id.
@@ -19,7 +20,7 @@ async fn schedule(database: &OperatorDatabase, tenant: &str) -> String {
     database.texts(&schedule).await.remove(0)
 }
 
-async fn act(router: &Router, id: &str, action: &str) -> Value {
+async fn post_action(router: &Router, id: &str, action: &str) -> Value {
     let (path, key) = (format!("{BASE}/scheduled/{id}/{action}"), uuid::Uuid::new_v4().to_string());
     call(router, post(&path, &key, &action_body(&json!({})))).await.1
 }
@@ -40,21 +41,21 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
             call(&acme, get(&format!("{BASE}/scheduled/{other}"))).await.1["code"],
             "NOT_FOUND"
         );
-        assert_eq!(act(&acme, &other, "payload").await["code"], "NOT_FOUND");
-        assert_eq!(act(&acme, &other, "send-now").await["code"], "BEYOND_ROLE");
+        assert_eq!(post_action(&acme, &other, "payload").await["code"], "NOT_FOUND");
+        assert_eq!(post_action(&acme, &other, "send-now").await["code"], "BEYOND_ROLE");
 
         let reader = database.role(&[Permission::Read], None);
         for (action, permission) in
             [("payload", "outbox:payload"), ("send-now", "outbox:disposition")]
         {
-            assert_eq!(act(&reader, &own, action).await["permission"], permission);
+            assert_eq!(post_action(&reader, &own, action).await["permission"], permission);
         }
 
-        let blind = database.role(&[Permission::Dispose, Permission::Destroy], None);
+        let without_read = database.role(&[Permission::Dispose, Permission::Destroy], None);
         for action in ["send-now", "cancel"] {
-            assert_eq!(act(&blind, &own, action).await["permission"], "outbox:read");
+            assert_eq!(post_action(&without_read, &own, action).await["permission"], "outbox:read");
         }
-        assert_eq!(act(&acme, &own, "payload").await["payload"], PAYLOAD);
+        assert_eq!(post_action(&acme, &own, "payload").await["payload"], PAYLOAD);
 
         let audited = database.audited("read_payload").await;
         assert!(
@@ -62,11 +63,12 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
             "{audited:?}"
         );
 
-        act(&database.operator("ada"), &own, "send-now").await;
+        post_action(&database.operator("ada"), &own, "send-now").await;
         let audit = database.read("/audit").await.to_string();
         assert!(audit.contains("send_scheduled_now"), "{audit}");
         assert!(!audit.contains("example.org") && !audit.contains("hunter2"), "{audit}");
 
+        // The database returns no document to a transaction that has not audited the read.
         let unaudited = format!(
             "SET ROLE countersign_operator; DO $$ BEGIN ASSERT \
              countersign.scheduled_document('{own}') IS NULL; END $$"
@@ -82,6 +84,7 @@ async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_
         let (sent, suspended) =
             (schedule(database, "acme").await, schedule(database, "globex").await);
         let router = database.operator("ada");
+        // Each event's id and bytes, with `sent` first.
         let envelopes = async |table| {
             let read = format!(
                 "SELECT event_id || envelope_bytes::text FROM countersign.{table} \
@@ -95,17 +98,21 @@ async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_
         };
         let before = envelopes("outbox_scheduled").await;
         assert!(offered(&sent).await);
-        assert_eq!(act(&router, &sent, "send-now").await["contract"], "shop.order.placed.v1");
+        assert_eq!(
+            post_action(&router, &sent, "send-now").await["contract"],
+            "shop.order.placed.v1"
+        );
         assert!(!offered(&sent).await);
-        assert_eq!(act(&router, &sent, "send-now").await["code"], "UNCHANGED");
+        assert_eq!(post_action(&router, &sent, "send-now").await["code"], "UNCHANGED");
 
         database.execute(RELEASE).await.unwrap();
         assert_eq!(envelopes("outbox_event").await, before[..1]);
-        assert_eq!(act(&router, &sent, "send-now").await["code"], "NOT_FOUND");
+        assert_eq!(post_action(&router, &sent, "send-now").await["code"], "NOT_FOUND");
 
+        // Detaching the outbox suspends the events that are still scheduled.
         database.execute("SELECT countersign.detach_outbox()").await.unwrap();
         assert!(!offered(&suspended).await);
-        assert_eq!(act(&router, &suspended, "send-now").await["code"], "NO_SUCH_STEP");
+        assert_eq!(post_action(&router, &suspended, "send-now").await["code"], "NO_SUCH_STEP");
 
         let event = database.read(&format!("/scheduled/{suspended}")).await;
         assert_eq!([&event["state"], &event["dueAt"]], ["SUSPENDED", "2100-01-01T00:00:00Z"]);

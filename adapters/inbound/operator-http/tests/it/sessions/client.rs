@@ -1,4 +1,6 @@
-//! HTTP, Server-Sent Events and WebSocket clients for the session protocol.
+//! HTTP, Server-Sent Events and WebSocket clients for DASP, the session protocol. A client opens a
+//! session, submits commands to it, and reads its numbered updates. Messages are `CloudEvents`.
+//! The test service is a printer, whose main session is `printing`.
 
 use crate::harness::TOKEN;
 use crate::sessions::printing::LIMIT;
@@ -42,15 +44,18 @@ pub(crate) async fn call(address: SocketAddr, kind: &str, data: Value) -> (Strin
     (kind.replace("dasp.v1.", ""), reply["data"].take())
 }
 
+/// The data of a `session.open` message.
 pub(crate) fn open(session: &str) -> Value {
     let profile = json!({ "id": "https://example.org/printing", "version": "1" });
     json!({ "session_id": session, "actor_id": "printer", "profile": profile })
 }
 
+/// The data of a `command` message that prints `pages` pages.
 pub(crate) fn print(id: &str, pages: u32) -> Value {
     json!({ "session_id": "printing", "command_id": id, "name": "print", "input": { "pages": pages } })
 }
 
+/// The data of an `updates.read` message, for the updates after the sequence `after`.
 pub(crate) fn page(after: usize, limit: usize) -> Value {
     json!({ "session_id": "printing", "after": after, "limit": limit })
 }
@@ -67,6 +72,7 @@ pub(crate) async fn submit(address: SocketAddr, command: Value) -> (String, Valu
     (data["disposition"].as_str().unwrap().to_owned(), detail)
 }
 
+/// Sends a message that must fail, and returns the error code.
 pub(crate) async fn failure(address: SocketAddr, kind: &str, data: Value) -> Value {
     let (kind, mut data) = call(address, kind, data).await;
     assert_eq!(kind, "failure", "{data}");
@@ -102,11 +108,12 @@ pub(crate) async fn start_request(
     BufReader::new(stream)
 }
 
+/// The status code of a `GET` request with one extra header line.
 pub(crate) async fn status(address: SocketAddr, path: &str, header: &str) -> u16 {
     let mut response = start_request(address, "GET", path, header, "").await;
-    let mut head = [0; 12];
+    let mut head = [0; "HTTP/1.1 200".len()];
     response.read_exact(&mut head).await.unwrap();
-    std::str::from_utf8(&head[9..]).unwrap().parse().unwrap()
+    std::str::from_utf8(&head["HTTP/1.1 ".len()..]).unwrap().parse().unwrap()
 }
 
 /// Server-Sent Events of a session.

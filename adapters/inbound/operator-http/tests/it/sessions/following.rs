@@ -1,6 +1,9 @@
 //! A client that follows a session by WebSocket or Server-Sent Events gets every update once and in
 //! order, on PostgreSQL and SQLite. The `run_*` tests are named after the conformance cases of
 //! DASP, the session protocol.
+//!
+//! A command produces one update when it is admitted, and one with its outcome once `service.work`
+//! has run it. Updates are numbered from 1, and a *cursor* is such a number.
 
 use crate::harness::action_body;
 use crate::sessions::client::{
@@ -22,7 +25,11 @@ use tokio::sync::oneshot;
 #[tokio::test]
 async fn run_replay() {
     const COMMANDS: usize = 60;
+    /// The commands that are submitted only after the client has opened the session.
     const AFTERWARDS: usize = 20;
+    /// The client opens the session once at least this many commands are admitted.
+    const BEFOREHAND: usize = 10;
+    const PAGE_SIZE: usize = 7;
 
     on_both_stores(async |storage| {
         let service = Service::start(storage).await;
@@ -42,7 +49,7 @@ async fn run_replay() {
         let follow = async {
             let mut client = WebSocketClient::connect(address).await;
             let mut polled = Events::of(address, "printing", 0).await;
-            for _ in 0..10 {
+            for _ in 0..BEFOREHAND {
                 polled.next().await;
             }
 
@@ -50,33 +57,35 @@ async fn run_replay() {
             opened.send(()).unwrap();
             let boundary = usize::try_from(session["cursor"].as_u64().unwrap()).unwrap();
             assert!(
-                (10..COMMANDS).contains(&boundary),
+                (BEFOREHAND..COMMANDS).contains(&boundary),
                 "expected updates before and after {boundary}"
             );
 
-            let mut seen = Vec::new();
-            while seen.len() < boundary {
-                let next = page(seen.len(), 7.min(boundary - seen.len()));
+            // Read the history up to the cursor page by page. The rest is pushed.
+            let mut updates = Vec::new();
+            while updates.len() < boundary {
+                let next = page(updates.len(), PAGE_SIZE.min(boundary - updates.len()));
                 let next = client.call("updates.read", next).await;
-                seen.extend(next["events"].as_array().unwrap().clone());
+                updates.extend(next["events"].as_array().unwrap().clone());
             }
 
-            while seen.len() < COMMANDS {
-                seen.push(client.pushed().await.unwrap());
+            while updates.len() < COMMANDS {
+                updates.push(client.pushed().await.unwrap());
             }
-            seen
+            updates
         };
 
-        let ((), seen) = join(write, follow).await;
-        let sequences = seen.iter().map(|event| event["data"]["sequence"].as_u64().unwrap());
+        let ((), updates) = join(write, follow).await;
+        let sequences = updates.iter().map(|event| event["data"]["sequence"].as_u64().unwrap());
         assert!(sequences.eq(1..=COMMANDS as u64));
 
         let all = call(address, "updates.read", page(0, 100)).await.1;
-        assert_eq!(all["events"], json!(seen), "live and replayed updates are equal");
+        assert_eq!(all["events"], json!(updates), "live and replayed updates are equal");
     })
     .await;
 }
 
+/// A page reports the next cursor and the head, and a cursor beyond the head is rejected.
 #[tokio::test]
 async fn run_cursor() {
     on_both_stores(async |storage| {
@@ -146,6 +155,7 @@ async fn run_live_scope() {
         let copy = with_member(print("copy", 1), "session_id", json!("copies"));
         quick.call("command", copy).await;
         for client in [quick, slow].iter_mut() {
+            // The next expected sequence of each session, which have 30 updates and 1.
             let mut next = json!({ "printing": 1, "copies": 1 });
             while next != json!({ "printing": 31, "copies": 2 }) {
                 let event = client.pushed().await.unwrap();

@@ -5,6 +5,10 @@
 //! The test service is a printer that fails for 0 pages, panics for 13 and hangs for 14. Its
 //! session `copies` has room for two commands. `gate` blocks store calls just before (`admission`)
 //! or after (`admitted`) a command is stored.
+//!
+//! `submit` returns a command's disposition (`accepted`, `duplicate` or `rejected`) with its
+//! sequence or error code. A session numbers its updates from 1: each command gets one when it is
+//! admitted, and one with its outcome.
 
 pub(crate) mod client;
 mod envelopes;
@@ -23,6 +27,10 @@ use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+const PAGES_THAT_PANIC: u32 = 13;
+const PAGES_THAT_HANG: u32 = 14;
+
+/// Of concurrent commands with one id, exactly one is accepted, and it runs once.
 #[tokio::test]
 async fn run_retry() {
     on_both_stores(async |storage| {
@@ -49,6 +57,8 @@ async fn run_retry() {
         let accepted = receipts.iter().filter(|(disposition, _)| disposition == "accepted");
         assert_eq!(accepted.count(), 1);
 
+        // Two commands with one id that differ in one member alternate in a race. Copies of the
+        // winner get its sequence, and the others conflict.
         for (member, value) in [
             ("input", json!({ "pages": 2 })),
             ("name", json!("copy")),
@@ -56,16 +66,17 @@ async fn run_retry() {
         ] {
             let command = print(member, 1);
             let intents = [command.clone(), with_member(command, member, value)];
-            let first = race(intents.iter().cycle().take(10).cloned().collect()).await;
+            let receipts = race(intents.iter().cycle().take(10).cloned().collect()).await;
             let winner =
-                first.iter().position(|(disposition, _)| disposition == "accepted").unwrap();
-            for (number, (disposition, detail)) in first.iter().enumerate() {
-                let equal = number % 2 == winner % 2;
-                let expected = if equal { &first[winner].1 } else { &json!("conflict") };
+                receipts.iter().position(|(disposition, _)| disposition == "accepted").unwrap();
+            for (number, (disposition, detail)) in receipts.iter().enumerate() {
+                let is_copy_of_winner = number % 2 == winner % 2;
+                let expected =
+                    if is_copy_of_winner { &receipts[winner].1 } else { &json!("conflict") };
                 assert_eq!(detail, expected, "{member} {disposition}");
             }
 
-            let accepted = first.iter().filter(|(disposition, _)| disposition == "accepted");
+            let accepted = receipts.iter().filter(|(disposition, _)| disposition == "accepted");
             assert_eq!(accepted.count(), 1);
         }
 
@@ -75,6 +86,7 @@ async fn run_retry() {
     .await;
 }
 
+/// A session or a command id cannot be reused with other contents.
 #[tokio::test]
 async fn run_conflict() {
     on_both_stores(async |storage| {
@@ -123,6 +135,7 @@ async fn run_conflict() {
     .await;
 }
 
+/// A command whose client disconnects before the receipt still runs, once.
 #[tokio::test]
 async fn run_disconnect() {
     on_both_stores(async |storage| {
@@ -138,8 +151,8 @@ async fn run_disconnect() {
         service.gate.open();
         service.work().await;
 
-        // The printer now rejects new commands, but a retry of the admitted one is still a
-        // duplicate.
+        // The file `empty` makes the printer reject new commands, but a retry of the admitted one
+        // is still a duplicate.
         std::fs::write(storage.folder.join("empty"), "").unwrap();
         assert_eq!(submit(address, print("c1", 1)).await, ("duplicate".to_owned(), json!(1)));
 
@@ -151,6 +164,7 @@ async fn run_disconnect() {
     .await;
 }
 
+/// An outcome is pending until its command has run, and then equals the saved update.
 #[tokio::test]
 async fn run_outcome() {
     on_both_stores(async |storage| {
@@ -188,7 +202,7 @@ async fn run_outcome() {
     .await;
 }
 
-/// It times out without blocking other sessions.
+/// A hung command times out without blocking other sessions.
 #[tokio::test]
 async fn a_hung_command_ends_as_uncertain() {
     on_both_stores(async |storage| {
@@ -198,7 +212,7 @@ async fn a_hung_command_ends_as_uncertain() {
             call(address, "session.open", open(session)).await;
         }
 
-        submit(address, print("c1", 14)).await;
+        submit(address, print("c1", PAGES_THAT_HANG)).await;
         submit(address, with_member(print("c2", 1), "session_id", json!("copies"))).await;
         let worker = tokio::spawn(work(service.host.clone(), Duration::from_secs(1)));
         for (session, admitted, status) in
@@ -220,7 +234,7 @@ async fn run_uncertain() {
         let address = service.address();
         call(address, "session.open", open("printing")).await;
         let worker = tokio::spawn(work(service.host.clone(), Duration::from_secs(10)));
-        for (id, pages) in [("c1", 13), ("c2", 1)] {
+        for (id, pages) in [("c1", PAGES_THAT_PANIC), ("c2", 1)] {
             submit(address, print(id, pages)).await;
         }
 
@@ -235,15 +249,16 @@ async fn run_uncertain() {
     .await;
 }
 
+/// A session that the caller may not use looks like one that does not exist.
 #[tokio::test]
 async fn run_auth() {
     on_both_stores(async |storage| {
         let service = Service::start(storage).await;
         let reader = service.listener_with(Permission::Read).await;
         let auditor = service.listener_with(Permission::Audit).await;
-        let here = service.address();
+        let owner_address = service.address();
 
-        let hidden = async |address, session: &str| {
+        let assert_hidden = async |address, session: &str| {
             let command = with_member(print("c1", 1), "session_id", json!(session));
             for (kind, data) in [
                 ("session.open", open(session)),
@@ -259,27 +274,28 @@ async fn run_auth() {
             assert_eq!(status(address, &path, "accept: text/event-stream").await, 404);
         };
 
-        call(here, "session.open", open("printing")).await;
-        submit(here, print("c1", 1)).await;
-        hidden(reader.address(), "operators").await;
-        hidden(auditor.address(), "printing").await;
-        hidden(here, "other").await;
-        let two_tokens = status(here, SESSIONS, "authorization: Bearer other").await;
+        call(owner_address, "session.open", open("printing")).await;
+        submit(owner_address, print("c1", 1)).await;
+        assert_hidden(reader.address(), "operators").await;
+        assert_hidden(auditor.address(), "printing").await;
+        assert_hidden(owner_address, "other").await;
+        let two_tokens = status(owner_address, SESSIONS, "authorization: Bearer other").await;
         assert_eq!(two_tokens, 401, "a request with two tokens is rejected");
 
         // Revoking access closes the open streams and hides the stored updates.
-        let mut client = WebSocketClient::connect(here).await;
+        let mut client = WebSocketClient::connect(owner_address).await;
         client.call("session.open", open("printing")).await;
-        let mut events = Events::of(here, "printing", 0).await;
+        let mut events = Events::of(owner_address, "printing", 0).await;
         assert!(events.next().await.is_some());
 
         service.closed.store(true, Ordering::Relaxed);
         assert_eq!((client.pushed().await, events.next().await), (None, None));
-        hidden(here, "printing").await;
+        assert_hidden(owner_address, "printing").await;
     })
     .await;
 }
 
+/// A full session rejects new commands, but still finishes and deduplicates the admitted ones.
 #[tokio::test]
 async fn run_capacity() {
     on_both_stores(async |storage| {

@@ -29,6 +29,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+/// The timeout of every wait in these tests, and the duration of a worker's lease.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 /// The state that outlives a service.
@@ -87,6 +88,8 @@ impl ServiceStorage {
     }
 }
 
+/// Runs the commands `print` and `copy` by appending their ids to the file `paper`. It declines new
+/// commands while a file named `empty` exists.
 struct Printer {
     storage: ServiceStorage,
     closed: Arc<AtomicBool>,
@@ -116,6 +119,7 @@ impl Profile for Printer {
     }
 
     async fn perform(&self, command: &Command) -> Outcome {
+        // Tests select a failure or an unusual output by the number of pages.
         match command.input.as_str() {
             r#"{"pages":0}"# => return Outcome::failed("jammed", "the paper is jammed"),
             r#"{"pages":13}"# => panic!("on fire"),
@@ -133,7 +137,11 @@ impl Profile for Printer {
     }
 }
 
-/// A store wrapper that blocks every call that reaches the closed step.
+/// A store wrapper that blocks every call that reaches the closed step. The steps are:
+///
+/// - `admission` and `admitted`: before and after a command is stored;
+/// - `dispatched`: after a worker has claimed a command;
+/// - `printed` and `ended`: before and after its outcome is stored.
 pub(crate) struct Gate {
     store: Arc<dyn CommandStore>,
     closed: watch::Sender<String>,
@@ -255,6 +263,7 @@ impl Service {
         });
 
         let closed = Arc::new(AtomicBool::new(false));
+        // Capacity counts updates, and each command has two: its admission and its outcome.
         let own = [("printing", Session::LARGEST), ("copies", 4)].map(|(id, capacity)| {
             let session = Session {
                 id: SessionId::parse(id).unwrap(),

@@ -1,3 +1,6 @@
+//! A `FetchQueue` on a mock cluster: its size limit covers all partitions together, and its errors
+//! name their partition.
+
 use super::*;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext, Producer as _};
@@ -99,6 +102,8 @@ fn stops_fetching_every_partition_while_the_queue_is_full() {
     let backlog = Backlog::read_from(|_| 0);
     let reports = backlog.queue.consumer.context();
 
+    // Wait until the count has stayed the same over four statistics reports. Two records fill the
+    // queue, so the other ten must not have been fetched.
     let fetched = backlog.until(|| match reports.records.lock().unwrap()[..] {
         [.., earlier, _, _, latest] if latest >= 2 && latest == earlier => Some(latest),
         _ => None,
@@ -111,11 +116,14 @@ fn stops_fetching_every_partition_while_the_queue_is_full() {
 
 #[test]
 fn names_the_partition_of_an_error_and_tells_the_context() {
-    let backlog = Backlog::read_from(|partition| if partition == 7 { 100 } else { 0 });
+    const FAILING: i32 = 7;
+    const BEYOND_THE_END: i64 = 100;
+    let backlog =
+        Backlog::read_from(|partition| if partition == FAILING { BEYOND_THE_END } else { 0 });
 
     let mut errors = backlog.take_all();
     errors.retain(|_, result| result.is_err());
-    assert_eq!(errors, BTreeMap::from([(7, Err(Code::AutoOffsetReset))]));
+    assert_eq!(errors, BTreeMap::from([(FAILING, Err(Code::AutoOffsetReset))]));
 
     let reported = backlog.queue.consumer.context().errors.lock().unwrap().clone();
     assert!(reported.contains(&KafkaError::Global(Code::AutoOffsetReset)), "{reported:?}");

@@ -1,6 +1,11 @@
 //! The API requires a valid token and the action's permission. A role that is limited to some
 //! destinations or tenants gets the same response for another's event as for one that does not
 //! exist.
+//!
+//! The harness has one failed event, `harness.event`. Its destination is `shop-events`, and it has
+//! no tenant, so a role for the destination `mail` or the tenant `acme` cannot see it. The second
+//! argument of `post` is the idempotency key. The API calls a pause a *fence*, an aggregate a
+//! *scope*, and an operator's action on an event a *disposition*.
 
 use super::path;
 use crate::harness::{
@@ -18,15 +23,15 @@ use serde_json::{Value, json};
 async fn rejects_requests_without_a_valid_token() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
-    let plain = || Request::get(OUTBOX);
+    let list_events = || Request::get(OUTBOX);
 
     for request in [
-        plain(),
-        plain().header("authorization", "Bearer "),
-        plain().header("authorization", "Bearer other"),
-        plain().header("authorization", format!("Basic {TOKEN}")),
-        plain().header("authorization", TOKEN),
-        plain()
+        list_events(),
+        list_events().header("authorization", "Bearer "),
+        list_events().header("authorization", "Bearer other"),
+        list_events().header("authorization", format!("Basic {TOKEN}")),
+        list_events().header("authorization", TOKEN),
+        list_events()
             .header("authorization", format!("Bearer {TOKEN}"))
             .header("authorization", "Bearer other"),
         Request::get("/no/such/path"),
@@ -44,8 +49,8 @@ async fn a_token_without_a_role_leaves_no_trace_in_the_audit() {
     let harness = ApiHarness::new().await;
     let without_roles = Principal::with_roles(OperatorId::parse("grace").unwrap(), []);
     let router = harness.authenticated_as(without_roles);
-    let act = post(&path(&harness.event, "/dispositions"), "k", &decision("HOLD"));
-    assert_eq!(call(&router, act).await.0, StatusCode::UNAUTHORIZED);
+    let hold = post(&path(&harness.event, "/dispositions"), "k", &decision("HOLD"));
+    assert_eq!(call(&router, hold).await.0, StatusCode::UNAUTHORIZED);
     let (_, audit) = call(&harness.owner("ada"), get(&format!("{BASE}/audit"))).await;
     assert_eq!(audit["rows"], json!([]), "{audit}");
 }
@@ -54,21 +59,22 @@ async fn a_token_without_a_role_leaves_no_trace_in_the_audit() {
 async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
     let harness = ApiHarness::new().await;
     let dispositions = path(&harness.event, "/dispositions");
-    let act = |disposition: &str| post(&dispositions, "k", &decision(disposition));
+    let dispose = |disposition: &str| post(&dispositions, "k", &decision(disposition));
     let reader = harness.with_permissions(&[Permission::Read], None);
-    let (status, problem) = call(&reader, act("HOLD")).await;
+    let (status, problem) = call(&reader, dispose("HOLD")).await;
     assert_eq!(
         (status, &problem["permission"]),
         (StatusCode::FORBIDDEN, &json!("outbox:disposition"))
     );
 
     let on_call = harness.with_permissions(&[Permission::Read, Permission::Dispose], None);
-    let (status, problem) = call(&on_call, act("SKIP_WITH_GAP")).await;
+    let (status, problem) = call(&on_call, dispose("SKIP_WITH_GAP")).await;
     assert_eq!(
         (status, &problem["permission"]),
         (StatusCode::FORBIDDEN, &json!("outbox:disposition:destructive"))
     );
 
+    // A role that cannot see the event gets the same response as for an unknown id.
     let everything = Permission::ALL;
     let unknown = call(&harness.with_permissions(everything, None), get(&path("nobody", ""))).await;
     for unauthorized in [
@@ -76,7 +82,7 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
         harness.with_permissions(everything, Some("mail")),
         harness.for_tenant("acme"),
     ] {
-        for request in [act("HOLD"), get(&path(&harness.event, ""))] {
+        for request in [dispose("HOLD"), get(&path(&harness.event, ""))] {
             let (status, mut problem) = call(&unauthorized, request).await;
             problem["request_id"] = unknown.1["request_id"].clone();
             assert_eq!((status, problem), unknown);
@@ -137,9 +143,9 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
     }
 
     for other in [path(&event, ""), format!("{BASE}/audit"), OUTBOX.to_owned()] {
-        let (_, seen) = call(&owner, get(&other)).await;
-        assert!(!seen.to_string().contains("hunter2"), "{seen}");
-        assert_eq!(seen.to_string().contains("read_payload"), other != OUTBOX, "{seen}");
+        let (_, body) = call(&owner, get(&other)).await;
+        assert!(!body.to_string().contains("hunter2"), "{body}");
+        assert_eq!(body.to_string().contains("read_payload"), other != OUTBOX, "{body}");
     }
 }
 
@@ -155,6 +161,7 @@ async fn lists_only_the_pauses_visible_to_the_role() {
         assert_eq!(status, StatusCode::OK, "{problem}");
     }
 
+    // The pause of the whole outbox is visible to every role, and only the owner sees all three.
     for (router, shown) in [
         (owner, 3),
         (harness.with_permissions(Permission::ALL, Some("shop-events")), 2),

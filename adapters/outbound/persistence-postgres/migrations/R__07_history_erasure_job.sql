@@ -1,39 +1,26 @@
--- Erases the events of an aggregate or a tenant, and the copies that consumers have stored. A `job` is a row of
--- `outbox_erasure`. It advances in bounded steps, one per transaction. In the state COUNTING it makes a preview, and is
--- then PREVIEWED. One operator makes it APPROVED, and another RUNNING. It goes through these phases, and is then DONE:
+-- Erases the events of an aggregate (the entity that they are about, such as one order) or of a tenant, and the copies
+-- that consumers have stored. An event under a legal hold is kept.
 --
---   START    `start_erasure`        deletes scheduled events and the queued rows of adopted tables.
---   EVENTS   `erase_events`         replaces the events with markers.
---   OFFSETS  `list_erased_offsets`  lists where Kafka still has their records.
---   RECORDS  `erase_records`        deletes consumers' stored records.
---   REQUESTS `step_erasure`         waits for the requests that may be in flight with an erased event.
---   SOURCES  `advance_erasure`      deletes the rows of adopted tables, and calls `finish_erasure`.
+-- Start at `advance_erasure`, at the end of this file. The relay's erasure job and `countersign erasures follow` call
+-- it, and each call takes one bounded step in its own transaction.
 --
--- Most functions change a job in memory, and `step_erasure` saves it. Its columns are:
--- - The subject: `aggregate_id`, `aggregate_type` and `tenant_scope`, of which a null matches any. The id may be
---   personal data, so only `aggregate_sha256` outlives the job. That hash is null if the job erases a whole tenant.
--- - `next_position`: the cursor. COUNTING and EVENTS move it down, and OFFSETS moves it up.
--- - `preview` and `erased`: counts of `events`, `undelivered` ones among them, events kept by `legalHolds`,
---   `heldRecords` (stored records) and, in `erased`, `sourceRows`.
--- - `matches`: the preview's events by tenant and aggregate type.
--- - `awaited`: for each subscription, the number of events that it has not finished.
--- - `offsets`: the number of its rows in `outbox_erased_offset`, which lists the topic records that it cannot delete.
--- - `waiting_for` and `remaining`: text for the operators about what delays it, and what it cannot erase.
--- - `discards_undelivered`: whether it may erase a pending or unfinished event. Otherwise it waits for the event.
--- - `request_timeout` and `settles_at`: how long, and until when, the phase REQUESTS lasts. They are null without it.
+-- A `job` is a row of `outbox_erasure`. Most functions change it in memory, and `step_erasure` saves it. Its subject is
+-- `aggregate_id`, `aggregate_type` and `tenant_scope`, of which a null matches any. An event without a tenant has the
+-- tenant `system`. The id may be personal data, so only `aggregate_sha256` outlives the job. That hash is null if the
+-- job erases a whole tenant.
 --
--- Entry point: `advance_erasure`, which the relay's erasure job and `countersign erasures follow` call. The phases'
--- functions are in R__07_history_erasure_phase_*.sql, and R__07_history_erasure_subject.sql finds what a job erases.
+-- In the state COUNTING a job makes a preview, and is then PREVIEWED. One operator makes it APPROVED, and another
+-- RUNNING. It goes through these phases, most of which are in R__07_history_erasure_phase_*.sql, and is then DONE:
 --
--- Terms:
--- - An aggregate is the entity that an event is about, such as one order. An event without a tenant has `system`.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - An undelivered event is READY, or has failed (EXHAUSTED or HOLD).
--- - A log is a topic that is kept in PostgreSQL instead of Kafka.
--- - A stored record is a consumer's copy of a record that is held, is retrying, or waits behind one of its key.
--- - A marker (`outbox_erased_event`) stays in place of an erased event. A legal hold keeps an event from being erased.
--- - An adopted table is an application's own outbox table, whose rows become events by a `mapping` of its columns.
--- - Layout 1 is the tables of Countersign's prototype, whose events can be imported.
+--   START     `start_erasure`        deletes scheduled events and the queued rows of adopted tables.
+--   EVENTS    `erase_events`         replaces the events with markers (`outbox_erased_event`).
+--   OFFSETS   `list_erased_offsets`  lists where Kafka still has their records, and counts those in `offsets`.
+--   RECORDS   `erase_records`        deletes the records that consumers have stored to deliver later.
+--   REQUESTS  `step_erasure`         waits for the webhook requests that may be in flight with an erased event.
+--   SOURCES   `advance_erasure`      deletes the rows of adopted tables, and calls `finish_erasure`.
+--
+-- An adopted table is an application's own outbox table, whose rows become events. A position is an event's number in
+-- the outbox.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Adds two objects of counts, member by member.
@@ -55,52 +42,58 @@ AS $$
      WHERE (aggregate_type = job.aggregate_type) IS NOT FALSE AND (tenant_scope = job.tenant_scope) IS NOT FALSE
 $$;
 
--- Finds those of the `candidates` whose erasure takes them from a subscription that has not finished them. It
--- adds their numbers to `awaited`, by subscription, and returns their `positions`.
+-- Returns the `positions` of those `candidates` that a subscription has not finished, and will miss once they are
+-- erased. `awaited` maps each subscription to its number of such events, and these are added to it.
 CREATE OR REPLACE FUNCTION count_awaited(INOUT awaited jsonb, candidates bigint[], OUT positions bigint[])
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 BEGIN
-    WITH lost AS MATERIALIZED (
-        SELECT * FROM awaited_events(candidates) AS a
-         WHERE NOT EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = a.event_position)
+    WITH unfinished AS MATERIALIZED (
+        SELECT * FROM awaited_events(candidates) AS awaited_event
+         WHERE NOT EXISTS (SELECT FROM outbox_legal_hold hold WHERE hold.position = awaited_event.event_position)
     )
     SELECT add_counts(awaited, (SELECT jsonb_object_agg(consumer, count)
-                                  FROM (SELECT consumer, count(*) FROM lost GROUP BY consumer) AS counts)),
-           ARRAY(SELECT DISTINCT event_position FROM lost)
+                                  FROM (SELECT consumer, count(*) FROM unfinished GROUP BY consumer) AS counts)),
+           ARRAY(SELECT DISTINCT event_position FROM unfinished)
       INTO awaited, positions;
 END $$;
 
 -- Takes one step of the preview. It counts a page of the job's events and, after the last page, its scheduled events
--- and stored records.
+-- and stored records. It moves the cursor `next_position` down, and adds to these columns:
+-- - `preview`: counts of `events`, `undelivered` ones among them, events kept by `legalHolds`, and `heldRecords`
+--   (stored records). The column `erased` later gets the same counts for the real run.
+-- - `matches`: the number of events for each tenant and aggregate type.
 CREATE OR REPLACE FUNCTION count_erasure(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    page record;
-    lost record;
+    largest_bigint CONSTANT bigint := 9223372036854775807;
+    page       record;  -- The next events' `positions`, and the `next` cursor, which is null after the last page.
+    unconsumed record;  -- The result of `count_awaited` for them.
 BEGIN
-    -- The first page starts at the largest bigint.
-    job.next_position := coalesce(job.next_position, 9223372036854775807);
+    job.next_position := coalesce(job.next_position, largest_bigint);
     page := erasure_page(job);
-    lost := count_awaited(job.awaited, page.positions);
-    job.awaited := lost.awaited;
+    unconsumed := count_awaited(job.awaited, page.positions);
+    job.awaited := unconsumed.awaited;
 
+    -- `head` is an event's JSON metadata. An event is undelivered if it is pending (READY), has failed (EXHAUSTED or
+    -- HOLD), is unconsumed, or is still scheduled.
     WITH event AS MATERIALIZED (
         SELECT concat_ws(' ', coalesce(s.head::json ->> 'tenantId', 'system'),
-                         s.head::json #>> '{aggregate,type}') AS name,
-               s.state IN ('READY', 'EXHAUSTED', 'HOLD') OR s.position = ANY (lost.positions) AS undelivered,
+                         s.head::json #>> '{aggregate,type}') AS tenant_and_type,
+               s.state IN ('READY', 'EXHAUSTED', 'HOLD') OR s.position = ANY (unconsumed.positions) AS undelivered,
                EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position) AS has_legal_hold
           FROM outbox_status s WHERE s.position = ANY (page.positions)
          UNION ALL
-        SELECT tenant_scope || ' ' || aggregate_type AS name, true AS undelivered, false AS has_legal_hold
+        SELECT tenant_scope || ' ' || aggregate_type AS tenant_and_type, true AS undelivered, false AS has_legal_hold
           FROM erasure_schedules(job) WHERE page.next IS NULL
     )
     SELECT add_counts(job.preview, jsonb_build_object(
                'events', count(*) FILTER (WHERE NOT has_legal_hold),
                'legalHolds', count(*) FILTER (WHERE has_legal_hold),
                'undelivered', count(*) FILTER (WHERE NOT has_legal_hold AND undelivered))),
-           add_counts(job.matches, (SELECT jsonb_object_agg(name, count)
-                                      FROM (SELECT name, count(*) FROM event GROUP BY name) AS groups))
+           add_counts(job.matches, (SELECT jsonb_object_agg(tenant_and_type, count)
+                                      FROM (SELECT tenant_and_type, count(*) FROM event
+                                             GROUP BY tenant_and_type) AS groups))
       INTO job.preview, job.matches FROM event;
 
     job.next_position := page.next;
@@ -108,7 +101,7 @@ BEGIN
         job.preview := job.preview || jsonb_build_object('heldRecords', (SELECT count(*) FROM erasure_records(job)));
         job.state := 'PREVIEWED';
 
-        -- The erasure counts again when it deletes.
+        -- Turn `awaited` into notes for the operators, and reset it, because the phase EVENTS counts again.
         job.remaining := awaited_notes(job.awaited, true);
         job.awaited := '{}';
     END IF;
@@ -125,7 +118,8 @@ BEGIN
         RETURN 'an approval: the audit log does not show that two operators approved and applied it';
     END IF;
 
-    -- These procedures compare or copy events, and would report an erased one as lost or bring it back.
+    -- A change of publisher (cutover), a table's adoption and an import of the prototype's tables (layout 1) all
+    -- compare or copy events. They would report an erased one as lost, or bring it back.
     IF EXISTS (SELECT FROM cutover WHERE state IN ('RUNNING', 'ABORTING'))
        OR EXISTS (SELECT FROM outbox_adoption WHERE state = 'HOLDING')
        OR EXISTS (SELECT FROM layout1_import WHERE phase NOT IN ('SKIPPED', 'DONE')) THEN
@@ -148,7 +142,7 @@ BEGIN
     IF job.state = 'COUNTING' THEN
         job := count_erasure(job);
     ELSIF job.waiting_for IS NOT NULL THEN
-        -- The job waits.
+        -- Only save `waiting_for`, which tells the operators what delays the job.
         NULL;
     ELSIF job.phase = 'START' THEN
         job := start_erasure(job);
@@ -160,11 +154,11 @@ BEGIN
         job := erase_records(job);
     ELSIF job.phase = 'REQUESTS' AND clock_timestamp() BETWEEN job.settles_at - 2 * job.request_timeout
                                                            AND job.settles_at THEN
-        -- The lower bound ends the wait if the clock was set back.
+        -- The phase lasts for `request_timeout`, until `settles_at`. The lower bound ends it if the clock was set back.
         job.waiting_for := format('the requests in flight to end, which takes up to %s seconds',
                                   ceil(extract(epoch FROM job.request_timeout)));
     ELSIF job.phase = 'REQUESTS' THEN
-        -- `serve` may have offered an event that it had screened just before the erasure.
+        -- `countersign serve` may since have passed a worker an event that it had checked just before the erasure.
         PERFORM erase_requests(job);
         job.phase := 'SOURCES';
     END IF;
@@ -183,7 +177,7 @@ CREATE OR REPLACE FUNCTION erasure_notes(job outbox_erasure) RETURNS text[]
 AS $$
 DECLARE
     notes     text[] := '{}';
-    consumers text;
+    dead_letter_owners text;
 BEGIN
     IF (job.erased ->> 'legalHolds')::bigint > 0 THEN
         notes := notes
@@ -197,12 +191,15 @@ BEGIN
                                  '%s.', job.offsets);
     END IF;
 
-    SELECT string_agg(DISTINCT d.consumer_id, ', ') INTO consumers
-      FROM inbox_dead_letter d JOIN outbox_erased_event m USING (position) WHERE m.erasure_id = job.erasure_id;
-    IF consumers IS NOT NULL THEN
+    SELECT string_agg(DISTINCT dead_letter.consumer_id, ', ') INTO dead_letter_owners
+      FROM inbox_dead_letter dead_letter JOIN outbox_erased_event marker USING (position)
+     WHERE marker.erasure_id = job.erasure_id;
+    IF dead_letter_owners IS NOT NULL THEN
         notes := notes || format('The dead-letter topics of these subscriptions have copies at unrecorded offsets: %s.',
-                                 consumers);
+                                 dead_letter_owners);
     END IF;
+
+    -- The session `operators` only records operator actions.
     IF EXISTS (SELECT FROM command_session WHERE session <> 'operators')
        OR EXISTS (SELECT FROM interaction_operation) THEN
         notes := notes || 'Command sessions and NATS operations keep their own inputs and results. '
@@ -239,7 +236,7 @@ BEGIN
            erased = add_counts(erased, jsonb_build_object('sourceRows', source_rows))
      WHERE erasure_id = id RETURNING * INTO job;
 
-    -- The timeout was for the old tables. The audit row must wait for its turn.
+    -- The lock timeout was for the tables of layout 1. Audit writers take turns on a lock, and this one must wait.
     PERFORM set_config('lock_timeout', '0', true);
     INSERT INTO outbox_audit (operator, permission, reference, command_id, act, subject, details)
     VALUES (job.applied_by, 'outbox:disposition:destructive', job.reference, id, 'finish_erasure', id,
@@ -255,51 +252,56 @@ END $$;
 CREATE OR REPLACE FUNCTION advance_erasure(id text) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    job       outbox_erasure;
-    adopted   outbox_adoption;
-    view      jsonb;
-    has_key   text;
-    matches   text;
-    statement text;
-    deleted   bigint;
-    total     bigint := 0;
-    notes     text[] := '{}';
+    job           outbox_erasure;
+    adopted       outbox_adoption;  -- Its `mapping` says how the table's columns make up an event.
+    mapped_view   jsonb;
+    key_condition text;
+    row_condition text;
+    statement     text;
+    deleted       bigint;
+    source_rows   bigint := 0;
+    notes         text[] := '{}';
 BEGIN
     SELECT * INTO job FROM outbox_erasure WHERE state IN ('COUNTING', 'RUNNING') AND (id IS NULL OR erasure_id = id)
      ORDER BY advanced_at LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED;
     IF NOT FOUND THEN
         RETURN false;
-    ELSIF job.phase <> 'SOURCES' THEN
+    END IF;
+
+    IF job.phase <> 'SOURCES' THEN
         PERFORM step_erasure(job.erasure_id);
         RETURN EXISTS (SELECT FROM outbox_erasure
                         WHERE state IN ('COUNTING', 'RUNNING') AND waiting_for IS NULL
                           AND (id IS NULL OR erasure_id = id));
     END IF;
 
-    -- The phase SOURCES. A table that cannot be changed becomes a note for the operators.
+    -- The phase SOURCES. `erasure_row_key` is the hash of the key that the job's rows have in adopted tables, and is
+    -- null if it has none there. A table that cannot be changed becomes a note for the operators.
     FOR adopted IN SELECT * FROM outbox_adoption WHERE erasure_row_key(job) IS NOT NULL ORDER BY name LOOP
         BEGIN
-            -- A job may have only the hash of the key.
+            -- In the statement, $1 is the aggregate id, $2 the key's hash, $3 the aggregate type and $4 the mapping.
+            -- The id is normally the key itself. For a key that is no valid id, the job knows only the hash.
             IF erasure_row_key(job) = job.aggregate_sha256 THEN
-                has_key := format('r.%I::text = $1', adopted.mapping #>> '{key,column}');
+                key_condition := format('r.%I::text = $1', adopted.mapping #>> '{key,column}');
             ELSE
-                has_key := format('sha256(convert_to(r.%I::text, ''UTF8'')) = $2', adopted.mapping #>> '{key,column}');
+                key_condition := format('sha256(convert_to(r.%I::text, ''UTF8'')) = $2',
+                                        adopted.mapping #>> '{key,column}');
             END IF;
-            matches := has_key || ' AND is_erasable_row($3, $4, row_columns(r.*))';
+            row_condition := key_condition || ' AND is_erasable_row($3, $4, row_columns(r.*))';
 
             -- If the mapping reads the table through a view, the rows are found there and deleted from the table.
-            view := adopted.mapping -> 'view';
-            IF view IS NULL THEN
-                statement := format('DELETE FROM %s r WHERE %s', adopted.name::regclass, matches);
+            mapped_view := adopted.mapping -> 'view';
+            IF mapped_view IS NULL THEN
+                statement := format('DELETE FROM %s r WHERE %s', adopted.name::regclass, row_condition);
             ELSE
                 statement := format('DELETE FROM %s WHERE %I = ANY (ARRAY(SELECT r.%I FROM %s r WHERE %s))',
-                                    adopted.name::regclass, view ->> 'tableColumn', view ->> 'rowColumn',
-                                    (view ->> 'name')::regclass, matches);
+                                    adopted.name::regclass, mapped_view ->> 'tableColumn', mapped_view ->> 'rowColumn',
+                                    (mapped_view ->> 'name')::regclass, row_condition);
             END IF;
 
             EXECUTE statement USING job.aggregate_id, erasure_row_key(job), job.aggregate_type, adopted.mapping;
             GET DIAGNOSTICS deleted = ROW_COUNT;
-            total := total + deleted;
+            source_rows := source_rows + deleted;
         EXCEPTION
             -- These errors are temporary, so the step is repeated.
             WHEN transaction_rollback OR lock_not_available THEN
@@ -312,6 +314,6 @@ BEGIN
         END;
     END LOOP;
 
-    PERFORM finish_erasure(job.erasure_id, total, notes);
+    PERFORM finish_erasure(job.erasure_id, source_rows, notes);
     RETURN true;
 END $$;

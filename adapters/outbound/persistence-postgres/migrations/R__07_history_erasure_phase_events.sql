@@ -1,20 +1,15 @@
--- An erasure's phase EVENTS replaces its events in the outbox with markers, one page in each step. The newest go first,
--- so that no pending event is sent because an earlier one of its aggregate has gone.
+-- An erasure's phase EVENTS deletes its events from the outbox, one page in each step, and leaves a marker
+-- (`outbox_erased_event`) for each. The newest go first, so that no pending event is sent because an earlier one of its
+-- aggregate has gone. An event under a legal hold is counted, and not erased.
 --
--- Entry point: `erase_events`, at the end of this file. `step_erasure` calls it until the phase changes, and saves the
+-- Start at `erase_events`, at the end of this file. `step_erasure` calls it until the phase changes, and saves the
 -- `job` that it returns.
 --
--- Terms:
--- - A `job` is a row of `outbox_erasure`, which erases the events of an aggregate (such as one order) or a tenant.
---   Its events below `next_position` remain to be erased, and `erased` has its counts. `offsets` is its number of rows
---   in `outbox_erased_offset`, which lists the topic records that it cannot delete.
--- - A position is an event's number in the outbox. A marker (`outbox_erased_event`) stays in place of an erased event.
--- - An event with a legal hold is counted, and not erased.
--- - An event's header (`head`) is its JSON document without the payload.
--- - An undelivered event is READY, or has failed (EXHAUSTED or HOLD). It is queued in `outbox_waiting`, or parked in
---   `outbox_parked` as long as it or an earlier event of its key has failed.
--- - A lane is the queue of one topic partition. Its relay worker discards the events that it has fetched whenever the
---   lane's revision changes.
+-- A `job` is a row of `outbox_erasure`, which erases the events of an aggregate (such as one order) or a tenant. Events
+-- are identified by their position, or number in the outbox. Those below `next_position` remain to be erased, and
+-- `erased` has the job's counts.
+--
+-- A lane is the queue of one topic partition. While its row is locked, no relay starts to send from it.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the newest of these events that a relay is sending and that has no legal hold, or null.
@@ -28,13 +23,16 @@ BEGIN
 END $$;
 
 -- Writes a marker for each of these events that has no legal hold, and adds them to the job's counts. `unconsumed` are
--- those that a subscription has not finished, which count as undelivered. Returns the marked events and the new counts.
+-- those that a subscription has not finished, which count as undelivered. So do pending (READY) and failed
+-- (EXHAUSTED or HOLD) ones. Returns the marked events, and the new values of `job.erased` and `job.offsets`. The latter
+-- is the job's number of rows in `outbox_erased_offset`, which lists the topic records that it cannot delete.
 CREATE OR REPLACE FUNCTION mark_erased_events(job outbox_erasure, events bigint[], unconsumed bigint[],
                                               OUT positions bigint[], OUT job_offsets bigint, OUT job_counts jsonb)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
     WITH event AS MATERIALIZED (
+        -- `head` is the event's JSON document without the payload.
         SELECT s.*, s.head::json AS header,
                EXISTS (SELECT FROM outbox_legal_hold h WHERE h.position = s.position) AS has_legal_hold
           FROM outbox_status s WHERE s.position = ANY (events)
@@ -74,15 +72,17 @@ DECLARE
     were_queued boolean;
     parked_keys text[];
 BEGIN
-    -- `position >> 16 & 7` is the queue's table partition for a position.
+    -- Pending events are queued in `outbox_waiting`, in the table partition `position >> 16 & 7`.
     DELETE FROM outbox_waiting queued USING outbox_event_lane event
      WHERE event.position = ANY (events)
        AND (queued.part, queued.lane, queued.position) = (event.position >> 16 & 7, event.lane, event.position);
     were_queued := FOUND;
 
+    -- An event is parked, outside the queue, while it or an earlier event of its ordering key has failed.
     WITH unparked AS (DELETE FROM outbox_parked WHERE position = ANY (events) RETURNING partition_key_text)
     SELECT array_agg(DISTINCT partition_key_text) INTO parked_keys FROM unparked;
 
+    -- Delete the events' outstanding CDC confirmations, their failures, and their moves to another lane.
     DELETE FROM outbox_cdc_pending
      WHERE connector = ANY (ARRAY(SELECT id FROM outbox_cdc_connector)) AND position = ANY (events);
     DELETE FROM outbox_delivery WHERE position = ANY (events);
@@ -108,8 +108,8 @@ DECLARE
     unconsumed record := count_awaited(job.awaited, events);
     marked     record;
 BEGIN
-    -- One of those may be in a webhook request, so a later phase waits for as long as a request can take.
     job.awaited := unconsumed.awaited;
+    -- An unconsumed event may be in a webhook request, so a later phase waits for as long as a request can take.
     job.request_timeout := greatest(job.request_timeout,
                                     longest_request(delivering_subscriptions(unconsumed.positions)));
 
@@ -120,6 +120,7 @@ BEGIN
     PERFORM delete_erased_events(marked.positions);
 END $$;
 
+-- Erases the job's next page of events, or says in `waiting_for` why it cannot yet. The last page ends the phase.
 CREATE OR REPLACE FUNCTION erase_events(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -127,19 +128,19 @@ DECLARE
     page        record := erasure_page(job);
     undelivered text[] := CASE WHEN NOT job.discards_undelivered THEN undelivered_events(page.positions) END;
     in_flight   bigint;
+    erasable    bigint[];
 BEGIN
     IF undelivered <> '{}' THEN
         job.waiting_for := 'these events to be delivered or skipped: ' || short_list(undelivered);
         RETURN;
     END IF;
 
-    -- While the lanes are locked, no relay starts to send. An event in flight has no offset yet, so the page ends
-    -- there.
+    -- An event in flight has no offset to list yet, so only the events after the newest such one are erased.
     IF page.positions <> '{}' THEN
         PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
         in_flight := newest_in_flight(page.positions);
-        job := replace_with_markers(
-            job, ARRAY(SELECT event FROM unnest(page.positions) AS event WHERE event > coalesce(in_flight, 0)));
+        erasable := ARRAY(SELECT event FROM unnest(page.positions) AS event WHERE event > coalesce(in_flight, 0));
+        job := replace_with_markers(job, erasable);
     END IF;
 
     IF in_flight IS NOT NULL THEN

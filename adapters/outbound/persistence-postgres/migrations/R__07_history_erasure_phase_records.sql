@@ -15,7 +15,8 @@
 -- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as one index lookup for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Lists the Kafka record from which a stored record was read, unless the job has done so. Returns 1 if it does, or 0.
+-- Lists the Kafka record from which a stored record was read, unless the job has done so. Returns the number of
+-- listed records, 0 or 1.
 CREATE OR REPLACE FUNCTION list_source_of_record(job outbox_erasure, stored inbox_hold, OUT listed bigint)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -51,9 +52,10 @@ END $$;
 CREATE OR REPLACE FUNCTION await_requests(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- A replay may have any of the events in flight.
+    -- A subscription that is reading its topic again (a replay) may have any of the events in flight.
     replaying text[] := ARRAY(SELECT consumer_id FROM inbox_replay WHERE state = 'RUNNING');
 BEGIN
+    -- The timeout stays null if no request can be in flight, and the phase REQUESTS is then skipped.
     job.request_timeout := greatest(job.request_timeout, longest_request(replaying)) + interval '1 second';
     job.settles_at := clock_timestamp() + job.request_timeout;
     job.phase := CASE WHEN job.request_timeout IS NULL THEN 'SOURCES' ELSE 'REQUESTS' END;

@@ -24,19 +24,23 @@ CREATE OR REPLACE FUNCTION erase_queued_rows(job outbox_erasure, OUT deleted big
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
+    -- `erasure_row_key` is the hash of the job's aggregate id, and `is_erasable_row` checks the type and legal holds.
     PERFORM lock_adopted_rows();
-    DELETE FROM outbox_adopted_row q USING outbox_adoption a
-     WHERE q.adoption = a.name AND q.key_hash = erasure_row_key(job)
-       AND is_erasable_row(job.aggregate_type, a.mapping, q.columns);
+    DELETE FROM outbox_adopted_row queued USING outbox_adoption a
+     WHERE queued.adoption = a.name AND queued.key_hash = erasure_row_key(job)
+       AND is_erasable_row(job.aggregate_type, a.mapping, queued.columns);
     GET DIAGNOSTICS deleted = ROW_COUNT;
 
-    -- Rows of another aggregate type may have been blocked by one that is gone.
-    UPDATE outbox_adopted_row q SET state = 'WAITING' FROM outbox_adoption a
-     WHERE deleted > 0 AND q.adoption = a.name AND q.key_hash = erasure_row_key(job) AND q.state = 'BLOCKED'
-       AND NOT EXISTS (SELECT FROM outbox_adopted_row o
-                        WHERE (o.adoption, o.key_hash, o.state) = (q.adoption, q.key_hash, 'QUARANTINED'));
+    -- A row of another aggregate type can have the same key. Unblock it if no quarantined row of that key is left.
+    UPDATE outbox_adopted_row queued SET state = 'WAITING' FROM outbox_adoption a
+     WHERE deleted > 0 AND queued.adoption = a.name AND queued.key_hash = erasure_row_key(job)
+       AND queued.state = 'BLOCKED'
+       AND NOT EXISTS (SELECT FROM outbox_adopted_row blocker
+                        WHERE (blocker.adoption, blocker.key_hash, blocker.state)
+                            = (queued.adoption, queued.key_hash, 'QUARANTINED'));
 END $$;
 
+-- Deletes a page of the job's scheduled events. Once none is left, it deletes the queued rows and ends the phase.
 CREATE OR REPLACE FUNCTION start_erasure(INOUT job outbox_erasure) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE

@@ -1,21 +1,15 @@
--- Finds the events, stored records and adopted rows that belong to the aggregate or tenant that an erasure removes. It
--- changes nothing.
+-- Finds what belongs to the aggregate (such as one order) or the tenant that an erasure removes. It changes nothing.
+-- The preview and the phases of an erasure (R__07_history_erasure_job.sql) call:
+-- - `erasure_page` for events. They are identified by their position, or number in the outbox.
+-- - `erasure_records` for stored records (`inbox_hold`): consumers' copies of records that they have yet to apply.
+-- - `erasure_row_key` and `is_erasable_row` for the rows of adopted tables, which are applications' own outbox tables.
 --
--- Entry points, and their callers:
--- - `erasure_page` for events, `erasure_records` for stored records, and `erasure_row_key` and `is_erasable_row` for
---   adopted rows: an erasure's preview and its phases (R__07_history_erasure_job.sql).
+-- A `job` is a row of `outbox_erasure`. Its subject is `aggregate_id`, `aggregate_type` and `tenant_scope`, of which a
+-- null matches any. `aggregate_sha256` is the id's hash, and is null if the job erases a whole tenant. An event without
+-- a tenant has the tenant `system`.
 --
--- Terms:
--- - A `job` is a row of `outbox_erasure`. Its subject is `aggregate_id`, `aggregate_type` and `tenant_scope`, of which
---   a null matches any. `aggregate_sha256` is the id's hash, and is null if the job erases a whole tenant.
--- - An aggregate is the entity that an event is about, such as one order. An event without a tenant has `system`.
--- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
--- - A legal hold keeps an event from being erased.
--- - An adopted table is an application's own outbox table, whose rows become events by a `mapping` of its columns.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- An envelope is an event's JSON document. Its header, which `head` returns, is all of it but the payload. `OFFSET 0`
+-- keeps a subquery from being flattened, so that a header is parsed only once.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns whether an envelope's header belongs to a job's aggregate or tenant.
@@ -32,27 +26,32 @@ CREATE OR REPLACE FUNCTION erasure_page(job outbox_erasure, OUT positions bigint
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 DECLARE
-    tenant bytea := convert_to(format('"tenantId":"%s"', job.tenant_scope), 'UTF8');
+    -- The tenant as it is spelled in an envelope.
+    tenant_member bytea := convert_to(format('"tenantId":"%s"', job.tenant_scope), 'UTF8');
 BEGIN
     IF job.aggregate_sha256 IS NOT NULL THEN
-        positions := ARRAY(SELECT p FROM unnest(aggregate_positions(job.aggregate_id)) AS p
-                            WHERE p < job.next_position ORDER BY p DESC LIMIT 1000);
+        positions := ARRAY(SELECT candidate FROM unnest(aggregate_positions(job.aggregate_id)) AS candidate
+                            WHERE candidate < job.next_position ORDER BY candidate DESC LIMIT 1000);
     ELSE
         -- There is no index by tenant, so search the text of the next 50,000 events. An envelope's header is
         -- shorter than 2,000 bytes.
         positions := ARRAY(SELECT position
                              FROM (SELECT position, envelope_bytes FROM outbox_event WHERE position < job.next_position
                                     ORDER BY position DESC LIMIT 50000) AS page
-                            WHERE position(tenant IN substring(envelope_bytes FOR 2000)) > 0
+                            WHERE position(tenant_member IN substring(envelope_bytes FOR 2000)) > 0
                             ORDER BY position DESC LIMIT 1000);
+
+        -- A short page has used up the searched events. The last of them is the cursor, unless there were fewer.
         IF cardinality(positions) < 1000 THEN
             SELECT position INTO next FROM outbox_event WHERE position < job.next_position
              ORDER BY position DESC OFFSET 49999 LIMIT 1;
         END IF;
     END IF;
 
-    -- Continue after a full page, or else after the searched events. Then check the candidates' headers exactly.
+    -- Continue after a full page, or else after the searched events. `positions[1000]` is null in a short page.
     next := coalesce(positions[1000], next);
+
+    -- Each search has tested only a part of the subject, so check the candidates' headers exactly.
     positions := ARRAY(SELECT e.position
                          FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
                         WHERE e.position = ANY (positions) AND erasure_covers(job, header));
@@ -67,6 +66,8 @@ DECLARE
     document json;
 BEGIN
     document := btrim(convert_from(key, 'UTF8'), E' \t\r\n');
+
+    -- Unwrap `{"schema": ..., "payload": ...}`. The tests are nested, because `json_object_keys` needs an object.
     IF json_typeof(document) = 'object' THEN
         IF ARRAY(SELECT json_object_keys(document) ORDER BY 1) = '{payload,schema}'
            AND (json_typeof(document -> 'schema') = 'null'
@@ -75,6 +76,8 @@ BEGIN
             document := document -> 'payload';
         END IF;
     END IF;
+
+    -- `#>> '{}'` unquotes a JSON string.
     RETURN convert_to(CASE WHEN json_typeof(document) = 'string' THEN document #>> '{}'
                            ELSE document::text END, 'UTF8');
 EXCEPTION WHEN data_exception OR program_limit_exceeded THEN
@@ -101,7 +104,10 @@ AS $$
       LEFT JOIN outbox_event event ON event.event_id = stored.event_id COLLATE "C"
      CROSS JOIN LATERAL (SELECT coalesce(record_header(stored.record_value), head(event.envelope_bytes)::json)
                          OFFSET 0) AS parsed (header)
-     -- Compare the job's subject with what a receiver sees in another producer's record.
+     -- Another producer's record has no header, so compare the job's subject with what the consumer derives for it:
+     -- - The aggregate type is that of the record's contract (event type), or else `external`.
+     -- - The aggregate id is the decoded key, the key's bytes or text, or that text's hash. In a record without a key,
+     --   the event id takes the text's place.
      CROSS JOIN LATERAL (
             SELECT job.tenant_scope IS NULL OR job.tenant_scope = stored.tenant_scope AS has_tenant,
                    job.aggregate_type IS NULL
@@ -126,13 +132,14 @@ $$;
 CREATE OR REPLACE FUNCTION erasure_row_key(job outbox_erasure) RETURNS bytea LANGUAGE sql IMMUTABLE
 AS $$
     SELECT CASE WHEN job.tenant_scope <> 'system' THEN NULL
+                -- The hash starts at the eighth character, after the prefix.
                 WHEN job.aggregate_id ~ '^sha256:[0-9a-f]{64}$' THEN decode(substr(job.aggregate_id, 8), 'hex')
                 ELSE job.aggregate_sha256 END
 $$;
 
 -- Returns whether a row of an adopted table may be erased: it has the aggregate type `of_type`, unless that is
 -- null, and its event has no legal hold. The mapping routes the row to a topic, whose contract (event type) has
--- the aggregate type.
+-- the aggregate type. `columns` has the row's values by name, and `mapping` names the columns of the route and the id.
 CREATE OR REPLACE FUNCTION is_erasable_row(of_type text, mapping jsonb, columns jsonb) RETURNS boolean
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -1,25 +1,18 @@
--- Indexes events by aggregate id, contract and time. The index is built in the background, so that appends do not pay
--- for it.
+-- Indexes events by aggregate id (the entity that an event is about), contract (its type) and time. The index is built
+-- in the background, so that appends do not pay for it.
+--
+-- Start at `index_history`, which the relay's indexing job calls. Erasures and republishes call `aggregate_positions`.
+-- Reconciliation shares `open_writers` and `writers_ended`.
+--
+-- A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
 --
 -- A row of `outbox_history_index` covers a range of `range_size` positions from `first_position`. It has the range's
--- contracts as bits, its `earliest` and `latest` time, and a sorted array with one entry for each event. An entry's
--- upper 22 bits are a hash of the aggregate id. Its lower 10 bits are the event's place in the range, from 1. Hashes
--- collide, so the index only yields candidates.
+-- contracts as bits, its `earliest` and `latest` time, and a sorted array with one 32-bit entry for each event:
 --
--- `outbox_history_progress` has one row. Events below `indexed_below` are indexed, and later ones are scanned. No event
--- can be added below `closed_below` once the transactions in `writers` have ended.
+--   upper 22 bits (mask ~1023)   the hash of the event's term: its aggregate id as spelled in its JSON envelope
+--   lower 10 bits (mask 1023)    the event's place in the range, counted from 1
 --
--- Entry points, and their callers:
--- - `index_history`: the relay's indexing job. Start there.
--- - `aggregate_positions`: erasures and republishes.
--- - `open_writers` and `writers_ended`: also reconciliation.
---
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - An aggregate is the entity that an event is about, such as one order. A contract is an event type.
--- - An envelope is the JSON document that holds an event's payload.
--- - A term is an aggregate id as it is spelled in an envelope's bytes.
--- - Layout 1 is the tables of Countersign's prototype, whose events can be imported.
+-- Hashes collide, so the index only yields candidates.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- The number of positions that a row of the index covers. Two full rows fit in a page.
@@ -43,8 +36,9 @@ AS $$ SELECT start + (entry & 1023) - 1 $$;
 CREATE OR REPLACE FUNCTION entry_hash(entry integer) RETURNS integer LANGUAGE sql IMMUTABLE PARALLEL SAFE
 AS $$ SELECT entry & ~1023 $$;
 
--- Returns an envelope's term: the text between `,"id":"` and the aggregate's `sequence`, with the closing quote. It
--- parses no JSON, decompresses only the first 1,500 bytes of a large envelope, and accepts a corrupt one.
+-- Returns an envelope's term. In `...,"id":"4711","sequence":7...` that is `4711"`, with the closing quote. It cuts the
+-- envelope before `,"sequence":`, and takes what follows `,"id":"`. It parses no JSON, so it accepts a corrupt
+-- envelope, and it decompresses only the first 1,500 bytes of a large one.
 CREATE OR REPLACE FUNCTION envelope_term(envelope bytea) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN split_part(encode(substring(envelope FOR position('","sequence":'::bytea IN substring(envelope FOR 1500))),
                              'escape') COLLATE "C", ',"id":"', 2);
@@ -62,8 +56,8 @@ CREATE OR REPLACE FUNCTION term_hash(term text) RETURNS integer LANGUAGE sql IMM
 CREATE OR REPLACE FUNCTION contract_bit(contract text) RETURNS bigint LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN 1::bigint << (hashtext(contract COLLATE "C") & 63);
 
--- Returns the entries with this hash, which lie above `hash` and up to `hash + 1023`. `width_bucket` counts the entries
--- at or below a value, by binary search.
+-- Returns the slice of the sorted `entries` that have this hash, which lie above `hash` and up to `hash + 1023`.
+-- `width_bucket` counts the entries at or below a value, by binary search.
 CREATE OR REPLACE FUNCTION entries_with(entries integer[], hash integer) RETURNS integer[]
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN entries[width_bucket(hash, entries) + 1 : width_bucket(hash + 1023, entries)];
@@ -83,16 +77,16 @@ $$;
 CREATE OR REPLACE FUNCTION writers_ended(writers text[]) RETURNS boolean LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     SELECT writers = '{}'
-        OR NOT EXISTS (SELECT FROM unnest(open_writers()) AS open WHERE open = ANY (writers) OR open LIKE '-1/%')
+        OR NOT EXISTS (SELECT FROM unnest(open_writers()) AS writer WHERE writer = ANY (writers) OR writer LIKE '-1/%')
 $$;
 
 -- Writes the index row of the range of positions that begins at `start`.
 CREATE OR REPLACE FUNCTION index_range(start bigint) RETURNS void LANGUAGE plpgsql
 AS $$
 BEGIN
-    -- Places count from 1, so that no entry equals a hash, which `entries_with` relies on. `earliest` includes the
-    -- real times of compensated events; see `matching_events`.
-    INSERT INTO outbox_history_index
+    -- Places count from 1, so that no entry equals a hash, which `entries_with` relies on. `earliest` includes
+    -- `appended_at`, the original time of an event that an operator's compensation has moved to a later position.
+    INSERT INTO outbox_history_index (first_position, contracts, earliest, latest, entries)
     SELECT start, bit_or(contract_bit(contract_id)),
            least(min(created_at), (SELECT min(appended_at) FROM outbox_delivery
                                     WHERE position BETWEEN start AND range_end(start))),
@@ -120,19 +114,22 @@ END $$;
 -- Indexes up to `most` ranges of positions that no writer can add to any more, and returns whether another call is due.
 -- Every ten minutes it also sweeps the index. It needs READ COMMITTED, so that it sees the events of the writers that
 -- it has found to have ended.
+--
+-- `outbox_history_progress` has one row. Events below `indexed_below` are indexed, and searches scan the later ones.
+-- No event can be added below `closed_below` once the transactions in `writers` have ended.
 CREATE OR REPLACE FUNCTION index_history(most integer) RETURNS boolean LANGUAGE plpgsql SECURITY DEFINER
     SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
 DECLARE
-    progress outbox_history_progress;
-    before   outbox_history_progress;
-    start    bigint;
+    progress       outbox_history_progress;
+    saved_progress outbox_history_progress;
+    next_range     bigint;
     -- The start of the newest range, which is still filling.
-    complete bigint := (SELECT range_start(max(position)) FROM outbox_event);
+    newest_range   bigint := (SELECT range_start(max(position)) FROM outbox_event);
 BEGIN
     -- An idle call writes nothing.
     IF EXISTS (SELECT FROM outbox_history_progress
-                WHERE indexed_below >= coalesce(complete, 0)
+                WHERE indexed_below >= coalesce(newest_range, 0)
                   AND swept_at > clock_timestamp() - interval '10 minutes') THEN
         RETURN false;
     END IF;
@@ -144,10 +141,11 @@ BEGIN
         RETURN false;
     END IF;
 
-    before := progress;
+    saved_progress := progress;
+
     -- Once the closed ranges are indexed, close the next ones. They must wait for the transactions that are open now.
-    IF progress.indexed_below >= progress.closed_below AND complete > progress.closed_below THEN
-        progress.closed_below := complete;
+    IF progress.indexed_below >= progress.closed_below AND newest_range > progress.closed_below THEN
+        progress.closed_below := newest_range;
         progress.writers := open_writers();
     END IF;
 
@@ -155,21 +153,22 @@ BEGIN
         progress.writers := '{}';
     END IF;
 
-    -- An import of layout 1 draws its positions in one transaction and fills them in later ones.
+    -- Index nothing while events can still appear in the closed ranges. Besides the open writers, that is so during an
+    -- import of the prototype's tables (layout 1), which draws its positions first and fills them in later.
     IF progress.writers <> '{}' OR EXISTS (SELECT FROM layout1_plan) THEN
         most := 0;
     END IF;
 
     -- Index the next closed range that has events.
     FOR step IN 1..most LOOP
-        SELECT range_start(min(position)) INTO start FROM outbox_event WHERE position >= progress.indexed_below;
-        IF start IS NULL OR start >= progress.closed_below THEN
+        SELECT range_start(min(position)) INTO next_range FROM outbox_event WHERE position >= progress.indexed_below;
+        IF next_range IS NULL OR next_range >= progress.closed_below THEN
             progress.indexed_below := progress.closed_below;
             EXIT;
         END IF;
 
-        PERFORM index_range(start);
-        progress.indexed_below := start + range_size();
+        PERFORM index_range(next_range);
+        progress.indexed_below := next_range + range_size();
     END LOOP;
 
     IF progress.swept_at <= clock_timestamp() - interval '10 minutes' THEN
@@ -177,14 +176,14 @@ BEGIN
         progress.swept_at := clock_timestamp();
     END IF;
 
-    IF progress <> before THEN
+    IF progress <> saved_progress THEN
         UPDATE outbox_history_progress
            SET indexed_below = progress.indexed_below, closed_below = progress.closed_below, writers = progress.writers,
                swept_at = progress.swept_at;
     END IF;
 
     -- Delivery comes first: with over 10,000 events queued, the caller pauses between steps.
-    RETURN most > 0 AND progress.indexed_below < greatest(progress.closed_below, complete)
+    RETURN most > 0 AND progress.indexed_below < greatest(progress.closed_below, newest_range)
        AND NOT EXISTS (SELECT FROM outbox_waiting OFFSET 10000);
 END $$;
 

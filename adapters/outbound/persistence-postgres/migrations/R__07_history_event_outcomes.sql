@@ -5,20 +5,10 @@
 -- - `record_dead_letter`: a consumer.
 -- - `remember_failure`: a trigger on `outbox_delivery`.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
--- - A failed event is EXHAUSTED or HOLD.
--- - An event has a delivery row (`outbox_delivery`) only after a failure or an operator action, or if it is appended as
---   unverified. Its delivery generation rises each time that an operator has it sent again.
--- - A subscription (`consumer_id`) is a named consumer of a topic. `inbox_filter` has the contracts (event types) that
---   it accepts or once accepted, and `inbox_consumption` the events that it has finished.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
---   The view `inbox_stored_record` adds its state.
--- - An event without a tenant has the `tenant_scope` 'system' in `inbox_consumption`. A receipt without one has ''.
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- Events are identified by their position, or number in the outbox. `outbox_delivery` has the state of those that have
+-- failed (EXHAUSTED or HOLD) or that an operator has acted on. An event's delivery generation rises each time that an
+-- operator has it sent again. A consumer's effect generation is 0 for normal delivery, and higher for a replay that
+-- applies events again.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns an event's latest 50 failures, oldest first: those in `failures`, and the current one unless it is there
@@ -75,8 +65,11 @@ END $$;
 --   5     NOT_RECORDED              the subscriptions                 NOT_SUBSCRIBED if no filter accepts the event,
 --                                                                    or NOT_PUBLISHED if it is skipped or compensated
 --
--- Only rank 2 has a topic, partition, offset, attempts and `retry_at`. Receipts come from applications
--- that call `receive`.
+-- `inbox_consumption` has the events that a subscription has finished, and `inbox_hold` the records that it has stored
+-- to apply later. Only those have a topic, partition, offset, attempts and `retry_at`. Receipts come from applications
+-- that deduplicate by calling `receive`. A filter (`inbox_filter`) is the event types that a subscription accepts.
+--
+-- `OFFSET 0` keeps a subquery from being flattened, so that it runs once for each outer row.
 CREATE OR REPLACE FUNCTION consumer_outcomes(positions bigint[]) RETURNS TABLE (
     event_position bigint, consumer_id text, effect_generation bigint, rank integer, state text, at timestamptz,
     reason text, topic text, record_partition integer, record_offset bigint, attempts integer, retry_at timestamptz
@@ -85,18 +78,19 @@ CREATE OR REPLACE FUNCTION consumer_outcomes(positions bigint[]) RETURNS TABLE (
     SET enable_seqscan = on SET enable_hashjoin = on SET jit = off
 AS $$
     WITH RECURSIVE event AS MATERIALIZED (
+        -- `head` returns an event's JSON metadata. An event without a tenant has the tenant `system`.
         SELECT e.position, e.event_id, coalesce(header ->> 'tenantId', 'system') AS tenant,
                header ->> 'logicalDestination' AS destination, e.contract_id
           FROM outbox_event e, LATERAL (SELECT head(e.envelope_bytes)::json OFFSET 0) AS parsed (header)
          WHERE e.position = ANY (positions)
-    ), inbox (consumer_id, effect_generation) AS (
+    ), inbox_owner (consumer_id, effect_generation) AS (
         -- A skip scan for the consumers in `inbox_consumption`. Its key starts with them, so an event can be looked up
         -- only for one consumer at a time.
         (SELECT consumer_id, effect_generation FROM inbox_consumption ORDER BY 1, 2 LIMIT 1)
          UNION ALL
-        SELECT following.* FROM inbox, LATERAL (
+        SELECT following.* FROM inbox_owner, LATERAL (
             SELECT c.consumer_id, c.effect_generation FROM inbox_consumption c
-             WHERE (c.consumer_id, c.effect_generation) >= (inbox.consumer_id, inbox.effect_generation + 1)
+             WHERE (c.consumer_id, c.effect_generation) >= (inbox_owner.consumer_id, inbox_owner.effect_generation + 1)
              ORDER BY 1, 2 LIMIT 1) AS following
     ), receiver (consumer_id) AS (
         -- The same for `inbox_receipt`.
@@ -105,31 +99,36 @@ AS $$
         SELECT (SELECT min(r.consumer_id) FROM inbox_receipt r WHERE r.consumer_id > receiver.consumer_id)
           FROM receiver WHERE receiver.consumer_id IS NOT NULL
     )
-    -- A skip leaves an inbox row too. If that predates the column `skipped`, the audit log tells the two apart: it
-    -- names the record as `CONSUMER[@GENERATION]:TOPIC:PARTITION:OFFSET`, of which the last three parts are cut off.
-    SELECT event.position, inbox.consumer_id, inbox.effect_generation, 1 AS rank,
+
+    -- Rank 1: finished events. A skip leaves an inbox row too. If that predates the column `skipped`, the audit log
+    -- tells the two apart. It names the record as `CONSUMER[@GENERATION]:TOPIC:PARTITION:OFFSET`, of which the regular
+    -- expression cuts off the last three parts.
+    SELECT event.position, inbox_owner.consumer_id, inbox_owner.effect_generation, 1 AS rank,
            CASE WHEN consumed.skipped OR EXISTS (
                 SELECT FROM outbox_audit
                  WHERE subject = event.event_id COLLATE "default" AND acted_at >= consumed.applied_at
                    AND CASE WHEN act = 'skip_held_record' AND details IS JSON
                             THEN regexp_replace(details::json ->> 'record', '(:[^:]*){3}$', '') END
-                     = concat_ws('@', inbox.consumer_id, nullif(inbox.effect_generation, 0)) OFFSET 0)
+                     = concat_ws('@', inbox_owner.consumer_id, nullif(inbox_owner.effect_generation, 0)) OFFSET 0)
                 THEN 'SKIPPED' ELSE 'APPLIED' END AS state,
            consumed.applied_at AS at, NULL AS reason,
            NULL AS topic, NULL::integer AS partition, NULL::bigint AS record_offset, 0 AS attempts,
            NULL::timestamptz AS retry_at
-      FROM event, inbox, LATERAL (
+      FROM event, inbox_owner, LATERAL (
             SELECT applied_at, skipped FROM inbox_consumption
              WHERE (consumer_id, effect_generation, tenant_scope, event_id)
-                 = (inbox.consumer_id, inbox.effect_generation, event.tenant, event.event_id)
+                 = (inbox_owner.consumer_id, inbox_owner.effect_generation, event.tenant, event.event_id)
              UNION ALL
             -- The consumer found no tenant in the record, which was malformed or read as another producer's.
             SELECT applied_at, skipped FROM inbox_consumption
              WHERE (consumer_id, effect_generation, tenant_scope, event_id)
-                 = (inbox.consumer_id, inbox.effect_generation, 'system', event.event_id) AND event.tenant <> 'system'
+                 = (inbox_owner.consumer_id, inbox_owner.effect_generation, 'system', event.event_id)
+               AND event.tenant <> 'system'
              LIMIT 1) AS consumed
      UNION ALL
-    -- A record that an operator has released is about to be retried. A queued one waits behind another of its key.
+
+    -- Rank 2: stored records. One that an operator has released is about to be retried, and a queued one waits behind
+    -- another of its key. `trouble` is the failure class of a held one.
     SELECT event.position, stored.consumer_id, stored.effect_generation, 2 AS rank,
            CASE stored.state WHEN 'RELEASED' THEN 'RETRYING' WHEN 'QUEUED' THEN 'BLOCKED' ELSE stored.state END
                AS state,
@@ -139,12 +138,16 @@ AS $$
            CASE WHEN stored.is_retrying THEN stored.retry_at END AS retry_at
       FROM inbox_stored_record stored JOIN event ON event.event_id = stored.event_id COLLATE "C"
      UNION ALL
+
+    -- Rank 3: dead letters.
     SELECT position, consumer_id, effect_generation, 3 AS rank,
            'DEAD_LETTERED' AS state, sent_at AS at, failure_class AS reason,
            NULL AS topic, NULL AS partition, NULL AS record_offset, 0 AS attempts, NULL AS retry_at
       FROM inbox_dead_letter WHERE position = ANY (positions)
      UNION ALL
-    -- A webhook's receiver may share its subscription's name; the subscription's own record then comes first.
+
+    -- Rank 4: receipts, whose tenant is '' if they have none. A webhook's receiver may share its subscription's name,
+    -- and the subscription's own record then comes first.
     SELECT event.position, receiver.consumer_id, 0 AS effect_generation, 4 AS rank,
            'APPLIED' AS state, receipt.received_at AS at, NULL AS reason,
            NULL AS topic, NULL AS partition, NULL AS record_offset, 0 AS attempts, NULL AS retry_at
@@ -153,7 +156,8 @@ AS $$
              WHERE consumer_id = receiver.consumer_id AND tenant_scope IN (event.tenant, '')
                AND event_id = event.event_id LIMIT 1) AS receipt
      UNION ALL
-    -- Every subscription of the destination gets this row. A former filter counts too, because it may have
+
+    -- Rank 5: a fallback for every subscription of the destination. A former filter counts too, because it may have
     -- applied to the event. Without any filter, `bool_or` is null, and so is the reason.
     SELECT event.position, reader.consumer_id, 0 AS effect_generation, 5 AS rank, 'NOT_RECORDED' AS state, NULL AS at,
            coalesce((SELECT 'NOT_SUBSCRIBED' FROM inbox_filter
@@ -163,9 +167,9 @@ AS $$
                       WHERE d.position = event.position AND d.state IN ('SKIPPED', 'COMPENSATED')
                         AND d.resent_at IS NULL)) AS reason,
            NULL AS topic, NULL AS partition, NULL AS record_offset, 0 AS attempts, NULL AS retry_at
-      FROM event JOIN outbox_destination bound ON bound.destination = event.destination
+      FROM event JOIN outbox_destination binding ON binding.destination = event.destination
       -- Under `countersign dev`, subscriptions read the log in PostgreSQL (`@destination`) whatever the topic is.
       -- `moved_to` is set once they have left it.
-      JOIN inbox_subscription reader ON reader.topic = bound.topic
-                                     OR reader.topic = '@' || bound.destination AND reader.moved_to IS NULL
+      JOIN inbox_subscription reader ON reader.topic = binding.topic
+                                     OR reader.topic = '@' || binding.destination AND reader.moved_to IS NULL
 $$;

@@ -1,21 +1,12 @@
--- Searches events, page by page. It goes through the positions in ranges, lists the candidates of each, and tests them
--- against the filter. The index (R__07_history_event_index.sql) lets it skip ranges and narrow their candidates.
+-- Searches events, page by page, for the operator API. Start at `search_events`, at the end of this file.
 --
--- Entry points, and their callers:
--- - `search_events` and `matching_events`: the operator API. Start at `search_events`.
+-- An event's position is its number in the outbox. A search goes through the positions in ranges of `range_size`, lists
+-- the candidates of each range, and tests them against the filter with `matching_events`.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - An aggregate is the entity that an event is about, such as one order. A contract is an event type.
--- - An envelope is the JSON document that holds an event's payload. Its header, which `head` returns, is the rest.
--- - A term is an aggregate id as it is spelled in an envelope's bytes.
--- - A row of `outbox_history_index` describes one range: its contracts as bits, its `earliest` and `latest` time, and
---   an entry for each event, with the hash of its term. The events from `indexed_below` on are not indexed yet.
--- - A pending event is READY, or CLAIMED while it is being sent. It is queued in `outbox_waiting`, or parked in
---   `outbox_parked` behind an earlier event of its key. A failed event is EXHAUSTED or HOLD, and is parked too.
--- - An event has a delivery row (`outbox_delivery`) only after a failure or an operator action.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- The index (R__07_history_event_index.sql) lets it skip ranges and narrow their candidates. A row of
+-- `outbox_history_index` describes one range: its contracts (event types) as bits, its `earliest` and `latest` time,
+-- and an entry for each event. An entry has the hash of the event's term, which is its aggregate id as spelled in the
+-- bytes of its JSON envelope.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the candidates that match a search's filter, in ascending order. `filter` has these optional members:
@@ -34,9 +25,11 @@ DECLARE
     until    timestamptz := coalesce(timestamptz 'epoch' + (filter ->> 'until' || ' us')::interval, 'infinity');
     matches  bigint[];
 BEGIN
-    -- The cheap conditions come first. A bulk compensation moves a failed event to a later position and
-    -- `created_at`, and keeps its real time in `appended_at`, which then counts. That lookup is skipped when it
-    -- cannot change the result.
+    -- The cheap conditions come first: time, contract and aggregate.
+    --
+    -- An event's time is normally its `created_at`. When an operator replaces failed events in bulk, they move to a
+    -- later position and `created_at`, and the earlier `outbox_delivery.appended_at` counts instead. That lookup is
+    -- skipped if there is no `since` and `created_at` is already before `until`.
     matches := ARRAY(
         SELECT e.position FROM outbox_event e
          WHERE e.position = ANY (candidates) AND e.created_at >= since
@@ -48,6 +41,7 @@ BEGIN
            AND (term IS NULL OR e.event_id = event OR envelope_term(e.envelope_bytes) = term)
          ORDER BY e.position);
 
+    -- Destinations and tenants are in the envelope's metadata (`head`). `OFFSET 0` has it parsed once for each event.
     IF filter ->> 'destinations' IS NOT NULL OR filter ->> 'tenants' IS NOT NULL THEN
         matches := ARRAY(
             SELECT e.position
@@ -66,7 +60,8 @@ BEGIN
 END $$;
 
 -- Returns the first position from `low` to `high` that has an event, or the last with `newest_first`; null if none has.
--- With `wanted`, the event must have a delivery row in that state.
+-- With `wanted`, the event must have that state in `outbox_delivery`, which has only the events that have failed or
+-- that an operator has acted on.
 CREATE OR REPLACE FUNCTION nearest_position(wanted text, newest_first boolean, low bigint, high bigint) RETURNS bigint
     LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
@@ -82,9 +77,10 @@ BEGIN
     END IF;
 END $$;
 
--- Moves `start` to the next indexed range that can have a match, in the direction of the search. Its row must admit the
--- `contract` bits, the times, and the aggregate's `hash` (if not null) or the event at the position `by_id`. `hits` has
--- its entries with that hash.
+-- Moves `start` to the next indexed range that can have a match, in the direction of the search. Such a range:
+-- - has one of the `contract` bits,
+-- - overlaps the time from `since` to `until`, and
+-- - if `hash` is not null, has an entry with that hash or contains the position `by_id`. `hits` returns those entries.
 --
 -- Without such a range, a search for the newest events has reached `low`, and `start` is null. One for the oldest
 -- continues at `indexed`, where the index ends.
@@ -119,68 +115,82 @@ CREATE OR REPLACE FUNCTION search_events(
 ) LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
 DECLARE
-    deadline timestamptz := clock_timestamp() + patience;
-    hash     integer := term_hash(aggregate_term(filter ->> 'aggregate'));
-    by_id    bigint := (SELECT position FROM outbox_event WHERE event_id = filter ->> 'event');
-    -- -1 has all bits, and so admits any contract.
-    contract bigint := coalesce(contract_bit(filter ->> 'contract'), -1);
-    since    timestamptz := coalesce(timestamptz 'epoch' + (filter ->> 'since' || ' us')::interval, '-infinity');
-    until    timestamptz := coalesce(timestamptz 'epoch' + (filter ->> 'until' || ' us')::interval, 'infinity');
-    wanted   text := filter ->> 'state';
-    -- Events in any other state than these three have a delivery row, so that table lists the candidates.
-    tracked  boolean := wanted NOT IN ('READY', 'CLAIMED', 'DELIVERY_RECORDED') AND hash IS NULL;
-    indexed  bigint := coalesce((SELECT indexed_below FROM outbox_history_progress), 0);
+    deadline       timestamptz := clock_timestamp() + patience;
+
+    -- The filter, in the forms that the index uses. -1 has all bits, and so admits any contract.
+    aggregate_hash integer := term_hash(aggregate_term(filter ->> 'aggregate'));
+    named_event    bigint := (SELECT position FROM outbox_event WHERE event_id = filter ->> 'event');
+    contract_bits  bigint := coalesce(contract_bit(filter ->> 'contract'), -1);
+    since          timestamptz := coalesce(timestamptz 'epoch' + (filter ->> 'since' || ' us')::interval, '-infinity');
+    until          timestamptz := coalesce(timestamptz 'epoch' + (filter ->> 'until' || ' us')::interval, 'infinity');
+    wanted_state   text := filter ->> 'state';
+    -- Events in any other state than these three are in `outbox_delivery`, so that table lists the candidates.
+    use_deliveries boolean := wanted_state NOT IN ('READY', 'CLAIMED', 'DELIVERY_RECORDED') AND aggregate_hash IS NULL;
+
+    -- The events from this position on are not indexed yet.
+    index_end      bigint := coalesce((SELECT indexed_below FROM outbox_history_progress), 0);
     -- The positions that are left to search, inclusive.
-    low      bigint := CASE WHEN newest_first THEN 0 ELSE coalesce(cursor + 1, 0) END;
-    high     bigint := least((SELECT max(position) FROM outbox_event), CASE WHEN newest_first THEN cursor - 1 END);
-    start    bigint;
-    hits     integer[];
-    batch    bigint[];
+    low            bigint := CASE WHEN newest_first THEN 0 ELSE coalesce(cursor + 1, 0) END;
+    high           bigint := least((SELECT max(position) FROM outbox_event),
+                                   CASE WHEN newest_first THEN cursor - 1 END);
+
+    -- The current range: its first position, its index entries with `aggregate_hash`, and its possible matches.
+    range_first    bigint;
+    hash_entries   integer[];
+    candidates     bigint[];
 BEGIN
     positions := '{}';
 
-    -- No pending event lies below the first one that is queued or parked. That holds for CLAIMED only while the relay
-    -- publishes (POLLING_V2), because a CDC connector's events are not queued.
-    IF wanted = 'READY' OR wanted = 'CLAIMED' AND (SELECT authority FROM outbox_gate) = 'POLLING_V2' THEN
+    -- A pending event (READY, or CLAIMED while it is sent) is queued in a lane, of which each topic partition has one,
+    -- or parked behind a failed event. So the search can start at the first of those. That holds for CLAIMED only while
+    -- the relay publishes (POLLING_V2), because a CDC connector's events are not queued.
+    IF wanted_state = 'READY' OR wanted_state = 'CLAIMED' AND (SELECT authority FROM outbox_gate) = 'POLLING_V2' THEN
         low := greatest(low, least(
-            high + 1, (SELECT min(position) FROM outbox_parked WHERE position > 0),
+            -- With no pending event, nothing is left to search.
+            high + 1,
+            -- The first parked event. A row at position 0 only marks a pause.
+            (SELECT min(position) FROM outbox_parked WHERE position > 0),
+            -- The first queued event of any lane.
             (SELECT min((SELECT min(w.position) FROM outbox_waiting w WHERE w.lane = l.lane)) FROM outbox_lane l)));
     END IF;
 
     -- Each round reads one range.
     WHILE low <= high LOOP
-        start := nearest_position(CASE WHEN tracked THEN wanted END, newest_first, low, high);
-        EXIT WHEN start IS NULL;
+        range_first := nearest_position(CASE WHEN use_deliveries THEN wanted_state END, newest_first, low, high);
+        EXIT WHEN range_first IS NULL;
 
         -- Where the index exists, skip to a range that can match.
-        start := range_start(start);
-        hits := NULL;
-        IF start < indexed THEN
-            SELECT r.start, r.hits INTO start, hits
-              FROM next_indexed_range(start, newest_first, low, indexed, contract, since, until, hash, by_id) AS r;
-            EXIT WHEN start IS NULL;
+        range_first := range_start(range_first);
+        hash_entries := NULL;
+        IF range_first < index_end THEN
+            SELECT r.start, r.hits INTO range_first, hash_entries
+              FROM next_indexed_range(range_first, newest_first, low, index_end, contract_bits, since, until,
+                                      aggregate_hash, named_event) AS r;
+            EXIT WHEN range_first IS NULL;
         END IF;
 
         -- List the range's candidates.
-        IF tracked THEN
-            batch := ARRAY(SELECT position FROM outbox_delivery
-                            WHERE state = wanted AND position BETWEEN start AND range_end(start));
-        ELSIF hits IS NOT NULL THEN
-            batch := ARRAY(SELECT entry_position(start, unnest(hits))) || by_id;
+        IF use_deliveries THEN
+            candidates := ARRAY(SELECT position FROM outbox_delivery
+                                 WHERE state = wanted_state
+                                   AND position BETWEEN range_first AND range_end(range_first));
+        ELSIF hash_entries IS NOT NULL THEN
+            candidates := ARRAY(SELECT entry_position(range_first, unnest(hash_entries))) || named_event;
         ELSE
-            batch := ARRAY(SELECT generate_series(start, range_end(start)));
+            candidates := ARRAY(SELECT generate_series(range_first, range_end(range_first)));
         END IF;
 
         -- Check the candidates against the whole filter, and move on.
-        batch := ARRAY(SELECT candidate FROM unnest(batch) AS candidate
-                        WHERE candidate BETWEEN greatest(low, start) AND least(high, range_end(start)));
-        batch := matching_events(batch, filter);
+        candidates := ARRAY(SELECT candidate FROM unnest(candidates) AS candidate
+                             WHERE candidate BETWEEN greatest(low, range_first)
+                                                 AND least(high, range_end(range_first)));
+        candidates := matching_events(candidates, filter);
         IF newest_first THEN
-            positions := positions || ARRAY(SELECT unnest(batch) ORDER BY 1 DESC);
-            high := start - 1;
+            positions := positions || ARRAY(SELECT unnest(candidates) ORDER BY 1 DESC);
+            high := range_first - 1;
         ELSE
-            positions := positions || batch;
-            low := start + range_size();
+            positions := positions || candidates;
+            low := range_first + range_size();
         END IF;
 
         -- One match beyond the page shows that another page exists.

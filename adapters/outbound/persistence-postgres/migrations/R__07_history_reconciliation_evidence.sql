@@ -13,8 +13,6 @@
 --   when it was SETTLED with the broker's answer. An event's offset in a SETTLED row is its acknowledgement. An event
 --   that was sent again has several.
 -- - A tick is a value of the sequence `logical_clock`, which orders actions even if the real clock is set back.
--- - `(x NOT IN (SELECT ...)) IS FALSE` means `x IN (...)`. The planner cannot turn it into a join, and probes a hash
---   table of the set instead.
 -- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
 --   for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
@@ -45,7 +43,7 @@ CREATE OR REPLACE FUNCTION acknowledgements(wanted bigint[], thorough boolean)
                    acknowledged_tick bigint, acknowledged_at timestamptz)
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
-    WITH placed AS MATERIALIZED (
+    WITH event_lane AS MATERIALIZED (
         -- The lanes that can have sent each event: its original one, and the one to which it was moved.
         SELECT DISTINCT e.position, lanes.lane
           FROM outbox_event e
@@ -56,11 +54,12 @@ AS $$
         -- The cheap lookup: the lane's first batch that ends at or after the event.
         SELECT (SELECT b.batch_id FROM outbox_acknowledged_batch b
                  WHERE b.lane = p.lane AND b.last_position >= p.position ORDER BY b.last_position LIMIT 1) AS batch_id
-          FROM placed p WHERE NOT thorough
+          FROM event_lane p WHERE NOT thorough
          UNION
         -- The thorough lookup: every batch whose range of positions includes an event.
-        SELECT id FROM (SELECT lane, array_agg(position) AS positions FROM placed WHERE thorough GROUP BY lane) AS l,
-                       batches_around(l.lane, 'SETTLED', l.positions) AS id
+        SELECT batch_id
+          FROM (SELECT lane, array_agg(position) AS positions FROM event_lane WHERE thorough GROUP BY lane) AS l,
+               batches_around(l.lane, 'SETTLED', l.positions) AS batch_id
     )
     SELECT sent.position, l.partition, nullif(sent.record_offset, -1), b.sent_tick, b.acknowledged_tick,
            b.acknowledged_at
@@ -68,7 +67,8 @@ AS $$
      CROSS JOIN LATERAL (SELECT * FROM outbox_acknowledged_batch b WHERE b.batch_id = batch.batch_id OFFSET 0) AS b
       JOIN outbox_lane l USING (lane)
      CROSS JOIN LATERAL unnest(b.positions, b.offsets) AS sent (position, record_offset)
-     -- The batches have other events too.
+     -- The batches have other events too. This double negation means IN, but the planner cannot turn it into a join,
+     -- and probes a hash table of the set instead.
      WHERE (sent.position NOT IN (SELECT unnest(wanted))) IS FALSE
 $$;
 
@@ -82,6 +82,7 @@ CREATE OR REPLACE FUNCTION unresolved_events(wanted bigint[])
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT e.position,
+           -- After the WHERE clause, a state other than READY is a failure.
            coalesce(d.state <> 'READY', false)
            OR EXISTS (SELECT FROM outbox_waiting w WHERE w.lane = e.lane AND w.position = e.position OFFSET 0)
            OR EXISTS (SELECT FROM outbox_parked p WHERE p.position = e.position OFFSET 0) AS pending,

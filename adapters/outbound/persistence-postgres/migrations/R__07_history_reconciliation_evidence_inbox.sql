@@ -1,40 +1,21 @@
--- Decides from the inbox whether events have reached a subscription. `judge_consumption` is STABLE, so it sees one
--- snapshot: an event that moves from one table to another is never absent from both.
+-- Decides, for the reconciliation job, whether events have reached a subscription (`consumer`), which is a named
+-- consumer of the topic of a destination (`name`). Start at `judge_consumption`, at the end of this file. It is STABLE,
+-- so it sees one snapshot: an event that moves from one table to another is never absent from both.
 --
--- Entry points, and their callers:
--- - `judge_consumption`: the reconciliation job. Start there.
+-- Events are identified by their position, or number in the outbox. The evidence is of two kinds:
+-- - Traces. `inbox_consumption` has the events that the subscription has applied or skipped, `inbox_dead_letter` those
+--   that it has dead-lettered, and `inbox_hold` the records that it has stored to apply later. Only the rows of
+--   `effect_generation` 0 count, because the others come from replays.
+-- - Offsets. The broker's acknowledgement of an event has its offset, which `consumer_progress` compares with how far
+--   the subscription has read. An event that was sent again has several acknowledgements.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - The relay publishes the events of a destination (`name`) to its topic, in batches. An acknowledgement is the
---   broker's answer for one event, with its offset. An event that was sent again has several.
--- - An envelope is the JSON document that holds an event's payload. A contract is an event type.
--- - A subscription (`consumer`) is a named consumer of a topic. Its replicas are the processes that run it.
---   `inbox_subscription` has a row for each of its topics, in which `moved_to` is set once it has left that topic.
--- - `inbox_consumption` has a row for each event that a subscription has applied or skipped, to discard duplicates.
--- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
--- - A checkpoint (`inbox_partition.next_offset`) is the first offset that a subscription has not finished.
--- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
--- - An incarnation (`outbox_topic`) is one lifetime of a destination's topic, from its creation to its replacement.
---   They are numbered from 1. A sighting is a relay's reading of the topic's id.
--- - A tick is a value of the sequence `logical_clock`, which orders actions even if the real clock is set back.
--- - A filter (`inbox_filter`) is the contracts that some replicas of a subscription accept, over a range of offsets. It
---   is open while the range has no end (`until_offsets` is null). Running replicas renew theirs every 15 seconds.
---   Several filters overlap during a rolling deploy.
--- - `first_seen_tick` and `last_seen_tick` have two meanings. In `outbox_topic` they are an incarnation's first and
---   latest sighting. In `inbox_filter` they are a filter's creation and latest renewal.
---
--- Idioms:
--- - `(x NOT IN (SELECT ...)) IS FALSE` means `x IN (...)`. The planner cannot turn it into a join, and probes a hash
---   table of the set instead.
--- - An array of offsets has one element for each partition, at the index `partition + 1`.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- Two idioms steer the planner. `OFFSET 0` keeps a subquery from being flattened, so that it runs as one index lookup
+-- for each outer row. `(x NOT IN (SELECT ...)) IS FALSE` means `x IN (...)`, but probes a hash table and is no join.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Returns an envelope's tenant, or an empty string. It cuts the envelope at `contentType`, which precedes the payload,
--- and reads `tenantId` from that part. It parses no JSON, so it accepts a corrupt envelope, and it decompresses only
--- the first 3,000 bytes, which include the whole header.
+-- Returns the tenant in an envelope (an event's JSON document), or an empty string. It cuts the envelope at
+-- `contentType`, which precedes the payload, and reads `tenantId` from that part. It parses no JSON, so it accepts a
+-- corrupt envelope, and it decompresses only the first 3,000 bytes, which include all the metadata.
 CREATE OR REPLACE FUNCTION envelope_tenant(envelope bytea) RETURNS text LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN split_part(
         split_part(encode(substring(envelope FOR position(',"contentType":'::bytea IN substring(envelope FOR 3000))),
@@ -74,11 +55,15 @@ AS $$
                                       AND h.event_id IS NOT NULL)) IS FALSE)
 $$;
 
--- Returns whether a subscription's or filter's topic is the incarnation `t`. An id that a broker does not report is
--- null, and matches any. `$2` to `$4` are the arguments after `t`.
+-- Returns whether a topic is the incarnation `t`. An incarnation is one lifetime of a destination's topic, from its
+-- creation to its replacement. They are numbered from 1. An id that a broker does not report is null, and matches any.
 CREATE OR REPLACE FUNCTION is_incarnation(t outbox_topic, topic text, cluster_id text, topic_id text) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
-AS $$ SELECT t.topic = $2 AND (t.cluster_id = $3) IS NOT FALSE AND (t.topic_id = $4) IS NOT FALSE $$;
+AS $$
+    SELECT t.topic = is_incarnation.topic
+       AND (t.cluster_id = is_incarnation.cluster_id) IS NOT FALSE
+       AND (t.topic_id = is_incarnation.topic_id) IS NOT FALSE
+$$;
 
 -- Returns whether a consumer's lag was measured over five seconds after an acknowledgement, so that the measured end
 -- offset includes the record. A time over a minute in the future is from before the clock was set back. Such a
@@ -96,23 +81,30 @@ CREATE OR REPLACE FUNCTION is_measured_after(measured timestamptz, acknowledged 
 CREATE OR REPLACE FUNCTION last_events_of_keys(wanted bigint[]) RETURNS SETOF bigint
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
-    SELECT last.position
+    SELECT last_of_key.position
       FROM (SELECT max(e.position) AS position FROM outbox_event e
-             WHERE e.position >= (SELECT min(one) FROM unnest(wanted) AS one
-                                   WHERE one >= (SELECT max(position) - 50000 FROM outbox_event))
-             GROUP BY coalesce(e.key_hash::text, e.partition_key_text)) AS last
-     WHERE (last.position NOT IN (SELECT unnest(wanted))) IS FALSE
+             WHERE e.position >= (SELECT min(wanted_position) FROM unnest(wanted) AS wanted_position
+                                   WHERE wanted_position >= (SELECT max(position) - 50000 FROM outbox_event))
+             GROUP BY coalesce(e.key_hash::text, e.partition_key_text)) AS last_of_key
+     WHERE (last_of_key.position NOT IN (SELECT unnest(wanted))) IS FALSE
        AND NOT (SELECT c.tombstone FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
-                 WHERE e.position = last.position)
+                 WHERE e.position = last_of_key.position)
 $$;
 
--- Tells how far a consumer has got with each acknowledgement of the events. `thorough` is that of `acknowledgements`.
+-- Tells how far a consumer has got with each acknowledgement of the events. Without `thorough`, it is cheaper,
+-- but can miss acknowledgements of the events that were sent again or out of order.
 -- - `passed`: the consumer has read past the record, or has left its incarnation behind.
 -- - `expected`: the consumer should have handled the record.
 -- Neither says whether it did. An event of which the inbox has no trace is missing only if both are true.
 --
--- Relays sample a topic's id, so an incarnation is known only from its first sighting to its last. A batch that was
--- sent or acknowledged outside of that span may be in the neighbouring incarnation, and gets a row for each.
+-- The consumer's checkpoint (`inbox_partition.next_offset`) is the first offset that it has not finished. A filter
+-- (`inbox_filter`) is the contracts, or event types, that some of its processes (replicas) accept over a range of
+-- offsets. It is open while that range has no end (`until_offsets` is null). Running replicas renew theirs every 15
+-- seconds, and several overlap during a rolling deploy.
+--
+-- Times are ticks of a logical clock. A filter's `first_seen_tick` and `last_seen_tick` are its creation and latest
+-- renewal. An incarnation's are its first and latest sighting, which is a relay's reading of the topic's id. A batch
+-- that was sent or acknowledged outside of that span may be in the neighbouring incarnation, and gets a row for each.
 --
 --   sightings:   last of 1        first of 2          last of 2
 --   ticks:     ------|----------------|-------------------|--------------------------->
@@ -133,10 +125,11 @@ AS $$
         -- When the consumer last reported on each topic.
         SELECT p.topic, max(p.reported_at) AS at FROM inbox_partition p WHERE p.consumer_id = consumer GROUP BY p.topic
     ), incarnation AS MATERIALIZED (
-        -- Each lifetime of the destination's topics. It began after `earliest`, and ended before `replaced_tick`. The
-        -- consumer is `reading` it, or has gone on to a later one (`left_behind`), or has not reached it yet.
+        -- Each lifetime of the destination's topics. It began after `previous_seen_tick`, and ended before
+        -- `replaced_tick`. The consumer is reading it, has left it behind for a later one, or has not reached it yet.
+        -- `inbox_subscription` has a row for each of the consumer's topics, with `moved_to` set once it has left it.
         SELECT t.incarnation, t.topic, t.first_seen_tick, t.last_seen_tick,
-               lag(t.last_seen_tick) OVER (ORDER BY t.incarnation) AS earliest,
+               lag(t.last_seen_tick) OVER (ORDER BY t.incarnation) AS previous_seen_tick,
                lead(t.first_seen_tick) OVER (ORDER BY t.incarnation) AS replaced_tick,
                EXISTS (SELECT FROM inbox_subscription s
                         WHERE s.consumer_id = consumer AND s.moved_to IS NULL
@@ -145,11 +138,11 @@ AS $$
                AND NOT EXISTS (SELECT FROM outbox_topic later JOIN reported newer USING (topic), reported older
                                 WHERE later.destination = name AND later.incarnation > t.incarnation
                                   AND older.topic = t.topic
-                                  AND newer.at > older.at + interval '1 minute') AS reading,
+                                  AND newer.at > older.at + interval '1 minute') AS is_being_read,
                EXISTS (SELECT FROM outbox_topic later, inbox_subscription s
                         WHERE later.destination = name AND later.incarnation > t.incarnation
                           AND s.consumer_id = consumer AND s.moved_to IS NULL
-                          AND is_incarnation(later, s.topic, s.cluster_id, s.topic_id)) AS left_behind
+                          AND is_incarnation(later, s.topic, s.cluster_id, s.topic_id)) AS is_left_behind
           FROM outbox_topic t WHERE t.destination = name
     ), own_filter AS MATERIALIZED (
         -- The filters that the consumer has recorded in each incarnation.
@@ -172,31 +165,33 @@ AS $$
     )
     SELECT ack.position,
            CASE WHEN fact.awaits_sighting THEN false
-                WHEN NOT lifetime.reading THEN lifetime.left_behind
+                WHEN NOT lifetime.is_being_read THEN lifetime.is_left_behind
                 WHEN fact.awaits_renewal THEN false
                 WHEN fact.is_below_checkpoint THEN true
                 WHEN fact.has_unreliable_offset THEN fact.had_no_lag_afterwards
                 ELSE false END AS passed,
-           duty.is_accepted AND duty.holds_despite_next AND duty.holds_despite_previous AS expected,
+           expectation.is_accepted AND expectation.despite_next_topic AND expectation.despite_previous_topic
+               AS expected,
            lifetime.topic, ack.partition, ack.record_offset, ack.acknowledged_at
       FROM acknowledgements(wanted, thorough) AS ack
      CROSS JOIN LATERAL (SELECT contract_id FROM outbox_event WHERE position = ack.position OFFSET 0) AS event
       -- Every incarnation that the batch may be in.
       LEFT JOIN incarnation lifetime
-        ON (lifetime.incarnation = 1 OR ack.acknowledged_tick > lifetime.earliest)
+        ON (lifetime.incarnation = 1 OR ack.acknowledged_tick > lifetime.previous_seen_tick)
        AND (ack.sent_tick < lifetime.replaced_tick) IS NOT FALSE
      -- The event is accepted if either of these holds:
-     -- - `by_all`: every filter that covers its offset accepts it. This is null if no filter covers the offset.
-     -- - `last_seen_tick` is not null: an open filter that was created before the send covers and accepts it. The value
+     -- - `by_all_filters`: every filter that covers its offset accepts it. This is null if no filter covers the offset.
+     -- - `renewed_tick` is not null: an open filter that was created before the send covers and accepts it. The value
      --   is the latest renewal of such a filter.
      CROSS JOIN LATERAL (
             SELECT (SELECT bool_and(filter_accepts(f.contracts, event.contract_id)) FROM filter f
                      WHERE f.incarnation = lifetime.incarnation
-                       AND filter_covers(f.from_offsets, f.until_offsets, ack.partition, ack.record_offset)) AS by_all,
+                       AND filter_covers(f.from_offsets, f.until_offsets, ack.partition, ack.record_offset))
+                           AS by_all_filters,
                    (SELECT max(f.last_seen_tick) FROM own_filter f
                      WHERE f.incarnation = lifetime.incarnation AND f.until_offsets IS NULL
                        AND f.first_seen_tick < ack.sent_tick AND filter_accepts(f.contracts, event.contract_id)
-                       AND filter_covers(f.from_offsets, NULL, ack.partition, ack.record_offset)) AS last_seen_tick
+                       AND filter_covers(f.from_offsets, NULL, ack.partition, ack.record_offset)) AS renewed_tick
             OFFSET 0) AS accepted
       -- The consumer's checkpoint and last measured end offset in the record's partition.
       LEFT JOIN LATERAL (SELECT * FROM inbox_partition
@@ -209,7 +204,8 @@ AS $$
                     OR lifetime.replaced_tick IS NULL AND ack.acknowledged_tick > lifetime.last_seen_tick)
                        IS TRUE AS awaits_sighting,
                    -- Only some replicas accept the event. Their next renewal shows whether they were still running.
-                   (NOT accepted.by_all AND accepted.last_seen_tick < ack.acknowledged_tick) IS TRUE AS awaits_renewal,
+                   (NOT accepted.by_all_filters AND accepted.renewed_tick < ack.acknowledged_tick)
+                       IS TRUE AS awaits_renewal,
                    (progress.next_offset > ack.record_offset) IS TRUE AS is_below_checkpoint,
                    -- The offset is unknown, or may belong to the next or the previous incarnation.
                    (ack.record_offset IS NULL OR ack.acknowledged_tick > lifetime.last_seen_tick
@@ -218,20 +214,20 @@ AS $$
                    (progress.next_offset >= progress.end_offset
                     AND is_measured_after(progress.measured_at, ack.acknowledged_at))
                        IS TRUE AS had_no_lag_afterwards) AS fact
-     -- The consumer's duty to handle the record, which the next or the previous incarnation can lift.
+     -- The consumer is expected to handle a record that it accepts, unless the record may be in another incarnation.
      CROSS JOIN LATERAL (
-            SELECT accepted.by_all IS TRUE OR accepted.last_seen_tick IS NOT NULL AS is_accepted,
+            SELECT accepted.by_all_filters IS TRUE OR accepted.renewed_tick IS NOT NULL AS is_accepted,
                    -- If the batch may be in the next one, its offset says nothing here. One of the filters that were
                    -- still in use when it was sent, if there are any, must then accept the event.
                    lifetime.replaced_tick IS NULL OR ack.acknowledged_tick <= lifetime.last_seen_tick
                    OR (SELECT bool_or(filter_accepts(f.contracts, event.contract_id)) FROM own_filter f
                         WHERE f.incarnation = lifetime.incarnation
                           AND (f.until_offsets IS NULL OR f.last_seen_tick > ack.sent_tick)) IS NOT FALSE
-                       AS holds_despite_next,
+                       AS despite_next_topic,
                    -- A batch that may be in the previous one is not expected of a consumer that began with this one.
                    ack.sent_tick >= lifetime.first_seen_tick OR lifetime.incarnation = 1
                    OR EXISTS (SELECT FROM own_filter f WHERE f.incarnation < lifetime.incarnation)
-                       AS holds_despite_previous) AS duty
+                       AS despite_previous_topic) AS expectation
 $$;
 
 -- Checks that a consumer has handled the events. `compacted` says whether the destination's topic is compacted. It
@@ -256,18 +252,20 @@ CREATE OR REPLACE FUNCTION judge_consumption(name text, consumer text, compacted
 AS $$
 #variable_conflict use_column
 DECLARE
-    rest      bigint[] := unconsumed_events(consumer, wanted);  -- The events that are still to be judged.
-    waiting   bigint[];                                         -- IN_TRANSIT
-    unknown   bigint[];                                         -- UNDECIDABLE
-    forgotten timestamptz;                                      -- Inbox rows from before this time may be gone.
+    -- The events that are still to be judged, and those that have each verdict so far.
+    unjudged         bigint[] := unconsumed_events(consumer, wanted);
+    in_transit       bigint[];
+    undecidable      bigint[];
+    -- Inbox rows from before this time may have been deleted.
+    forgotten_before timestamptz;
 BEGIN
-    IF rest = '{}' THEN
+    IF unjudged = '{}' THEN
         RETURN;
     END IF;
 
-    -- Set aside the events that are not published yet: those that are pending, have an open NOT_PUBLISHED
-    -- discrepancy, or have not been found in a CDC connector's topic. The other external events have no offsets,
-    -- and are undecidable.
+    -- Set aside the events that are not published yet: those that are pending, that the job has reported as
+    -- NOT_PUBLISHED (unless an operator has acknowledged that), or that have not been found in a CDC connector's topic.
+    -- The other events of an `external` publisher have no offsets, and are undecidable.
     WITH event AS MATERIALIZED (
         SELECT u.position, u.external,
                u.pending
@@ -275,7 +273,7 @@ BEGIN
                OR u.external AND EXISTS (
                    SELECT FROM outbox_cdc_connector c JOIN outbox_cdc_pending p ON p.connector = c.id
                     WHERE c.epoch IS NOT NULL AND p.position = u.position OFFSET 0) AS pending
-          FROM unresolved_events(rest) AS u
+          FROM unresolved_events(unjudged) AS u
           LEFT JOIN LATERAL (SELECT * FROM outbox_discrepancy d
                               WHERE d.position = u.position AND d.kind = 'NOT_PUBLISHED' LIMIT 1) AS d ON true
          WHERE d.acknowledged_at IS NULL
@@ -283,38 +281,40 @@ BEGIN
     SELECT array_agg(position) FILTER (WHERE external AND NOT pending),
            array_agg(position) FILTER (WHERE pending),
            array_agg(position) FILTER (WHERE NOT external AND NOT pending)
-      INTO unknown, waiting, rest FROM event;
+      INTO undecidable, in_transit, unjudged FROM event;
 
     -- A stored record has reached the consumer, which may still apply it.
-    waiting := waiting || stored_events(consumer, rest || unknown);
-    rest := positions_except(rest, waiting);
-    unknown := positions_except(unknown, waiting);
+    in_transit := in_transit || stored_events(consumer, unjudged || undecidable);
+    unjudged := positions_except(unjudged, in_transit);
+    undecidable := positions_except(undecidable, in_transit);
 
     -- The cheap lookup settles the usual cases: a consumer that lags, and events that are not expected. The events that
-    -- look missing, or for which it finds no acknowledgement, stay in `rest`.
+    -- look missing, or for which it finds no acknowledgement, stay in `unjudged`.
     WITH progress AS MATERIALIZED (
         SELECT p.position, bool_and(p.passed) AS passed, bool_or(p.expected) AS expected
-          FROM consumer_progress(name, consumer, rest, thorough => false) AS p GROUP BY p.position
+          FROM consumer_progress(name, consumer, unjudged, thorough => false) AS p GROUP BY p.position
     )
-    SELECT waiting || ARRAY(SELECT position FROM progress WHERE NOT passed),
-           positions_except(rest, ARRAY(SELECT position FROM progress WHERE NOT (passed AND expected)))
-      INTO waiting, rest;
+    SELECT in_transit || ARRAY(SELECT position FROM progress WHERE NOT passed),
+           positions_except(unjudged, ARRAY(SELECT position FROM progress WHERE NOT (passed AND expected)))
+      INTO in_transit, unjudged;
 
-    RETURN QUERY SELECT unnest(waiting), 'IN_TRANSIT', NULL::text, NULL::integer, NULL::bigint
-                  UNION ALL SELECT unnest(unknown), 'UNDECIDABLE', NULL, NULL, NULL;
-    forgotten := (SELECT f.before FROM inbox_forgotten f WHERE f.consumer_id = consumer AND f.effect_generation = 0);
+    RETURN QUERY SELECT unnest(in_transit), 'IN_TRANSIT', NULL::text, NULL::integer, NULL::bigint
+                  UNION ALL SELECT unnest(undecidable), 'UNDECIDABLE', NULL, NULL, NULL;
+
+    forgotten_before := (SELECT f.before FROM inbox_forgotten f
+                          WHERE f.consumer_id = consumer AND f.effect_generation = 0);
 
     -- Judge the rest by all their acknowledgements. One that is not passed sorts first, and keeps the event in transit.
     RETURN QUERY
     SELECT DISTINCT ON (p.position) p.position,
            CASE WHEN NOT p.passed THEN 'IN_TRANSIT'
-                WHEN compacted AND p.position NOT IN (SELECT last_events_of_keys(rest))
-                  OR p.acknowledged_at <= forgotten
+                WHEN compacted AND p.position NOT IN (SELECT last_events_of_keys(unjudged))
+                  OR p.acknowledged_at <= forgotten_before
                   OR (SELECT e.wire_format = 'record' FROM outbox_event e WHERE e.position = p.position)
                 THEN 'UNDECIDABLE'
                 ELSE 'MISSING' END,
            p.topic COLLATE "default", p.partition, p.record_offset
-      FROM consumer_progress(name, consumer, rest, thorough => true) AS p
+      FROM consumer_progress(name, consumer, unjudged, thorough => true) AS p
      WHERE p.expected OR NOT p.passed
      ORDER BY p.position, p.passed, p.acknowledged_at DESC;
 END $$;

@@ -1,34 +1,25 @@
 -- The reconciliation job, which checks that every event reached its topic and its subscriptions. It examines each event
--- once, in the order of positions, and keeps rechecking those that have not arrived.
+-- once, in the order of positions (the events' numbers in the outbox), and keeps rechecking those that have not
+-- arrived.
 --
--- Entry point: `reconcile`, which the relay calls every ten seconds for each destination. It uses the other files that
--- are named R__07_history_reconciliation_*.sql: `evidence` and `evidence_inbox` judge events, `broker_loss` watches
--- offsets, and `reports` verifies topics.
+-- Start at `reconcile`, at the end of this file. The relay calls it every ten seconds for each destination (`name`),
+-- which is a named target of events with one topic at a time. It uses the other files R__07_history_reconciliation_*:
+-- `evidence` and `evidence_inbox` judge events, `broker_loss` watches offsets, and `reports` verifies topics, which
+-- means reading them and comparing them with the outbox.
 --
--- The job records a discrepancy (`outbox_discrepancy`) of one of these kinds, and deletes it once the event arrives:
+-- An account (`outbox_account`) is the progress of one check. A destination has one for its publication, with an empty
+-- `consumer_id`, and one for each subscription. Events below the account's watermark, `checked_below`, have been
+-- examined. Those of them that may still arrive are listed in `in_transit`. Most functions here change an account in
+-- memory, and `step_account` saves it.
+--
+-- The job records a discrepancy (`outbox_discrepancy`) of one of these kinds. It deletes it once the event arrives, or
+-- is resolved, which means that an operator has skipped or replaced it.
 -- - NOT_PUBLISHED: the event is no longer pending, but no acknowledgement from the broker is recorded.
 -- - NOT_IN_TOPIC: a verification did not find the event in its topic, or found other content.
 -- - NOT_CONSUMED: a subscription has read past the event, and has no trace of it.
 -- - UNEXPLAINED: the topic has a record whose event is not in the outbox. Its `position` is 0.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A destination (`name`) is a named target of events, with one topic at a time. A lane is the queue of one partition.
--- - A batch is the events of one send. `outbox_acknowledged_batch` has those that the broker has acknowledged.
--- - A subscription (`consumer_id`) is a named consumer of a topic. Its filters (`inbox_filter`) are the contracts, or
---   event types, that it accepts.
--- - An account (`outbox_account`) is the progress of one check: of a subscription, or of the destination's publication
---   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those of them that may
---   still arrive are listed in `in_transit`. Most functions here change an account in memory, and `reconcile` saves it.
--- - Events below `outbox_reconciliation.start_position` are not checked.
---   The publication's account has further columns, in which `follow_offsets` and `watch_topic` remember the topic.
--- - An event is resolved once an operator has skipped or replaced it, so that nothing is expected of it any more.
--- - A verification reads a topic itself, compares it with the outbox, and produces a report.
--- - An event's delivery generation starts at 1, and rises each time that an operator has it sent again.
--- - Layout 1 is the tables of Countersign's prototype, whose events can be imported.
--- - An advisory lock on `outbox_account` and the destination's name serializes all changes to its accounts.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- `OFFSET 0` keeps a subquery from being flattened, so that it runs as one index lookup for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- The subscriptions that read, or have read, a topic of each destination.
@@ -45,22 +36,23 @@ AS $$ SELECT 10000 $$;
 
 -- Opens an account at the position `start` for a destination, and for each of its subscriptions that has a filter. It
 -- deletes the destination's other accounts with their discrepancies, and their filters if the subscription is gone.
+-- A filter (`inbox_filter`) is the contracts, or event types, that a subscription accepts.
 CREATE OR REPLACE FUNCTION open_accounts(name text, start bigint) RETURNS void
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
-    WITH current (consumer_id) AS MATERIALIZED (
+    WITH needed (consumer_id) AS MATERIALIZED (
         SELECT '' COLLATE "C" FROM outbox_destination d WHERE d.destination = name
          UNION ALL
         SELECT s.consumer_id FROM outbox_subscriber s
          WHERE s.destination = name AND EXISTS (SELECT FROM inbox_filter f WHERE f.consumer_id = s.consumer_id)
     ), opened AS (
         INSERT INTO outbox_account (destination, consumer_id, checked_below)
-        SELECT name, consumer_id, start FROM current ON CONFLICT DO NOTHING
+        SELECT name, consumer_id, start FROM needed ON CONFLICT DO NOTHING
     ), closed AS (
-        DELETE FROM outbox_account a WHERE a.destination = name AND a.consumer_id NOT IN (TABLE current)
+        DELETE FROM outbox_account a WHERE a.destination = name AND a.consumer_id NOT IN (TABLE needed)
         RETURNING a.consumer_id
-    ), filters AS (
+    ), deleted_filters AS (
         DELETE FROM inbox_filter f WHERE f.consumer_id = ANY (ARRAY(TABLE closed))
            AND NOT EXISTS (SELECT FROM inbox_subscription s WHERE s.consumer_id = f.consumer_id)
     )
@@ -68,9 +60,9 @@ BEGIN
      WHERE EXISTS (TABLE closed) AND d.destination = name AND d.consumer_id IN (TABLE closed);
 END $$;
 
--- Raises `closed_below`, under which no transaction can still add an event. It takes two calls: the first notes the
--- next position in `closing_below` and the open transactions in `writers`, and a later one finds that those have ended.
--- The delay also means that most events have arrived when they are examined.
+-- Positions can commit out of order. This raises `closed_below`, under which no transaction can still add an event. It
+-- takes two calls: the first notes the next position in `closing_below` and the open transactions in `writers`, and a
+-- later one finds that those have ended. The delay also means that most events have arrived when they are examined.
 CREATE OR REPLACE FUNCTION close_positions(INOUT account outbox_account) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
@@ -102,7 +94,8 @@ CREATE OR REPLACE FUNCTION clear_published(account outbox_account, events bigint
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- Only a resent event can have an acknowledgement that the cheap lookup does not find.
+    -- Only a resent event can have an acknowledgement that the cheap lookup does not find. An event's `generation`
+    -- starts at 1, and rises each time that an operator has it sent again.
     acknowledged bigint[] := ARRAY(
         SELECT position FROM acknowledgements(events, thorough => false)
          UNION
@@ -110,16 +103,17 @@ DECLARE
             ARRAY(SELECT position FROM unresolved_events(events) WHERE NOT pending AND generation > 1),
             thorough => true));
 BEGIN
-    DELETE FROM outbox_discrepancy known
-     WHERE known.position = ANY (events) AND (known.destination, known.consumer_id) = (account.destination, '')
-       -- No reason to keep it is left.
+    DELETE FROM outbox_discrepancy discrepancy
+     WHERE discrepancy.position = ANY (events)
+       AND (discrepancy.destination, discrepancy.consumer_id) = (account.destination, '')
+       -- It is kept only if its event is unresolved, and is pending or still missing.
        AND NOT EXISTS (
-            SELECT FROM unresolved_events(ARRAY[known.position]) AS event
+            SELECT FROM unresolved_events(ARRAY[discrepancy.position]) AS event
              WHERE event.pending
-                OR CASE known.kind
-                   WHEN 'NOT_PUBLISHED' THEN known.position NOT IN (SELECT unnest(acknowledged))
+                OR CASE discrepancy.kind
+                   WHEN 'NOT_PUBLISHED' THEN discrepancy.position NOT IN (SELECT unnest(acknowledged))
                    -- NOT_IN_TOPIC: it was not delivered again, and no later verification has found it.
-                   ELSE event.generation <= known.generation AND NOT is_verified_later(known) END);
+                   ELSE event.generation <= discrepancy.generation AND NOT is_verified_later(discrepancy) END);
     RETURN FOUND;
 END $$;
 
@@ -199,35 +193,40 @@ END $$;
 -- Rechecks the next of a subscription's events in transit, and examines `new_events`. The list rotates: the rechecked
 -- events leave its front, and those that are still in transit join its end.
 --
--- Some verdicts follow a few seconds after the subscription's last move, so all events get several passes. If it has
--- still not moved, as during a pause, each step then rechecks only a sample. That notices other changes, such as an
--- erasure or a replaced topic, which then have all of them rechecked.
+-- Rechecking is wasted on a subscription that does not move, as during a pause. `account.unmoved` therefore counts the
+-- rechecks since `account.progress` last changed. Some verdicts follow a few seconds after the last move, so the whole
+-- list first gets `full_passes` passes. After that, each step rechecks only a sample. If the sample shows a change,
+-- such as an erasure or a replaced topic, the count starts again.
 CREATE OR REPLACE FUNCTION recheck_consumption(INOUT account outbox_account, compacted boolean, new_events bigint[],
                                                most integer)
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    passes      CONSTANT integer := 3;
-    sample_size CONSTANT integer := 20;
-    progress    numeric := subscription_progress(account.consumer_id);
-    awaited     integer := cardinality(account.in_transit);
-    rechecked   bigint[];
+    full_passes      CONSTANT integer := 3;
+    sample_size      CONSTANT integer := 20;
+    current_progress numeric := subscription_progress(account.consumer_id);
+    in_transit_count integer := cardinality(account.in_transit);
+    rechecked        bigint[];
+    is_unchanged     boolean;
 BEGIN
-    IF progress IS DISTINCT FROM account.progress THEN
-        account.progress := progress;
+    IF current_progress IS DISTINCT FROM account.progress THEN
+        account.progress := current_progress;
         account.unmoved := 0;
     END IF;
 
-    IF account.unmoved >= passes * awaited THEN
+    IF account.unmoved >= full_passes * in_transit_count THEN
         most := least(most, sample_size);
     END IF;
     rechecked := account.in_transit[:most];
     account.in_transit := account.in_transit[cardinality(rechecked) + 1:];
     account := examine_consumption(account, compacted, rechecked || new_events);
 
-    IF positions_except(rechecked, account.in_transit) = '{}' THEN
-        account.unmoved := least(account.unmoved + cardinality(rechecked) + passes * cardinality(new_events),
-                                 passes * cardinality(account.in_transit));
+    -- Nothing has changed if all the rechecked events are back in the list.
+    is_unchanged := positions_except(rechecked, account.in_transit) = '{}';
+    IF is_unchanged THEN
+        -- New events count as having had all their passes, so that a growing backlog does not end the sampling.
+        account.unmoved := least(account.unmoved + cardinality(rechecked) + full_passes * cardinality(new_events),
+                                 full_passes * cardinality(account.in_transit));
     ELSE
         account.unmoved := 0;
     END IF;
@@ -270,7 +269,8 @@ BEGIN
                          WHERE position >= old_watermark AND position < account.checked_below
                            AND contract_id = ANY (contract_ids));
 
-    -- The range's batches account for nearly all publications. Only the other events are looked up one by one.
+    -- The batches that the broker has acknowledged in each lane (partition) account for nearly all publications. Only
+    -- the other events are looked up one by one.
     IF NOT is_subscription AND new_events <> '{}' THEN
         new_events := positions_except(new_events, ARRAY(
             SELECT unnest(batch.positions) FROM outbox_lane CROSS JOIN LATERAL (
@@ -283,7 +283,7 @@ BEGIN
     IF is_subscription THEN
         account := recheck_consumption(account, compacted, new_events, most);
     ELSE
-        -- This list rotates in the same way.
+        -- The list rotates: the rechecked events leave its front, and those that are still pending join its end.
         rechecked := account.in_transit[:most];
         account.in_transit := account.in_transit[most + 1:];
         account := examine_publication(account, rechecked || new_events);
@@ -346,6 +346,7 @@ DECLARE
 BEGIN
     account := advance_account(recheck.account, bound, compacted, most);
 
+    -- This page of discrepancies had some to delete, and another page follows.
     is_clearing := recheck.cleared AND account.rechecked_to > 0;
     -- Over a page of events was in transit, and over half a page of them has arrived.
     is_draining := cardinality(stored.in_transit) > greatest(most, cardinality(account.in_transit) + most / 2);
@@ -380,14 +381,16 @@ CREATE OR REPLACE FUNCTION reconcile(name text, compacted boolean, most integer,
     SET jit = off SET work_mem = '16MB' SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
+    -- Events below this position are not checked.
     start           bigint := coalesce((SELECT start_position FROM outbox_reconciliation), 0);
     stored          outbox_account;
-    watched         record;
-    stepped         record;
+    watched         record;  -- The result of `watch_publication`.
+    stepped         record;  -- The result of `step_account`.
     published_below bigint;
     has_more        boolean := false;
 BEGIN
-    -- Do nothing during an import of layout 1, which draws its positions in one transaction and fills them later.
+    -- The lock serializes all changes to the destination's accounts. Nothing is checked during an import of the
+    -- prototype's tables (layout 1), which draws its positions in one transaction and fills them later.
     IF NOT pg_try_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name))
        OR EXISTS (SELECT FROM layout1_plan)
        OR is_retired(name) THEN

@@ -2,23 +2,13 @@
 -- retention deletes, that were imported, or that a copy of a database has inherited. Reconciliation is the job that
 -- checks that every event reached its topic and its subscriptions (R__07_history_reconciliation_job.sql).
 --
--- Entry points, and their callers:
--- - `note_expiry`: retention.
--- - `skip_imported_events` and `skip_inherited_events`: triggers.
---
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A destination is a named target of events, with one topic at a time.
--- - An account (`outbox_account`) is the progress of one check: of a subscription, or of the destination's publication
---   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those of them that may
---   still arrive are listed in `in_transit`.
--- - `outbox_reconciliation` has one row. Events below `start_position` are not checked. A record from before
---   `expired_before` may belong to an event that retention has deleted.
--- - A record is unexplained if a verification finds it in a topic, and its event is not in the outbox.
--- - Layout 1 is the tables of Countersign's prototype, whose events can be imported.
--- - An advisory lock on `outbox_account` and the destination's name serializes all changes to its accounts.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- Retention calls `note_expiry`, and the other functions are triggers. They change the job's two tables:
+-- - `outbox_reconciliation` has one row. Events whose position (their number in the outbox) is below `start_position`
+--   are not checked. A topic record from before `expired_before` is not reported as unexplained if its event is not in
+--   the outbox, because retention may have deleted that.
+-- - `outbox_account` has the progress of each check: of a subscription, or of a destination's publication if
+--   `consumer_id` is empty. Events below `checked_below` have been examined. Those of them that may still arrive are
+--   listed in `in_transit`. An advisory lock on the destination's name serializes all changes to its accounts.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Accounts for the events that retention is about to delete, which were resolved before `cutoff`. It advances
@@ -28,7 +18,7 @@ CREATE OR REPLACE FUNCTION note_expiry(positions bigint[], cutoff timestamptz) R
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    affected text[];
+    affected_destinations text[];
 BEGIN
     IF positions IS NULL OR positions = '{}' THEN
         RETURN;
@@ -36,32 +26,39 @@ BEGIN
 
     -- The minute allows for the difference between the database's clock and the relay's.
     UPDATE outbox_reconciliation SET expired_before = greatest(expired_before, cutoff + interval '1 minute');
+
     -- The destinations that have no account yet, or one that may lack a result for these events.
-    affected := ARRAY(
+    affected_destinations := ARRAY(
         SELECT DISTINCT d.destination FROM outbox_destination d LEFT JOIN outbox_account a USING (destination)
-         WHERE (a.destination IS NULL OR a.checked_below <= (SELECT max(one) FROM unnest(positions) AS one)
+         WHERE (a.destination IS NULL OR a.checked_below <= (SELECT max(expiring) FROM unnest(positions) AS expiring)
                 OR EXISTS (SELECT unnest(a.in_transit) INTERSECT SELECT unnest(positions)))
            AND NOT is_retired(d.destination) ORDER BY 1);
 
-    -- Excludes `reconcile`. Ordered row locks would not prevent a deadlock with it, because a transaction calls this
-    -- repeatedly.
+    -- Keep the job from changing these accounts. Locking their rows in order would not prevent a deadlock with it,
+    -- because one transaction calls this function repeatedly.
     PERFORM pg_advisory_xact_lock('outbox_account'::regclass::oid::integer, hashtext(name))
-      FROM unnest(affected) AS name;
-    INSERT INTO outbox_account (destination, consumer_id, checked_below)
-    SELECT name, '', r.start_position FROM unnest(affected) AS name, outbox_reconciliation r ON CONFLICT DO NOTHING;
+      FROM unnest(affected_destinations) AS name;
 
+    -- Open the missing publication accounts, so that they can keep the count.
+    INSERT INTO outbox_account (destination, consumer_id, checked_below)
+    SELECT name, '', r.start_position
+      FROM unnest(affected_destinations) AS name, outbox_reconciliation r
+        ON CONFLICT DO NOTHING;
+
+    -- For each account, count the expiring events of its destination that are unexamined or in transit. `OFFSET 0`
+    -- keeps the subquery from being flattened, so that each count is computed once.
     UPDATE outbox_account a SET expired = a.expired + counted.events
       FROM (SELECT a.destination, a.consumer_id, (
                 SELECT count(*) FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
                  WHERE c.destination = a.destination AND e.position = ANY (ARRAY(
-                        SELECT one FROM unnest(positions) AS one WHERE one >= a.checked_below
+                        SELECT expiring FROM unnest(positions) AS expiring WHERE expiring >= a.checked_below
                          UNION (SELECT unnest(a.in_transit) INTERSECT SELECT unnest(positions))))) AS events
-              FROM outbox_account a WHERE a.destination = ANY (affected) OFFSET 0) AS counted
+              FROM outbox_account a WHERE a.destination = ANY (affected_destinations) OFFSET 0) AS counted
      WHERE (a.destination, a.consumer_id) = (counted.destination, counted.consumer_id) AND counted.events > 0;
 END $$;
 
--- Exempts the events of an import of layout 1 from reconciliation, once they are all imported. They may have no
--- delivery history, and layout 1 deleted events by its own retention.
+-- Exempts the events of the prototype's tables (layout 1) from reconciliation, once they are all imported. They may
+-- have no delivery history, and layout 1 deleted events by its own retention.
 CREATE OR REPLACE FUNCTION skip_imported_events() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -87,6 +84,7 @@ BEGIN
       FROM outbox_destination;
     DELETE FROM outbox_account;
     DELETE FROM outbox_discrepancy;
+    -- A null marks a topic verification's report as fully processed, so its findings do not become discrepancies again.
     UPDATE outbox_verification SET imported_to = NULL;
     RETURN NULL;
 END $$;

@@ -1,28 +1,17 @@
--- Decides when reconciliation verifies a topic, and turns the verifications' reports into discrepancies
+-- Decides when the reconciliation job verifies a topic, and turns the results into discrepancies.
+--
+-- A verification (`outbox_verification`) reads a topic, compares it with the outbox, and produces a report, whose items
+-- are the missing and different events. It is PENDING, RUNNING, and then DONE or FAILED. It leads to discrepancies
 -- (`outbox_discrepancy`) of two kinds:
--- - NOT_IN_TOPIC: a verification did not find the event in its topic, or found other content.
+-- - NOT_IN_TOPIC: the event at `position`, its number in the outbox, is not in its topic or has other content there.
 -- - UNEXPLAINED: the topic has a record whose event is not in the outbox. Its `position` is 0.
 --
--- Entry points, and their callers:
--- - `watch_topic`, `import_report`, `clear_unexplained` and `is_verified_later`: the reconciliation job
---   (R__07_history_reconciliation_job.sql), which saves the account. Start at `watch_topic`.
--- - `record_unexplained_contents`: a running verification.
+-- Start at `watch_topic`. A running verification calls `record_unexplained_contents`. The job
+-- (R__07_history_reconciliation_job.sql) calls `watch_topic`, `import_report`, `clear_unexplained` and
+-- `is_verified_later`, and saves the `account`. That is its state for one destination (`name`), a named target of
+-- events with one topic at a time: the row of `outbox_account` with an empty `consumer_id`.
 --
--- Terms:
--- - A verification (`outbox_verification`) reads a topic itself, compares it with the outbox, and produces a report,
---   whose items are the missing and different events. It is PENDING, RUNNING, and then DONE or FAILED.
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A destination (`name`) is a named target of events, with one topic at a time.
--- - `account` is the destination's row of `outbox_account` with an empty `consumer_id`: the progress of the job's check
---   of its publication. Events below its watermark, `checked_below`, have been examined.
--- - `outbox_reconciliation` has one row. Events below `start_position` are not checked. A record from before
---   `expired_before` may belong to an event that retention has deleted.
--- - An envelope is the JSON document that holds an event's payload.
--- - An event's delivery generation starts at 1, and rises each time that an operator has it sent again.
--- - An incarnation (`outbox_topic`) is one lifetime of a topic, from its creation to its replacement.
--- - A tick is a value of the sequence `logical_clock`, which orders actions even if the real clock is set back.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- The `_tick` columns are values of a logical clock, which orders actions even if the real clock is set back.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Requests a verification of the events from `since` up to `last_position`, and returns its id.
@@ -31,7 +20,8 @@ CREATE OR REPLACE FUNCTION request_verification(destination text, topic text, la
     LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     INSERT INTO outbox_verification (report_id, destination, topic, last_position, since, requested_by)
-    VALUES ('reconciliation-' || gen_random_uuid(), $1, $2, $3, $4, 'system:reconciliation') RETURNING report_id
+    VALUES ('reconciliation-' || gen_random_uuid(), destination, topic, last_position, since, 'system:reconciliation')
+    RETURNING report_id
 $$;
 
 -- Returns the time from which recent events are verified: ten minutes before a loss or the last examined event.
@@ -43,7 +33,7 @@ DECLARE
                                       ORDER BY position DESC LIMIT 1);
     since            timestamptz := least(clock_timestamp(), lost_since, last_examined_at) - interval '10 minutes';
 BEGIN
-    -- With no examined event to go by, the whole topic is recent.
+    -- With no examined event to go by, start at the cutoff of the outbox's own retention.
     IF last_examined_at IS NULL THEN
         RETURN least(since, (SELECT expired_before FROM outbox_reconciliation));
     END IF;
@@ -51,6 +41,7 @@ BEGIN
 END $$;
 
 -- Queues a failed verification again after half the time that it has taken so far, and at least 30 seconds.
+-- `lease_until` is a few seconds after its last attempt ended.
 CREATE OR REPLACE FUNCTION retry_verification(report text) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
@@ -61,6 +52,7 @@ BEGIN
             OR lease_until > clock_timestamp() + interval '10 seconds');
 END $$;
 
+-- The signature of an earlier release.
 DROP FUNCTION IF EXISTS watch_topic(outbox_account, timestamptz, integer);
 
 -- Starts and follows the verifications of a destination's topic. `report_id` is the one that the account awaits.
@@ -75,15 +67,16 @@ CREATE OR REPLACE FUNCTION watch_topic(INOUT account outbox_account, lost_since 
 AS $$
 DECLARE
     -- Identifies this run of the database. A promoted standby or a physical restore has another start time, and a
-    -- logical one has other files. While a copy is refused because its original is running, the original goes on
-    -- publishing, so the end of a refusal is a sign too.
-    server             text := concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
+    -- logical one has other files. A copy of a database is refused service while its original is running. The original
+    -- goes on publishing meanwhile, so the end of a refusal is a sign too.
+    server_run         text := concat_ws(' ', extract(epoch FROM pg_postmaster_start_time()),
                                          pg_relation_filepath('outbox_gate'), (SELECT 'refused' WHERE is_refused()));
+    -- An incarnation is one lifetime of the destination's topic. Its number rises when the topic is replaced.
     latest_incarnation integer := (SELECT max(incarnation) FROM outbox_topic WHERE destination = account.destination);
     known_incarnation  integer := coalesce(account.incarnation, 1);
     current_topic      text := (SELECT topic FROM outbox_destination WHERE destination = account.destination);
     is_first_call      boolean := account.server IS NULL;
-    server_changed     boolean := NOT is_first_call AND account.server <> server;
+    server_changed     boolean := NOT is_first_call AND account.server <> server_run;
     topic_changed      boolean := NOT is_first_call AND known_incarnation <> latest_incarnation;
     verify_all         boolean := account.lost_start OR topic_changed;
     awaited            outbox_verification;
@@ -94,7 +87,7 @@ BEGIN
     IF is_log(current_topic) THEN
         account.report_id := NULL;
         account.former_topics := '{}';
-        account.server := server;
+        account.server := server_run;
         account.incarnation := latest_incarnation;
         RETURN;
     END IF;
@@ -110,8 +103,9 @@ BEGIN
     awaited_is_gone := account.report_id IS NOT NULL AND NOT FOUND;
 
     IF verify_all OR server_changed OR lost_since IS NOT NULL OR awaited_is_gone THEN
-        -- After a change of server, queue the topics that were used since the account's incarnation, except those of a
-        -- detached copy's original. Keep the queued topics, and that of an interrupted verification.
+        -- Start a new verification. After a change of server, also queue the topics that were used since the account's
+        -- incarnation, except those last used before this database was detached from its original. Keep the topics
+        -- that are queued already, and that of an interrupted verification.
         account.former_topics := ARRAY(
             SELECT used.topic FROM outbox_topic used
              WHERE server_changed AND used.destination = account.destination AND used.incarnation >= known_incarnation
@@ -133,27 +127,31 @@ BEGIN
         END IF;
         account.report_id := request_verification(account.destination, current_topic,
                                                   coalesce((SELECT max(position) FROM outbox_event), 0), since);
-    -- The ACLs of a former topic may be gone for good, so that is given up after a day.
+
+    -- Repeat a failed verification. The ACLs of a former topic may be gone for good, so that is given up after a day.
     ELSIF awaited.state = 'FAILED'
       AND (awaited.topic = current_topic OR awaited.requested_at > clock_timestamp() - interval '1 day') THEN
         PERFORM retry_verification(awaited.report_id);
+
     -- Continue with the next former topic, in which no event is expected.
     ELSIF awaited.state IN ('DONE', 'FAILED') AND account.former_topics <> '{}' THEN
         account.report_id := request_verification(account.destination, account.former_topics[1],
                                                   last_position => 0, since => awaited.since);
         account.former_topics := account.former_topics[2:];
+
     -- All topics are done.
     ELSIF awaited.state IN ('DONE', 'FAILED') THEN
         account.report_id := NULL;
         account.topic_checked_at := coalesce(awaited.finished_at, clock_timestamp());
     END IF;
 
+    -- `log_starts` has the start offsets at the last loss that was noticed, which mean nothing in another incarnation.
     IF account.incarnation <> latest_incarnation THEN
         account.log_starts := '{}';
     END IF;
 
     account.lost_start := false;
-    account.server := server;
+    account.server := server_run;
     account.incarnation := latest_incarnation;
 END $$;
 
@@ -183,25 +181,30 @@ BEGIN
     items := ARRAY(SELECT i.position FROM outbox_verification_item i
                     WHERE i.report_id = report.report_id AND i.position > report.imported_to
                     ORDER BY i.position LIMIT most);
+
+    -- An event's `generation` starts at 1, and rises each time that an operator has it sent again. `OFFSET 0` forces
+    -- one index lookup for each event.
     INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset,
                                     generation, found_tick)
-    SELECT i.position, name, '', 'NOT_IN_TOPIC', i.event_id, report.topic, i.partition, i.record_offset, u.generation,
-           coalesce(report.requested_tick, 0)
-      FROM unresolved_events(items) AS u
+    SELECT i.position, name, '', 'NOT_IN_TOPIC', i.event_id, report.topic, i.partition, i.record_offset,
+           event.generation, coalesce(report.requested_tick, 0)
+      FROM unresolved_events(items) AS event
      CROSS JOIN LATERAL (SELECT * FROM outbox_verification_item i
-                          WHERE (i.report_id, i.position) = (report.report_id, u.position) OFFSET 0) AS i
-     -- A pending event will be sent anyway. Events below `start_position` count only in a report that an
-     -- operator requested.
-     WHERE NOT u.pending
+                          WHERE (i.report_id, i.position) = (report.report_id, event.position) OFFSET 0) AS i
+     -- A pending event will be sent anyway. Events below `start_position` are exempt from reconciliation, and count
+     -- only in a report that an operator requested.
+     WHERE NOT event.pending
        AND (report.requested_by <> 'system:reconciliation'
-            OR u.position >= (SELECT start_position FROM outbox_reconciliation))
+            OR event.position >= (SELECT start_position FROM outbox_reconciliation))
        -- An event that was resent during the verification may be back.
-       AND u.position NOT IN (
-            SELECT a.position
-              FROM acknowledgements(ARRAY(SELECT r.position FROM unresolved_events(items) AS r WHERE r.generation > 1),
-                                    true) AS a
-             WHERE a.acknowledged_tick > report.requested_tick)
-       AND NOT EXISTS (SELECT FROM outbox_discrepancy d WHERE d.position = u.position AND d.kind = 'NOT_PUBLISHED')
+       AND event.position NOT IN (
+            SELECT acknowledgement.position
+              FROM acknowledgements(ARRAY(SELECT candidate.position FROM unresolved_events(items) AS candidate
+                                           WHERE candidate.generation > 1),
+                                    thorough => true) AS acknowledgement
+             WHERE acknowledgement.acknowledged_tick > report.requested_tick)
+       -- An event that was never published is reported already.
+       AND NOT EXISTS (SELECT FROM outbox_discrepancy d WHERE d.position = event.position AND d.kind = 'NOT_PUBLISHED')
         ON CONFLICT (position, destination, consumer_id, kind, event_id) DO UPDATE
        SET generation = excluded.generation, topic = excluded.topic, found_at = excluded.found_at,
            found_tick = greatest(outbox_discrepancy.found_tick, excluded.found_tick);
@@ -222,16 +225,19 @@ CREATE OR REPLACE FUNCTION is_verified_later(d outbox_discrepancy) RETURNS boole
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
     SELECT EXISTS (
-        SELECT FROM outbox_verification v, outbox_event e
-         WHERE (v.state, v.destination, v.topic) = ('DONE', d.destination, d.topic) AND v.requested_tick > d.found_tick
-           AND v.expired = 0 AND v.other_topic = 0 AND unknown_events(v) = 0
-           AND e.position = d.position AND e.position <= v.last_position AND (e.created_at >= v.since) IS NOT FALSE
+        SELECT FROM outbox_verification report, outbox_event event
+         WHERE (report.state, report.destination, report.topic) = ('DONE', d.destination, d.topic)
+           AND report.requested_tick > d.found_tick
+           -- The report has a verdict for each of its events, and its range includes this one.
+           AND report.expired = 0 AND report.other_topic = 0 AND unknown_events(report) = 0
+           AND event.position = d.position AND event.position <= report.last_position
+           AND (event.created_at >= report.since) IS NOT FALSE
            AND NOT EXISTS (SELECT FROM outbox_verification_item i
-                            WHERE (i.report_id, i.position) = (v.report_id, d.position)))
+                            WHERE (i.report_id, i.position) = (report.report_id, d.position)))
 $$;
 
--- Returns whether a record has an envelope's content. A record's fingerprint is its envelope's hash or, in a format
--- that sends no envelope, its aggregate sequence and time. A null fingerprint matches any envelope.
+-- Returns whether a record has the content of an envelope, an event's JSON document. A record's fingerprint is its
+-- envelope's hash or, in a format that sends no envelope, its aggregate sequence and time. A null matches any envelope.
 CREATE OR REPLACE FUNCTION matches_fingerprint(envelope bytea, envelope_sha256 bytea, fingerprint text) RETURNS boolean
     LANGUAGE plpgsql IMMUTABLE SET search_path FROM CURRENT
 AS $$
@@ -245,6 +251,7 @@ BEGIN
     RETURN fingerprint = concat(header #>> '{aggregate,sequence}', ' ', header ->> 'occurredAt');
 END $$;
 
+-- A function of an earlier release.
 DROP FUNCTION IF EXISTS is_known_event(text);
 
 -- Returns whether the outbox explains a topic record with this event id: the event exists, is scheduled, or was erased.
@@ -276,15 +283,16 @@ CREATE OR REPLACE FUNCTION record_unexplained_contents(
 AS $$
     INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id, topic, partition, record_offset,
                                     fingerprint)
-    SELECT 0, v.destination, '', 'UNEXPLAINED', r.id, v.topic, r.partition, r.record_offset, r.fingerprint
+    SELECT 0, v.destination, '', 'UNEXPLAINED', topic_record.id, v.topic, topic_record.partition,
+           topic_record.record_offset, topic_record.fingerprint
       FROM outbox_verification v,
            unnest(destinations, ids, partitions, offsets, timestamps, fingerprints)
-               AS r (destination, id, partition, record_offset, millis, fingerprint)
-     WHERE v.report_id = report AND r.destination = v.destination
-       AND r.millis >= (SELECT extract(epoch FROM expired_before) * 1000 FROM outbox_reconciliation)
+               AS topic_record (destination, id, partition, record_offset, millis, fingerprint)
+     WHERE v.report_id = report AND topic_record.destination = v.destination
+       AND topic_record.millis >= (SELECT extract(epoch FROM expired_before) * 1000 FROM outbox_reconciliation)
        AND NOT EXISTS (SELECT FROM outbox_account a
                         WHERE (a.destination, a.consumer_id) = (v.destination, '') AND a.shared_topic)
-       AND NOT explains_record(r.id, r.fingerprint)
+       AND NOT explains_record(topic_record.id, topic_record.fingerprint)
         ON CONFLICT DO NOTHING
 $$;
 
@@ -294,13 +302,13 @@ CREATE OR REPLACE FUNCTION clear_unexplained(account outbox_account, most intege
     LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     WITH page AS MATERIALIZED (
-        SELECT d.ctid AS place, d.event_id, d.fingerprint, d.acknowledged_at FROM outbox_discrepancy d
+        SELECT d.ctid AS row_id, d.event_id, d.fingerprint, d.acknowledged_at FROM outbox_discrepancy d
          WHERE (d.position, d.destination, d.consumer_id) = (0, account.destination, '')
            AND (d.kind, d.event_id) > ('UNEXPLAINED', account.unexplained_to)
          ORDER BY d.kind, d.event_id LIMIT most
     ), cleared AS (
         DELETE FROM outbox_discrepancy d
-         WHERE d.ctid = ANY (ARRAY(SELECT place FROM page
+         WHERE d.ctid = ANY (ARRAY(SELECT row_id FROM page
                                     WHERE acknowledged_at IS NULL AND explains_record(event_id, fingerprint)))
     )
     SELECT CASE WHEN count(*) = most THEN max(event_id) ELSE '' END FROM page

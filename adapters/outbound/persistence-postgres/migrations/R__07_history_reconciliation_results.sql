@@ -1,39 +1,25 @@
 -- Counts and lists the discrepancies that reconciliation has found, and lets operators act on them. Reconciliation is
 -- the job that checks that every event reached its topic and its subscriptions (R__07_history_reconciliation_job.sql).
 --
--- Entry points, and their callers:
--- - `open_discrepancies`: the operator API. `discrepancy_groups`: the status.
--- - `repair_discrepancies`, `acknowledge_discrepancies` and `waive_verifications`: operator actions.
--- - `count_discrepancies`: triggers on `outbox_discrepancy`. `merge_discrepancy_counts`: the reconciliation job.
---
--- A discrepancy (`outbox_discrepancy`) has one of these kinds:
+-- A discrepancy (`outbox_discrepancy`) is about the event at `position`, its number in the outbox. It belongs to an
+-- account, which is one check: of the subscription `consumer_id`, or of the destination's publication if that is empty.
+-- Its kind is one of these:
 -- - NOT_PUBLISHED: the event is no longer pending, but no acknowledgement from the broker is recorded.
--- - NOT_IN_TOPIC: a verification did not find the event in its topic, or found other content.
+-- - NOT_IN_TOPIC: a verification, which reads the topic, did not find the event or found other content.
 -- - NOT_CONSUMED: a subscription has read past the event, and has no trace of it.
 -- - UNEXPLAINED: the topic has a record whose event is not in the outbox. Its `position` is 0.
 --
 -- It is open while `acknowledged_at` is null; an operator acknowledges it to accept the loss. `resent_at` is the time
 -- of the latest repair, or null. A repair leaves it open: the job deletes the row once the event has arrived.
 --
--- Counting: a large loss makes `count(*)` too slow for the status, and writers would queue on a single counter row.
--- Triggers therefore only insert increments into `outbox_discrepancy_count`. A count is the sum of `change` for a
--- destination, consumer, kind and `acknowledged`. The job merges the increments.
---
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A destination is a named target of events, which is bound to one topic at a time.
--- - A subscription (`consumer_id`) is a named consumer of a topic.
--- - An account is one check: of a subscription, or of the destination's publication if `consumer_id` is empty.
--- - A verification (`outbox_verification`) reads a topic itself and compares it with the outbox.
--- - An event's requeue horizon, which its contract sets, is how long after its append it may still be sent.
--- - A republish is a background operator action (a row of `outbox_bulk`) that sends delivered events again, by key.
--- - `num_nulls(acknowledged_at) = 1` means "open". It is the predicate of the partial index `outbox_discrepancy_open`,
---   spelled oddly so that only the statements that repeat it can use that index. The table is usually empty, and its
---   statistics cannot guide the planner.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- The file has three parts: the counts for the status, the list (`open_discrepancies`), and the operators' actions
+-- (`repair_discrepancies`, `acknowledge_discrepancies` and `waive_verifications`).
 SET LOCAL search_path = countersign, pg_temp;
 
+-- A large loss makes `count(*)` too slow for the status, and writers would queue on a single counter row. Triggers
+-- therefore only insert increments into `outbox_discrepancy_count`. A count is the sum of `change` for a destination,
+-- consumer, kind and `acknowledged`. The job merges the increments.
+--
 -- Records a statement's effect on the counts: plus the rows that it added, and minus those that it removed. An update
 -- does both, which moves an acknowledged discrepancy to its new count.
 CREATE OR REPLACE FUNCTION count_discrepancies() RETURNS trigger
@@ -89,21 +75,24 @@ CREATE OR REPLACE FUNCTION discrepancy_groups()
     LANGUAGE sql STABLE SET search_path FROM CURRENT SET enable_seqscan = off SET enable_sort = off SET jit = off
 AS $$
     -- A skip scan of `outbox_discrepancy_open`: each step jumps to the next group, without reading the rows between.
-    WITH RECURSIVE found AS (
+    --
+    -- `num_nulls(acknowledged_at) = 1` means "open". It is that partial index's predicate, spelled oddly so that only
+    -- the statements that repeat it can use the index. The table is usually empty, so statistics cannot guide the plan.
+    WITH RECURSIVE open_group AS (
         (SELECT d.kind, d.destination, d.consumer_id FROM outbox_discrepancy d WHERE num_nulls(d.acknowledged_at) = 1
           ORDER BY 1, 2, 3 LIMIT 1)
          UNION ALL
-        SELECT next.* FROM found f CROSS JOIN LATERAL (
+        SELECT following.* FROM open_group f CROSS JOIN LATERAL (
             SELECT d.kind, d.destination, d.consumer_id FROM outbox_discrepancy d
              WHERE num_nulls(d.acknowledged_at) = 1
                AND (d.kind, d.destination, d.consumer_id) > (f.kind, f.destination, f.consumer_id)
-             ORDER BY 1, 2, 3 LIMIT 1) AS next
+             ORDER BY 1, 2, 3 LIMIT 1) AS following
     )
     -- A group that was found has at least one row, whatever its count says.
     SELECT f.*, (SELECT greatest(sum(c.change), 1)::bigint FROM outbox_discrepancy_count c
                   WHERE (c.destination, c.consumer_id, c.kind) = (f.destination, f.consumer_id, f.kind)
                     AND NOT c.acknowledged)
-      FROM found f
+      FROM open_group f
 $$;
 
 -- Returns whether a discrepancy matches an operator's filter, a JSON object with the optional members `destinations`
@@ -117,7 +106,8 @@ AS $$
        AND (d.event_id = filter ->> 'event') IS NOT FALSE
 $$;
 
--- Returns whether the event at this position is past its requeue horizon; null if it does not exist.
+-- Returns whether the event at this position is past its requeue horizon; null if it does not exist. The horizon, which
+-- the event's contract sets, is how long after its append it may be sent again without approval.
 CREATE OR REPLACE FUNCTION is_past_horizon(event bigint) RETURNS boolean LANGUAGE sql STABLE
 AS $$
     SELECT e.created_at + c.requeue_horizon <= statement_timestamp()
@@ -133,7 +123,7 @@ CREATE OR REPLACE FUNCTION open_discrepancies(filter jsonb, recent boolean, most
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off SET enable_sort = off
     SET jit = off
 AS $$
-    -- With an event id, use the index by event. Without one, this branch is empty.
+    -- With an event id, use the index by event, which `OFFSET 0` forces. Without one, this branch is empty.
     SELECT * FROM (SELECT * FROM outbox_discrepancy WHERE event_id = filter ->> 'event' OFFSET 0) AS d
      WHERE d.acknowledged_at IS NULL AND matches_discrepancy(d, filter)
      UNION ALL
@@ -160,9 +150,9 @@ AS $$
 $$;
 
 -- Resends up to `most` missing events that match a filter: first those that were never resent, and then those that were
--- resent longest ago, with ties in the order of positions. It also republishes the later events of their keys, under
--- the id `bulk`, so that an old event is not its key's last record. An event past its requeue horizon needs `approved`.
--- The caller writes the audit row.
+-- resent longest ago, with ties in the order of positions. So that an old event is not its key's last record, it also
+-- starts a republish with the id `bulk`: a background action that sends the later events of their keys again. An event
+-- past its requeue horizon needs `approved`. The caller writes the audit row.
 --
 -- - `selected`: the events that it chose.
 -- - `resent`: those of them that were queued. `resend` leaves out an event that is pending, for example.
@@ -227,11 +217,11 @@ AS $$
         UPDATE outbox_discrepancy d SET acknowledged_at = clock_timestamp()
          -- A function's result has no `ctid`, so each row is found again through the index by event id.
          WHERE d.ctid = ANY (ARRAY(
-                SELECT same.ctid FROM open_discrepancies(filter, recent => false, most => 50000) AS o
+                SELECT stored.ctid FROM open_discrepancies(filter, recent => false, most => 50000) AS selected
                  CROSS JOIN LATERAL (SELECT ctid, * FROM outbox_discrepancy
-                                      WHERE event_id = o.event_id OFFSET 0) AS same
-                 WHERE (same.position, same.destination, same.consumer_id, same.kind)
-                     = (o.position, o.destination, o.consumer_id, o.kind)
+                                      WHERE event_id = selected.event_id OFFSET 0) AS stored
+                 WHERE (stored.position, stored.destination, stored.consumer_id, stored.kind)
+                     = (selected.position, selected.destination, selected.consumer_id, selected.kind)
                  LIMIT 50000))
         RETURNING d.position, d.event_id
     )
@@ -249,6 +239,7 @@ DECLARE
 BEGIN
     FOR failing IN SELECT a.destination, a.report_id FROM outbox_account a JOIN outbox_verification v USING (report_id)
                     WHERE v.state <> 'DONE' AND v.error IS NOT NULL
+                      -- The filter has no other member than `destinations`.
                       AND jsonb_strip_nulls(filter) - 'destinations' = '{}'
                       AND (filter ->> 'destinations' IS NULL OR filter -> 'destinations' ? a.destination)
                     ORDER BY 1 LOOP

@@ -34,36 +34,44 @@ CREATE OR REPLACE FUNCTION record_cleanup_rules(
 ) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    latest  outbox_topic := (SELECT t FROM outbox_topic t WHERE t.destination = name
-                              ORDER BY t.incarnation DESC LIMIT 1);
-    rule    record;
-    holds   boolean;   -- The rule's new `in_force`.
-    reached bigint[];  -- Its new `starts`.
+    latest      outbox_topic := (SELECT t FROM outbox_topic t WHERE t.destination = name
+                                  ORDER BY t.incarnation DESC LIMIT 1);
+    rule        record;
+    is_in_force boolean;
+    new_starts  bigint[];
 BEGIN
     IF is_incarnation(latest, topic_name, cluster, id) IS NOT TRUE THEN
         RETURN;
     END IF;
 
+    -- The lock serializes the callers for this destination.
     PERFORM pg_advisory_xact_lock('outbox_cleanup_rule'::regclass::oid::integer, hashtext(name));
-    -- Add the settings that are new. The lock serializes the callers for this destination.
+
+    -- Add the settings that are new.
     INSERT INTO outbox_cleanup_rule (destination, incarnation, kind, setting)
     SELECT name, latest.incarnation, key, value::bigint FROM jsonb_each_text(settings)
      WHERE value IS NOT NULL ON CONFLICT DO NOTHING;
 
     -- Advance the rules that are in force or have just ended. A rule that would not change is not written.
-    FOR rule IN SELECT ctid AS place, * FROM outbox_cleanup_rule r
+    FOR rule IN SELECT ctid AS row_id, * FROM outbox_cleanup_rule r
                  WHERE (r.destination, r.incarnation) = (name, latest.incarnation) LOOP
-        holds := rule.kind <> 'UNKNOWN' AND coalesce(settings -> rule.kind = to_jsonb(rule.setting), rule.in_force);
-        CONTINUE WHEN NOT (holds OR rule.in_force);
-        reached := ARRAY(SELECT CASE WHEN rule.kind <> 'SIZE'
-                                       OR (is_full OR NOT holds) AND number - 1 = ANY (filled)
-                                     THEN start ELSE coalesce(rule.starts[number], 0) END
-                           FROM unnest(log_starts) WITH ORDINALITY AS log (start, number));
-        CONTINUE WHEN (holds, reached) = (rule.in_force, rule.starts);
+        -- The comparison is null for a kind that `settings` leaves out, which keeps its state.
+        is_in_force := rule.kind <> 'UNKNOWN'
+                       AND coalesce(settings -> rule.kind = to_jsonb(rule.setting), rule.in_force);
+        CONTINUE WHEN NOT (is_in_force OR rule.in_force);
+
+        -- Take each partition's current start if the rule can explain it, and otherwise keep the former one.
+        new_starts := ARRAY(
+            SELECT CASE WHEN rule.kind <> 'SIZE' OR (is_full OR NOT is_in_force) AND array_index - 1 = ANY (filled)
+                        THEN log_start
+                        ELSE coalesce(rule.starts[array_index], 0) END
+              FROM unnest(log_starts) WITH ORDINALITY AS log (log_start, array_index));
+        CONTINUE WHEN (is_in_force, new_starts) = (rule.in_force, rule.starts);
+
         UPDATE outbox_cleanup_rule
-           SET in_force = holds, starts = reached,
+           SET in_force = is_in_force, starts = new_starts,
                checked_at = greatest(checked_at, CASE WHEN kind <> 'UNKNOWN' THEN clock_timestamp() END)
-         WHERE ctid = rule.place;
+         WHERE ctid = rule.row_id;
     END LOOP;
 END $$;
 
@@ -82,7 +90,7 @@ AS $$
 $$;
 
 -- Returns the send time up to which a rule explains that a partition's records below `start` are gone; null if none
--- does. A rule counts if it has seen the partition (`$2`) begin at `start` (`$3`) or later. An AGE rule explains only
+-- does. A rule counts if it has seen the partition begin at `start` or later. An AGE rule explains only
 -- the records that had reached its age by then.
 CREATE OR REPLACE FUNCTION explained_until(t outbox_topic, partition integer, start bigint) RETURNS timestamptz
     LANGUAGE sql STABLE SET search_path FROM CURRENT
@@ -90,7 +98,7 @@ AS $$
     SELECT max(r.checked_at - CASE r.kind WHEN 'AGE' THEN r.setting ELSE 0 END * interval '1 ms')
       FROM outbox_cleanup_rule r
      WHERE (r.destination, r.incarnation) = (t.destination, t.incarnation) AND r.kind IN ('AGE', 'SIZE')
-       AND r.starts[$2 + 1] >= $3
+       AND r.starts[explained_until.partition + 1] >= explained_until.start
 $$;
 
 -- Returns the position (event number) below which a verification must not expect events in a development database,

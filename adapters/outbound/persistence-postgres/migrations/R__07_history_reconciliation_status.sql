@@ -45,6 +45,7 @@ CREATE OR REPLACE FUNCTION reconciliation_status() RETURNS TABLE (
 ) LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
 AS $$
     WITH expected_account (destination, consumer_id) AS (
+        -- Each destination's publication, and each subscription with the destinations that it reads, if any.
         SELECT destination, '' COLLATE "C" FROM outbox_destination
          UNION
         SELECT reader.destination, consumer_id
@@ -83,6 +84,7 @@ AS $$
                statement_timestamp() - interval '10 minutes' AS stall_cutoff
           FROM expected_account LEFT JOIN outbox_account saved USING (destination, consumer_id)
     ), diagnosed AS (
+        -- The facts from which `not_checked` and `stall` follow.
         SELECT account.*,
                EXISTS (SELECT FROM inbox_filter WHERE consumer_id = account.consumer_id) AS has_filter,
                -- An operator's pause explains a backlog while it lasts, for ten minutes more, and while the account is
@@ -111,7 +113,7 @@ AS $$
            (SELECT (extract(epoch FROM created_at) * 1000000)::bigint FROM outbox_event
              WHERE position < checked_below AND position >= (SELECT start_position FROM outbox_reconciliation)
              ORDER BY position DESC LIMIT 1) AS checked_through,
-           -- It stays positive if the clock was set back.
+           -- `greatest` keeps the age positive if the clock was set back.
            (SELECT greatest((extract(epoch FROM statement_timestamp() - created_at) * 1000000)::bigint, 1)
               FROM outbox_event WHERE position >= checked_below ORDER BY position LIMIT 1) AS behind,
            coalesce(cardinality(account.in_transit), 0)::bigint AS in_transit,
@@ -154,17 +156,19 @@ CREATE OR REPLACE FUNCTION stalled_accounts() RETURNS TABLE (destination text, w
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
 AS $$
     SELECT a.destination, nullif(array_to_string(ARRAY(
-               SELECT coalesce('prepared transaction ' || quote_literal(min(p.gid)),
-                               format('the transaction of backend %s (user %s, application %L)', min(l.pid),
-                                      min(s.usename), min(s.application_name)))
-                 FROM pg_locks l
-                 LEFT JOIN pg_stat_activity s USING (pid)
-                 LEFT JOIN pg_prepared_xacts p ON p.transaction = l.transactionid AND l.pid IS NULL
+               -- One description for each writer. It holds several locks, and `min` picks the one value that they have.
+               SELECT coalesce('prepared transaction ' || quote_literal(min(prepared.gid)),
+                               format('the transaction of backend %s (user %s, application %L)', min(held_lock.pid),
+                                      min(activity.usename), min(activity.application_name)))
+                 FROM pg_locks held_lock
+                 LEFT JOIN pg_stat_activity activity USING (pid)
+                 LEFT JOIN pg_prepared_xacts prepared
+                   ON prepared.transaction = held_lock.transactionid AND held_lock.pid IS NULL
                 -- After a restart, a prepared transaction has a new virtual id, `-1/...`, so any such writer counts.
-                WHERE l.virtualtransaction = ANY (ARRAY(
-                        SELECT open FROM unnest(open_writers()) AS open
-                         WHERE open = ANY (a.writers) OR open LIKE '-1/%'))
-                GROUP BY l.virtualtransaction ORDER BY 1 LIMIT 5), ' and '), '')
+                WHERE held_lock.virtualtransaction = ANY (ARRAY(
+                        SELECT writer FROM unnest(open_writers()) AS writer
+                         WHERE writer = ANY (a.writers) OR writer LIKE '-1/%'))
+                GROUP BY held_lock.virtualtransaction ORDER BY 1 LIMIT 5), ' and '), '')
       FROM outbox_account a
      WHERE a.consumer_id = '' AND NOT is_retired(a.destination)
        -- A time in the future is from before the clock was set back, and is not recent either.

@@ -1,31 +1,22 @@
--- Runs a republish, which sends delivered events again: each ordering key from a given event through its latest, so
--- that an old event never becomes its key's last record. The events are queued with `resend`.
+-- Runs a republish, which sends delivered events again: each ordering key (`partition_key_text`, or "scope") from a
+-- given event through its latest, so that an old event never becomes its key's last record. `resend` queues the events.
+-- They are identified by their position, or number in the outbox.
 --
--- Entry points, and their callers:
--- - `republish_batch`: the running republish. It first collects the events, and then processes them key by key.
--- - `republish_successors`: a repair of missing events and a CDC backfill, which have resent single events.
+-- Start at `republish_batch`, which takes one step: it first collects the events, and then processes them key by key.
+-- A repair of missing events and a CDC backfill, which resend single events, start one with `republish_successors`.
 --
 -- A republish is a bulk operator action, and `bulk` is its id in four tables:
 -- - `outbox_bulk` has its `state`, such as PREVIEWED, RUNNING, PAUSED, CANCELLED or DONE, and counts the events that it
 --   expects (`matched`) and has queued (`applied`). The keys up to `done_to` have been started.
--- - `outbox_republish` has the progress of collecting the events. No index finds them by key, so it scans the positions
---   up to `last_position` (cursor `scanned_to`), and then the batches opened since (cursor `batches_to`).
+-- - `outbox_republish` has the progress of collecting the events.
 -- - `outbox_republish_key` has the unfinished keys. They are identified and ordered by `first_position`, and have
---   events to send from `next_position` on. While a key is partly resent, its last resent event, the `barrier`, stays
---   parked, so that live events wait behind it.
+--   events to send from `next_position` on.
 -- - `outbox_republish_item` has the collected events that are not processed yet.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
--- - A parked event waits in `outbox_parked`, outside the queue. `release_scope` returns a key's parked events to it.
--- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer. In between, its events are in flight.
--- - A contract is an event type. The events of one that is not `ordered` need not wait for each other.
--- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
--- - `OFFSET 0` stops the planner from flattening a subquery, so that it runs as written: usually as one index lookup
---   for each outer row.
+-- The relay sends each lane, the queue of one topic partition, in batches. `outbox_window` has a row from when a batch
+-- was OPENED, and one from when it was SETTLED with the broker's answer. In between, its events are in flight.
+--
+-- `OFFSET 0` keeps a subquery from being flattened, so that it runs as one index lookup for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Stores as items those of the events that an unfinished key of the republish has yet to send. The key is looked up
@@ -44,12 +35,15 @@ $$;
 
 -- Collects a bounded number of a republish's events, and returns whether it now has every one that was delivered or is
 -- in flight. If so, all lanes are locked, and that stays true until the transaction ends.
+--
+-- No index finds events by key. It therefore scans the positions up to `last_position` (with the cursor `scanned_to`),
+-- and then the batches that were opened since the preview (with the cursor `batches_to`).
 CREATE OR REPLACE FUNCTION collect_republish(bulk text) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
     job       outbox_republish;
     positions bigint[];
-    cutoff    timestamptz;
+    cutoff    timestamptz;  -- The time of the last batch that this call reads; null if it reads them all.
 BEGIN
     SELECT * INTO STRICT job FROM outbox_republish r WHERE r.bulk_id = bulk;
     -- After the clock was set back, the times of batches no longer show which are new, so scan by position again.
@@ -67,6 +61,7 @@ BEGIN
                             WHERE e.position > job.scanned_to AND e.position <= job.last_position
                             ORDER BY e.position LIMIT 20000);
         PERFORM add_republish_items(bulk, positions);
+        -- `positions[20000]` is null in a short page, which ends the scan.
         UPDATE outbox_republish r SET scanned_to = coalesce(positions[20000], job.last_position) WHERE r.bulk_id = bulk;
         IF cardinality(positions) = 20000 THEN
             RETURN false;
@@ -94,6 +89,7 @@ END $$;
 CREATE OR REPLACE FUNCTION in_flight(positions bigint[]) RETURNS SETOF bigint LANGUAGE sql SET search_path FROM CURRENT
 AS $$
     WITH pending AS MATERIALIZED (
+        -- `outbox_waiting` is the queue, and `position >> 16 & 7` is its table partition for a position.
         SELECT w.lane, w.position
           FROM outbox_event_lane e
          CROSS JOIN LATERAL (SELECT * FROM outbox_waiting w
@@ -101,15 +97,18 @@ AS $$
                                 AND w.position = e.position OFFSET 0) AS w
          WHERE e.position = ANY (positions)
     ), opened AS MATERIALIZED (
+        -- The batches whose range of positions includes one of those events. `numbers` decodes their `positions`.
         SELECT o.window_id, o.lane, o.written_at, o.positions
           FROM (SELECT lane, array_agg(position) AS positions FROM pending GROUP BY lane) AS p
-         CROSS JOIN batches_around(p.lane, 'OPENED', p.positions) AS id
-         CROSS JOIN LATERAL (SELECT * FROM outbox_window o WHERE (o.window_id, o.phase) = (id, 'OPENED') OFFSET 0) AS o
+         CROSS JOIN batches_around(p.lane, 'OPENED', p.positions) AS batch_id
+         CROSS JOIN LATERAL (SELECT * FROM outbox_window o
+                              WHERE (o.window_id, o.phase) = (batch_id, 'OPENED') OFFSET 0) AS o
     )
     SELECT unnest(numbers(o.positions)) FROM opened o
       JOIN outbox_lane l ON l.lane = o.lane AND o.written_at >= l.owned_since
       JOIN outbox_worker worker ON worker.token = l.owner AND worker.lease_until > clock_timestamp()
-     WHERE NOT EXISTS (SELECT FROM outbox_window s WHERE s.window_id = o.window_id AND s.phase <> 'OPENED' OFFSET 0)
+     WHERE NOT EXISTS (SELECT FROM outbox_window result
+                        WHERE result.window_id = o.window_id AND result.phase <> 'OPENED' OFFSET 0)
     INTERSECT
     SELECT position FROM pending
 $$;
@@ -119,28 +118,34 @@ $$;
 -- - `queued`: how many of them `resend` queued.
 -- - `processed`: the number of items that it removed.
 -- - `reached`: the last key of the page; null if no item was left.
+--
+-- While a key is partly resent, its last resent event, the `barrier`, stays parked outside the queue, so that new
+-- events of the key wait behind it. `release_scope` returns a key's parked events to the queue.
 CREATE OR REPLACE FUNCTION republish_keys(
     bulk text, most bigint, last_key bigint, OUT handed bigint[], OUT queued bigint, OUT processed bigint,
     OUT reached bigint
 ) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    item_keys bigint[];
-    items     bigint[];
-    busy      bigint[];
-    released  text[];
+    -- Parallel arrays: each item's key (its `first_position`), and the position of the item's event.
+    item_keys       bigint[];
+    items           bigint[];
+    in_flight_items bigint[];
+    keys_to_release text[];
 BEGIN
     SELECT array_agg(first_position), array_agg(position), max(first_position) INTO item_keys, items, reached
       FROM (SELECT * FROM outbox_republish_item i WHERE i.bulk_id = bulk AND i.first_position <= last_key
-             ORDER BY i.bulk_id, i.first_position, i.position LIMIT most) AS next;
+             ORDER BY i.bulk_id, i.first_position, i.position LIMIT most) AS page;
 
     -- An event in flight would reach the topic before its predecessors, so its key stops there until it has a result.
-    busy := ARRAY(SELECT e.position FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
-                   WHERE e.position = ANY (ARRAY(SELECT in_flight(items))) AND c.ordered);
+    -- That does not apply to a contract (event type) that is not `ordered`.
+    in_flight_items := ARRAY(
+        SELECT e.position FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
+         WHERE e.position = ANY (ARRAY(SELECT in_flight(items))) AND c.ordered);
     SELECT array_agg(key), array_agg(position), count(*) INTO item_keys, items, processed
-      FROM (SELECT *, bool_or(position = ANY (busy)) OVER (PARTITION BY key ORDER BY position) AS stopped
+      FROM (SELECT *, bool_or(position = ANY (in_flight_items)) OVER (PARTITION BY key ORDER BY position) AS is_stopped
               FROM unnest(item_keys, items) AS item (key, position)) AS item
-     WHERE NOT stopped;
+     WHERE NOT is_stopped;
 
     -- Remove the processed items. Each is found by its whole primary key.
     DELETE FROM outbox_republish_item WHERE ctid = ANY (ARRAY(
@@ -157,7 +162,7 @@ BEGIN
 
     -- Remove the keys that have no items left, up to the one reached, or up to `last_key` if there were no items. The
     -- limit bounds the step when many keys never had any.
-    WITH done AS (
+    WITH finished_key AS (
         DELETE FROM outbox_republish_key WHERE ctid = ANY (ARRAY(
             SELECT k.ctid FROM outbox_republish_key k
              WHERE k.bulk_id = bulk AND k.first_position <= coalesce(reached, last_key) AND NOT EXISTS (
@@ -166,23 +171,23 @@ BEGIN
              ORDER BY k.bulk_id, k.first_position LIMIT most + 10000))
         RETURNING partition_key_text, barrier
     )
-    SELECT array_agg(partition_key_text) FILTER (WHERE barrier IS NOT NULL) INTO released FROM done;
+    SELECT array_agg(partition_key_text) FILTER (WHERE barrier IS NOT NULL) INTO keys_to_release FROM finished_key;
 
     -- Advance the unfinished keys. The last event that will be resent becomes the key's barrier.
     UPDATE outbox_republish_key k
-       SET next_position = taken.positions[cardinality(taken.positions)] + 1,
+       SET next_position = key_items.positions[cardinality(key_items.positions)] + 1,
            barrier = coalesce(
                (SELECT max(s.position) FROM outbox_status s JOIN outbox_contract c USING (contract_id, payload_version)
-                 WHERE s.position = ANY (ARRAY(SELECT unnest(taken.positions) INTERSECT SELECT unnest(handed)))
+                 WHERE s.position = ANY (ARRAY(SELECT unnest(key_items.positions) INTERSECT SELECT unnest(handed)))
                    AND c.ordered AND is_resendable(s.state)),
                k.barrier)
       FROM (SELECT key, array_agg(position ORDER BY position) AS positions
-              FROM unnest(item_keys, items) AS item (key, position) GROUP BY key) AS taken
-     WHERE k.bulk_id = bulk AND k.first_position = taken.key;
+              FROM unnest(item_keys, items) AS item (key, position) GROUP BY key) AS key_items
+     WHERE k.bulk_id = bulk AND k.first_position = key_items.key;
 
     -- Resend the events, and release those that waited behind the barriers of the finished keys.
     queued := resend(handed);
-    PERFORM release_scope(key) FROM unnest(released) AS key;
+    PERFORM release_scope(key) FROM unnest(keys_to_release) AS key;
 END $$;
 
 -- Takes one step of a republish, of at most `most` events. The caller has locked its `outbox_bulk` row, saves the
@@ -204,9 +209,10 @@ AS $$
 DECLARE
     no_limit CONSTANT bigint := 9223372036854775807;
     action   outbox_bulk;
-    -- False if the outbox has had a new epoch since the preview, as after a switch between the relay and CDC.
-    in_epoch boolean := EXISTS (SELECT FROM outbox_republish r JOIN outbox_gate USING (epoch) WHERE r.bulk_id = bulk);
     step     record;
+    -- The outbox starts a new epoch when its publisher changes, as between the relay and CDC.
+    is_same_epoch boolean := EXISTS (SELECT FROM outbox_republish r JOIN outbox_gate USING (epoch)
+                                      WHERE r.bulk_id = bulk);
 BEGIN
     SELECT * INTO STRICT action FROM outbox_bulk b WHERE b.bulk_id = bulk;
     queued := 0;
@@ -216,7 +222,7 @@ BEGIN
 
     -- A republish that has ended still finishes its started keys, unless the epoch has changed. Then its rows are
     -- deleted, 20,000 in each step.
-    IF action.state IN ('CANCELLED', 'DONE') AND NOT (in_epoch AND EXISTS (
+    IF action.state IN ('CANCELLED', 'DONE') AND NOT (is_same_epoch AND EXISTS (
         SELECT FROM outbox_republish_key k WHERE k.bulk_id = bulk AND k.first_position <= action.done_to
     )) THEN
         DELETE FROM outbox_republish_item
@@ -254,18 +260,21 @@ CREATE OR REPLACE FUNCTION republish_successors(bulk text, positions bigint[], l
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    job   outbox_republish;
-    later bigint[];
+    job        outbox_republish;
+    successors bigint[];
 BEGIN
     -- Create the republish at the first call. Each key continues after its latest resent event.
     IF positions <> '{}' THEN
         INSERT INTO outbox_bulk (bulk_id, disposition, filter, matched, scopes, waiting, canary, rate, operator)
+        -- The counts start at 0. A `canary` and `rate` of 0 mean no pause for review and no rate limit.
         VALUES (bulk, 'REMEDIATE_AND_REQUEUE', '{"republish":{}}', 0, 0, 0, 0, 0, 'local:' || session_user)
             ON CONFLICT DO NOTHING;
+
         INSERT INTO outbox_republish (bulk_id, epoch, first_position, last_position, scanned_to, batches_to)
         SELECT bulk, g.epoch, low, low, low, now()
-          FROM outbox_gate g, (SELECT min(one) FROM unnest(positions) AS one) AS first (low)
+          FROM outbox_gate g, (SELECT min(resent) FROM unnest(positions) AS resent) AS first (low)
             ON CONFLICT DO NOTHING;
+
         INSERT INTO outbox_republish_key (partition_key_text, bulk_id, first_position, next_position)
         SELECT e.partition_key_text, bulk, max(e.position), max(e.position) + 1 FROM outbox_event e
          WHERE e.position = ANY (positions) GROUP BY e.partition_key_text
@@ -273,6 +282,7 @@ BEGIN
            SET first_position = excluded.first_position, next_position = excluded.next_position;
     END IF;
 
+    -- Only the final call goes on, and only if there is a republish that has not been started.
     SELECT r.* INTO job FROM outbox_republish r JOIN outbox_bulk b USING (bulk_id)
      WHERE bulk_id = bulk AND b.state = 'PREVIEWED';
     IF NOT (FOUND AND last) THEN
@@ -281,17 +291,18 @@ BEGIN
 
     -- Discard the republish if no later event of its keys is delivered or in flight. This check scans the later events,
     -- so it is made only if their number is in proportion to the caller's work, and at most 100,000. Otherwise the
-    -- republish itself finds out.
+    -- republish itself finds out. The allowance is 2,000 events, plus ten for each key and one for each given event.
     IF NOT EXISTS (SELECT FROM outbox_event e WHERE e.position > job.first_position
                    OFFSET least(100000, 2000 + 10 * (SELECT count(*) FROM outbox_republish_key k
                                                       WHERE k.bulk_id = bulk) + cardinality(positions))) THEN
-        later := ARRAY(SELECT e.position FROM outbox_event e
-                        WHERE e.position > job.first_position AND e.position >= (
-                                SELECT k.next_position FROM outbox_republish_key k
-                                 WHERE k.partition_key_text = e.partition_key_text AND k.bulk_id = bulk));
-        IF NOT EXISTS (SELECT unnest(later) EXCEPT SELECT undelivered_positions()
+        successors := ARRAY(
+            SELECT e.position FROM outbox_event e
+             WHERE e.position > job.first_position
+               AND e.position >= (SELECT k.next_position FROM outbox_republish_key k
+                                   WHERE k.partition_key_text = e.partition_key_text AND k.bulk_id = bulk));
+        IF NOT EXISTS (SELECT unnest(successors) EXCEPT SELECT undelivered_positions()
                         UNION ALL
-                       SELECT in_flight(later)) THEN
+                       SELECT in_flight(successors)) THEN
             DELETE FROM outbox_republish_key k WHERE k.bulk_id = bulk;
             DELETE FROM outbox_republish r WHERE r.bulk_id = bulk;
             DELETE FROM outbox_bulk b WHERE b.bulk_id = bulk;

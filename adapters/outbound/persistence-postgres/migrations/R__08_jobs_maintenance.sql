@@ -1,24 +1,13 @@
--- Consistency checks, queue maintenance, and the cleanup after deleted events.
+-- The outbox's housekeeping, in three parts:
+-- - `check_consistency` stops a damaged outbox from sending. `migrate` and every renewal of a relay's lease call it.
+-- - `maintain` keeps the queue small and the statistics current. The relay calls it every second.
+-- - `forget_deleted_events`, a trigger on `outbox_event`, cleans up after deleted events.
 --
--- Entry points, and their callers:
--- - `maintain`: the relay's maintenance job, every second.
--- - `check_consistency`: `migrate`, and every lease renewal.
--- - `forget_deleted_events`: a trigger on `outbox_event`.
+-- A position is an event's number in the outbox. Pending events are queued in `outbox_waiting` by lane, of which each
+-- topic partition has one. An event is parked (`outbox_parked`) instead while it or an earlier event of its ordering
+-- key (`partition_key_text`, or "scope") has failed. `release_scope` returns a key's parked events to the queue.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A lane is the queue of one topic partition. One relay worker owns it at a time.
--- - A lane's revision changes whenever a worker must discard the events that it has fetched.
--- - An ordering key (`partition_key_text`, or "scope") is shared by an aggregate's events, which are sent in order.
--- - A parked event waits in `outbox_parked`: it has failed, or an earlier event of its key has. A row at position 0 is
---   no event, but marks its key as paused. `release_scope` returns a key's parked events to the queue.
--- - An event is unresolved while it is pending, parked, failed (EXHAUSTED or HOLD), or without evidence of delivery
---   (LEGACY_RECORDED_UNVERIFIED).
--- - A log (`outbox_log`) lists the events of a destination whose broker is PostgreSQL.
--- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer.
--- - `position >> 16 & 7` is the partition of `outbox_waiting`, the queue of pending events, that holds a position.
--- - A rule number, such as L9, refers to docs/internals/protocol.md.
+-- A rule number, such as L9, refers to docs/internals/protocol.md.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Returns the number that a sequence issued last, or one less than its start if it has issued none.
@@ -30,8 +19,8 @@ BEGIN
     RETURN issued;
 END $$;
 
--- Returns the highest position that was ever sent. Batch records outlive their events. Every lease renewal calls this,
--- so the settings force one index probe per lane whatever the statistics say.
+-- Returns the highest position that was ever sent. The batch history (`outbox_window`) outlives its events. Every lease
+-- renewal calls this, so the settings force one index probe per lane whatever the statistics say.
 CREATE OR REPLACE FUNCTION last_sent_position() RETURNS bigint LANGUAGE sql STABLE SET search_path FROM CURRENT
     SET enable_seqscan = off SET enable_sort = off SET jit = off
 AS $$
@@ -85,10 +74,11 @@ AS $$
                     AND mode = coalesce(in_mode, mode) AND pid IS DISTINCT FROM pg_backend_pid())
 $$;
 
--- Locks a table exclusively, or raises `lock_not_available`. The workers of a parallel dump lock with NOWAIT, and
--- fail if a request is queued behind their leader. A busy table may never be free, so this does queue, but only
--- after seeing all its holders leave within 15 ms. If one stays in each of three attempts, the table is pinned,
--- and this uses NOWAIT.
+-- Locks a table exclusively, or raises `lock_not_available`.
+--
+-- It must not queue behind a long-lived holder: the workers of a parallel dump lock with NOWAIT, and fail if a request
+-- is queued behind their leader. But a busy table may never be free. So it queues only after it has seen all the
+-- current holders leave within 15 ms. If one stays in each of three attempts, the table is pinned, and it uses NOWAIT.
 CREATE OR REPLACE FUNCTION lock_unless_pinned(target regclass) RETURNS void
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -109,15 +99,18 @@ BEGIN
     EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE %s', target, CASE WHEN is_pinned THEN 'NOWAIT' END);
 END $$;
 
--- Returns whether a transaction that has drawn a position is over 1,000 transactions old.
+-- Returns whether a transaction that has drawn a position is over 1,000 transactions old. Drawing one locks the
+-- sequence until the transaction ends, and the transaction's lock on its own id gives its age.
 CREATE OR REPLACE FUNCTION has_long_writer() RETURNS boolean LANGUAGE sql SET search_path FROM CURRENT
 AS $$
-    SELECT EXISTS (SELECT FROM pg_locks drawn JOIN pg_locks own USING (virtualtransaction)
-                    WHERE drawn.database = (SELECT oid FROM pg_database WHERE datname = current_database())
-                      AND drawn.relation = 'outbox_position'::regclass AND age(own.transactionid) > 1000)
+    SELECT EXISTS (SELECT FROM pg_locks sequence_lock JOIN pg_locks transaction_lock USING (virtualtransaction)
+                    WHERE sequence_lock.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                      AND sequence_lock.relation = 'outbox_position'::regclass
+                      AND age(transaction_lock.transactionid) > 1000)
 $$;
 
 -- Moves appends to the next empty partition of the queue, by drawing all positions from the `latest` one up to it.
+-- The queue is a ring of eight table partitions, each of which takes 65,536 consecutive positions in turn.
 CREATE OR REPLACE FUNCTION skip_to_empty_partition(latest bigint) RETURNS void
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
@@ -138,48 +131,48 @@ END $$;
 -- Truncates one drained partition of `outbox_waiting`. This removes dead rows even while an old snapshot keeps them
 -- from vacuum. A partition that is in use is skipped and tried again later.
 --
--- The queue is a ring of eight partitions. Each takes 65,536 (2^16) consecutive positions in turn,
--- so a position's partition is (position / 65536) % 8, written `position >> 16 & 7`.
+-- A position's partition is (position / 65536) % 8, written `position >> 16 & 7`. `outbox_part` has a row for each
+-- partition, whose `after` is the earliest time for the next attempt.
 CREATE OR REPLACE FUNCTION truncate_drained() RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    number integer;
-    part   regclass;
-    empty  boolean;
-    latest bigint;
+    part_number     integer;
+    part            regclass;
+    is_empty        boolean;
+    latest_position bigint;
 BEGIN
     -- Readers queue behind the lock request, so it must be brief.
     PERFORM set_config('lock_timeout', '20ms', true);
-    FOR number IN SELECT p.part FROM outbox_part p WHERE p.after < clock_timestamp()
-                   ORDER BY p.part FOR UPDATE SKIP LOCKED LOOP
-        part := format('outbox_waiting_%s', number);
+    FOR part_number IN SELECT p.part FROM outbox_part p WHERE p.after < clock_timestamp()
+                        ORDER BY p.part FOR UPDATE SKIP LOCKED LOOP
+        part := format('outbox_waiting_%s', part_number);
         BEGIN
             CONTINUE WHEN pg_relation_size(part) = 0;
-            EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
+            EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO is_empty;
             -- A policy can make a partition look empty, and TRUNCATE ignores policies.
             CONTINUE WHEN row_security_active(part);
-            SELECT last_value INTO latest FROM outbox_position;
+            SELECT last_value INTO latest_position FROM outbox_position;
 
             -- Appends go to another partition, so truncate this one if it is still empty under the lock.
-            IF number <> (latest >> 16 & 7) THEN
-                CONTINUE WHEN NOT empty;
+            IF part_number <> (latest_position >> 16 & 7) THEN
+                CONTINUE WHEN NOT is_empty;
                 PERFORM lock_unless_pinned(part);
-                EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO empty;
-                IF empty THEN
+                EXECUTE format('SELECT NOT EXISTS (SELECT FROM %s)', part) INTO is_empty;
+                IF is_empty THEN
                     EXECUTE format('TRUNCATE %s', part);
                 END IF;
                 EXIT;
             END IF;
 
-            -- This partition receives the appends. Once it has a few thousand rows, and is drained or a long
-            -- transaction pins it, they move on so that it can be truncated later.
-            IF pg_relation_size(part) > 256 * 1024 AND (empty OR has_long_writer()) THEN
+            -- This partition receives the appends. Once it exceeds 256 KiB, a few thousand rows, and is drained or a
+            -- long transaction pins it, they move on so that it can be truncated later.
+            IF pg_relation_size(part) > 256 * 1024 AND (is_empty OR has_long_writer()) THEN
                 -- Skipping ahead would hide a sequence that lags.
                 PERFORM check_consistency();
-                PERFORM skip_to_empty_partition(latest);
+                PERFORM skip_to_empty_partition(latest_position);
             END IF;
         EXCEPTION WHEN lock_not_available THEN
-            UPDATE outbox_part p SET after = clock_timestamp() + interval '2 s' WHERE p.part = number;
+            UPDATE outbox_part p SET after = clock_timestamp() + interval '2 s' WHERE p.part = part_number;
         END;
     END LOOP;
 END $$;
@@ -225,31 +218,34 @@ BEGIN
     END LOOP;
 END $$;
 
--- Runs one bounded step of maintenance: refreshes statistics, deletes old delivery counts, continues large releases,
--- deletes long-expired workers and reclaims queue space.
+-- Runs one bounded step of maintenance: refreshes statistics, deletes old delivery counts and stale requests to
+-- workers, continues to release parked events, deletes long-expired relay workers, and reclaims queue space.
+--
 -- `may_truncate` null means "unless there is a standby": TRUNCATE takes an ACCESS EXCLUSIVE lock, which a standby must
 -- replay, so it would stall replication and then cancel any query there that has read the table, such as pg_dump.
 CREATE OR REPLACE FUNCTION maintain(may_truncate boolean) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    scope  record;
-    budget bigint := 10000;
+    -- The work that one step may spend on parked events, measured in events, and the fixed cost of each key.
+    budget       bigint := 10000;
+    cost_per_key CONSTANT integer := 4;
+    pending_key  record;
 BEGIN
     PERFORM refresh_statistics();
     PERFORM prune_delivery_counts();
     PERFORM delete_stale_requests();
 
-    -- Return more parked events to the queue, for ordering keys that had too many to release at once. `budget` counts
-    -- events. A destination is skipped while the lanes of its former topic or partitions still have pending events.
+    -- Return more parked events to the queue, for ordering keys that had too many to release at once.
+    -- A destination is skipped while the lanes of its former topic or partitions still have pending events.
     IF EXISTS (SELECT FROM outbox_release) THEN
         -- Lanes are always locked in ascending order, which prevents deadlocks.
         PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
-        FOR scope IN SELECT * FROM outbox_release r
-                      WHERE r.destination NOT IN (SELECT destination FROM outbox_draining)
-                      ORDER BY partition_key_text LOOP
-            -- Each key has a fixed cost of about four events.
-            budget := budget - 4 - release_scope(scope.partition_key_text, budget, scope.done_to);
+        FOR pending_key IN SELECT * FROM outbox_release r
+                            WHERE r.destination NOT IN (SELECT destination FROM outbox_draining)
+                            ORDER BY partition_key_text LOOP
+            budget := budget - cost_per_key
+                      - release_scope(pending_key.partition_key_text, most => budget, done_to => pending_key.done_to);
             EXIT WHEN budget <= 0;
         END LOOP;
     END IF;
@@ -261,11 +257,13 @@ BEGIN
 END $$;
 
 -- Deletes the queue and delivery rows in a range of positions whose events are gone, and releases the events parked
--- behind them. Returns the positions of those that were unresolved.
+-- behind them. Returns the positions of those that were unresolved: pending, parked, failed (EXHAUSTED or HOLD), or
+-- without evidence of delivery (LEGACY_RECORDED_UNVERIFIED).
 CREATE OR REPLACE FUNCTION remove_orphans(first bigint, last bigint) RETURNS bigint[]
     LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
 DECLARE
+    -- A parked row at position 0 is no event, but marks its key as paused.
     orphans bigint[] := ARRAY(
         SELECT position FROM (
             SELECT w.position FROM outbox_lane l JOIN outbox_waiting w USING (lane)
@@ -273,16 +271,17 @@ DECLARE
              UNION SELECT position FROM outbox_parked WHERE position BETWEEN greatest(first, 1) AND last
              UNION SELECT position FROM outbox_delivery WHERE position BETWEEN first AND last) AS known
          WHERE NOT EXISTS (SELECT FROM outbox_event e WHERE e.position = known.position));
-    keys       text[];
-    unresolved bigint[];
+    parked_keys text[];
+    unresolved  bigint[];
 BEGIN
     IF orphans = '{}' THEN
         RETURN orphans;
     END IF;
 
-    -- Invalidate the relays' earlier fetches, which may include these events (rule L6).
+    -- A new revision makes the relays discard their earlier fetches, which may include these events (rule L6).
     PERFORM FROM outbox_lane ORDER BY lane FOR NO KEY UPDATE;
     UPDATE outbox_lane SET revision = revision + 1;
+
     WITH pending AS (
         DELETE FROM outbox_waiting w
          WHERE w.lane = ANY (ARRAY(SELECT lane FROM outbox_lane)) AND w.position BETWEEN first AND last
@@ -297,9 +296,9 @@ BEGIN
            ARRAY(TABLE pending UNION SELECT position FROM parked
                  UNION SELECT position FROM deliveries
                   WHERE state IN ('EXHAUSTED', 'HOLD', 'LEGACY_RECORDED_UNVERIFIED') ORDER BY 1)
-      INTO keys, unresolved;
+      INTO parked_keys, unresolved;
 
-    PERFORM release_scope(key) FROM unnest(keys) AS key
+    PERFORM release_scope(key) FROM unnest(parked_keys) AS key
      WHERE EXISTS (SELECT FROM outbox_parked WHERE partition_key_text = key);
     RETURN unresolved;
 END $$;
@@ -317,7 +316,8 @@ $$;
 
 -- Cleans up after events are deleted or truncated, and audits those that were unresolved. An event that is deleted by
 -- hand would otherwise stay in the backlog and block its aggregate, with no id to list or skip it by. Retention and
--- erasure leave no such rows, so for them this only records the contracts' uses and trims the logs.
+-- erasure leave no such rows, so for them this only records the contracts' uses and trims the logs. A log
+-- (`outbox_log`) lists the events of a destination whose broker is PostgreSQL.
 CREATE OR REPLACE FUNCTION forget_deleted_events() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$

@@ -1,37 +1,28 @@
--- Deletes the events that were resolved longer ago than their retention period, and later their history. It
--- also deletes the inbox rows of retired subscriptions, and old bulk actions and verifications.
---
--- A step reads a page before it filters, so its cost does not depend on how many events must be kept. Each
--- period has a cursor (`outbox_retention_cursor`). An event's period is its contract's own, or else its destination's.
--- The events of the destinations with the default period (`default_retention`) have the cursor of period 0.
--- - `next_position`: the events below it have been examined. Those that had to be kept are in `outbox_retention_due`.
--- - `rechecked_to`: how far the current pass over those kept events has come, or 0 at its start.
--- - `batches_to`: the same for the pass over old batches, as a time.
--- - `started_at`: when the cursor last started from position 0 for its daily pass.
+-- Deletes the events that were resolved longer ago than their retention period, and later their history. An event is
+-- resolved once it is delivered, or an operator has skipped, replaced or accepted it. This also deletes the inbox rows
+-- of retired subscriptions, and old bulk actions and topic verifications.
 --
 -- Entry points, and their callers:
--- - `declare_retention`, `retention_step` and `forget_selections`: the relay's retention job, in that order.
+-- - `declare_retention`, `retention_step` and `forget_selections`: the relay's retention job, in that order. Start at
+--   `retention_step`.
 -- - `remove_old`: `OperatorStore::remove_old` in Rust, which takes several steps with one period for all destinations.
 -- - `publish_retention`: `countersign contracts publish`.
 --
--- Terms:
--- - A position is an event's number in the outbox. Positions have gaps, and can commit out of order.
--- - A batch (a "window") is the events of one send. `outbox_window` has a row from when it was OPENED, and one from
---   when it was SETTLED with the broker's answer.
--- - A bulk action (`outbox_bulk`) applies one operator action to many events, its items, after a preview.
--- - A verification reads a topic itself, compares it with the outbox, and produces a report.
--- - An event is resolved once it is delivered, or an operator has skipped, replaced or accepted it. A legal
---   hold keeps it anyway.
--- - A lane is the queue of one topic partition. An event has none if another system publishes it. If that is a CDC
---   connector, a proof records that the event was found in its topic.
--- - A placement (`outbox_placement`) is the lane of an event that was moved or resent.
--- - A log (`outbox_log`) lists the events of a destination whose broker is PostgreSQL.
--- - `OFFSET 0` keeps a subquery apart, which forces an index lookup for each row.
--- - A rule number, such as O4, refers to docs/internals/protocol.md.
+-- An event's period is that of its contract (event type), or else that of its destination. Each period has a cursor
+-- (`outbox_retention_cursor`), which moves through the events by position, their number in the outbox. The default
+-- period (`default_retention`) has the cursor whose `period` is 0. A step reads a page before it filters, so its cost
+-- does not depend on how many events must be kept.
+--
+-- `OFFSET 0` keeps a subquery from being flattened, so that it runs as one index lookup for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Lists the events that were resolved before `cutoff` and that nothing else needs (rule O4). It has no settings, so
--- that it is inlined into its caller's statement. A call that is written as `(SELECT f())` is evaluated only once.
+-- Lists the events that were resolved before `cutoff` and that nothing else needs (docs/internals/protocol.md, O4).
+--
+-- An event's lane is the queue of its topic partition, and `placed_at` is set if it was moved or resent. It has no lane
+-- if another system, such as a CDC connector, publishes it. `outbox_window` is the history of each lane's batches, with
+-- a SETTLED row for each answer from the broker.
+--
+-- The function has no settings, so that it is inlined. A call that is written as `(SELECT f())` is evaluated only once.
 CREATE OR REPLACE FUNCTION resolved_before(cutoff timestamptz) RETURNS TABLE ("position" bigint, placed_at timestamptz)
     LANGUAGE sql STABLE
 AS $$
@@ -45,20 +36,22 @@ AS $$
        AND event.position < (SELECT republish_floor())
        AND NOT EXISTS (SELECT FROM outbox_legal_hold WHERE position = event.position)
        AND NOT EXISTS (SELECT FROM outbox_discrepancy WHERE position = event.position AND acknowledged_at IS NULL)
-       -- No reader of a log has yet to read it.
+       -- If its destination's broker is PostgreSQL (`outbox_log`), every subscription has read it.
        AND ((SELECT first_needed_offsets()) IS NULL OR NOT EXISTS (
             SELECT FROM outbox_log
              WHERE position = event.position
                AND record_offset >= ((SELECT first_needed_offsets()) ->> destination)::bigint OFFSET 0))
        AND CASE
-           -- An operator has resolved it...
+           -- An operator has resolved it. Any other state here is a failure or an unverified delivery.
            WHEN delivery.state <> 'READY'
            THEN delivery.state IN ('SKIPPED', 'COMPENSATED', 'LEGACY_ACCEPTED_UNVERIFIED')
-           -- ...or a CDC proof. Its age is not checked, so such an event's period counts from its append...
+           -- A proof records that it was found in a CDC connector's topic. The proof's age is not checked, so such an
+           -- event's period counts from its append.
            WHEN event.lane IS NULL
            THEN event.position < (SELECT cdc_proved_below())
                 AND (SELECT dispatch_authority = 'CDC' FROM outbox_event WHERE position = event.position)
-           -- ...or the first settled batch that reaches it. An event that was acknowledged as missing may have none.
+           -- The relay has delivered it, at the time of the first settled batch that reaches it. An event that an
+           -- operator has acknowledged as missing may have no batch, and counts from that acknowledgement.
            ELSE coalesce((SELECT written_at < cutoff FROM outbox_window
                            WHERE lane = event.lane AND last_position >= event.position AND phase = 'SETTLED'
                            ORDER BY last_position LIMIT 1),
@@ -101,8 +94,9 @@ AS $$
     HAVING count(r.period) = count(*)
 $$;
 
--- Returns the period of what no profile has declared: the history that all destinations share, and the events of a
--- destination that no relay has served yet. It is never shorter than a declared one.
+-- Each relay declares the period in its profile (configuration file) for the destinations that it serves. This returns
+-- the period of everything else: the history that all destinations share, and the events of a destination that no
+-- relay has served yet. It is never shorter than a declared one.
 CREATE OR REPLACE FUNCTION default_retention(fallback interval) RETURNS interval
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -129,6 +123,7 @@ BEGIN
 END $$;
 
 -- Maps `CONTRACT/VERSION` to the period in seconds, for the versions whose events do not have the cursor of period 0.
+-- Those have a period of their own or, with `by_destination`, a destination whose period is not the default.
 CREATE OR REPLACE FUNCTION contract_periods(by_destination boolean) RETURNS jsonb
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -152,15 +147,16 @@ CREATE OR REPLACE FUNCTION expire_events(candidates bigint[], cutoff timestamptz
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    positions bigint[];
-    placed    timestamptz[];
+    -- Parallel arrays: the resolved events, and when each was moved to another lane or resent, if it was.
+    positions       bigint[];
+    placement_times timestamptz[];
 BEGIN
     WITH resolved AS (
         SELECT event.* FROM unnest(candidates) AS candidate
          CROSS JOIN LATERAL (SELECT * FROM resolved_before(cutoff) WHERE position = candidate OFFSET 0) AS event
          LIMIT most
     )
-    SELECT array_agg(position), array_agg(placed_at) INTO positions, placed FROM resolved;
+    SELECT array_agg(position), array_agg(placed_at) INTO positions, placement_times FROM resolved;
     IF positions IS NULL THEN
         RETURN '{}';
     END IF;
@@ -172,7 +168,7 @@ BEGIN
     -- undone, so this statement also keeps an event that is queued in any other lane. It reads each lane's queue once
     -- for the whole range of positions. INTERSECT reduces that to the candidates, which keeps the NOT IN list short.
     WITH resolved AS MATERIALIZED (
-        SELECT * FROM unnest(positions, placed) AS given (position, placed_at)
+        SELECT * FROM unnest(positions, placement_times) AS given (position, placed_at)
     ), queued_in_any_lane AS (
         SELECT queued.position FROM outbox_lane CROSS JOIN LATERAL (
             SELECT position FROM outbox_waiting
@@ -186,7 +182,7 @@ BEGIN
         -- `width_bucket` finds a position's index in the sorted array by binary search.
         DELETE FROM outbox_placement p
          WHERE p.position = ANY (ARRAY(SELECT position FROM expired WHERE placed_at IS NOT NULL))
-           AND p.placed_at = placed[width_bucket(p.position, positions)]
+           AND p.placed_at = placement_times[width_bucket(p.position, positions)]
     ), deliveries AS (
         DELETE FROM outbox_delivery WHERE position = ANY (ARRAY(SELECT position FROM expired))
     ), events AS (
@@ -196,9 +192,12 @@ BEGIN
     RETURN positions;
 END $$;
 
--- Deletes up to `most` expired events of one period. It examines a page of the events that the cursor had to keep, in
--- rotation, and a page of those that it has not reached. Returns the advanced cursor in `progress`, which the caller
--- saves, the number `removed`, and whether `more` work is ready.
+-- Deletes up to `most` expired events of one period. It examines a `page` of the events that the cursor had to keep, in
+-- rotation, and a page of those that it has not reached. `periods` is the result of `contract_periods`. Returns the
+-- number `removed`, whether `more` work is ready, and the advanced cursor `progress`, which the caller saves:
+-- - `next_position`: the events below it have been examined. Those that had to be kept are in `outbox_retention_due`.
+-- - `rechecked_to`: how far the current pass over those kept events has come, or 0 at its start.
+-- - `started_at`: when the cursor last started from position 0 for its daily pass.
 CREATE OR REPLACE FUNCTION expire_period(
     INOUT progress outbox_retention_cursor, periods jsonb, cutoff timestamptz, most bigint, page bigint,
     OUT removed bigint, OUT more boolean
@@ -206,17 +205,18 @@ CREATE OR REPLACE FUNCTION expire_period(
 AS $$
 DECLARE
     -- Events from this position on are too young, are needed by a republish, or do not exist yet.
-    bound       bigint := least(position_at(cutoff), republish_floor(),
-                                (SELECT coalesce(max(position) + 1, 0) FROM outbox_event));
-    start       bigint := progress.next_position;
+    bound          bigint := least(position_at(cutoff), republish_floor(),
+                                   (SELECT coalesce(max(position) + 1, 0) FROM outbox_event));
+    scan_from      bigint := progress.next_position;
     -- The next page of the events that the cursor has passed, and had to keep.
-    kept        bigint[] := ARRAY(SELECT position FROM outbox_retention_due
-                                   WHERE period = progress.period AND position > progress.rechecked_to
-                                   ORDER BY position LIMIT page);
-    cheap_until bigint;
-    -- The next page of the events that the cursor has not reached.
-    unseen      bigint[];
-    deleted     bigint[];
+    kept           bigint[] := ARRAY(SELECT position FROM outbox_retention_due
+                                      WHERE period = progress.period AND position > progress.rechecked_to
+                                      ORDER BY position LIMIT page);
+    -- A cursor up to this position is cheap to restart.
+    restart_limit  bigint;
+    -- This period's events in the next page that the cursor has not reached.
+    new_candidates bigint[];
+    deleted        bigint[];
 BEGIN
     -- First recheck a page of the kept events.
     deleted := expire_events(ARRAY(SELECT event FROM unnest(kept) AS event WHERE event < bound), cutoff, most);
@@ -227,7 +227,7 @@ BEGIN
      WHERE due.period = progress.period AND due.position BETWEEN kept[1] AND kept[cardinality(kept)]
        AND NOT EXISTS (SELECT FROM outbox_event WHERE position = due.position OFFSET 0);
 
-    -- If there were any, and the list has other pages after or before this one, those may have expired events too.
+    -- If that deleted any rows, and the list has pages after or before this one, those may have expired events too.
     more := FOUND AND (cardinality(kept) = page OR progress.rechecked_to > 0);
     IF removed >= most THEN
         RETURN;
@@ -237,31 +237,33 @@ BEGIN
 
     -- A long transaction or an import can commit events below the cursor, so it must sometimes start over. It does so
     -- here if that is cheap, because at most a tenth of a page lies below it.
-    cheap_until := (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1);
-    IF cheap_until IS NULL OR start <= cheap_until THEN
-        start := 0;
+    restart_limit := (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1);
+    IF restart_limit IS NULL OR scan_from <= restart_limit THEN
+        scan_from := 0;
     END IF;
 
     -- Then read the next page of events, and select those that have this period.
     WITH next_page AS (
-        SELECT position, contract_id, payload_version FROM outbox_event WHERE position >= start AND position < bound
+        SELECT position, contract_id, payload_version FROM outbox_event WHERE position >= scan_from AND position < bound
          ORDER BY position LIMIT page
     )
-    SELECT CASE WHEN count(*) = page THEN max(position) + 1 ELSE greatest(start, bound) END,
+    SELECT CASE WHEN count(*) = page THEN max(position) + 1 ELSE greatest(scan_from, bound) END,
+           -- A contract version that is not in `periods` has the period 0.
            array_agg(position ORDER BY position) FILTER (
                WHERE coalesce((periods -> (contract_id || '/' || payload_version))::numeric, 0)
                    = extract(epoch FROM progress.period))
-      INTO progress.next_position, unseen FROM next_page;
+      INTO progress.next_position, new_candidates FROM next_page;
 
-    deleted := expire_events(unseen, cutoff, most - removed);
+    deleted := expire_events(new_candidates, cutoff, most - removed);
     removed := removed + cardinality(deleted);
+    -- At the limit, the rest of the page was not examined, so continue after the last deleted event.
     IF removed >= most THEN
         progress.next_position := deleted[cardinality(deleted)] + 1;
     END IF;
 
     -- Remember the events that the cursor has passed and had to keep.
     INSERT INTO outbox_retention_due
-    SELECT progress.period, event FROM unnest(positions_except(unseen, deleted)) AS event
+    SELECT progress.period, event FROM unnest(positions_except(new_candidates, deleted)) AS event
      WHERE event < progress.next_position ON CONFLICT DO NOTHING;
 
     -- With more events below it, the cursor starts over once a day, after it has reached the bound.
@@ -279,19 +281,23 @@ CREATE OR REPLACE FUNCTION expire_history(INOUT after timestamptz, cutoff timest
     LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- A batch has two records, and may hold a single event.
-    last timestamptz := (SELECT written_at FROM outbox_window WHERE written_at > after AND written_at < cutoff
-                          ORDER BY written_at OFFSET 2 * page LIMIT 1);
+    -- The time of the page's last record; null in the last page. A batch has two records, and may hold a single event,
+    -- so twice `page` keeps up with the deletion of events.
+    page_end timestamptz := (SELECT written_at FROM outbox_window WHERE written_at > after AND written_at < cutoff
+                              ORDER BY written_at OFFSET 2 * page LIMIT 1);
 BEGIN
+    -- All records of a batch stay while any event in its range of positions exists.
     DELETE FROM outbox_window w
-     WHERE w.written_at > after AND w.written_at <= coalesce(last, cutoff)
-       AND NOT EXISTS (SELECT FROM outbox_window o
-                        WHERE o.window_id = w.window_id
+     WHERE w.written_at > after AND w.written_at <= coalesce(page_end, cutoff)
+       AND NOT EXISTS (SELECT FROM outbox_window same_batch
+                        WHERE same_batch.window_id = w.window_id
                           AND EXISTS (SELECT FROM outbox_event e
-                                       WHERE e.position BETWEEN o.first_position AND o.last_position OFFSET 0)
+                                       WHERE e.position BETWEEN same_batch.first_position AND same_batch.last_position
+                                      OFFSET 0)
                        OFFSET 0);
-    more := FOUND AND last IS NOT NULL;
-    after := coalesce(last, '-infinity');
+    more := FOUND AND page_end IS NOT NULL;
+    after := coalesce(page_end, '-infinity');
+
     DELETE FROM outbox_cdc_proof p
      WHERE p.id = ANY (ARRAY(SELECT id FROM outbox_cdc_proof ORDER BY id LIMIT page)) AND p.proved_at < cutoff
        AND NOT EXISTS (SELECT FROM outbox_event e WHERE e.position BETWEEN p.first_position AND p.last_position);
@@ -318,27 +324,28 @@ AS $$
         -- CASE spares a subscribed name the other two lookups.
         SELECT name FROM history
          WHERE CASE WHEN NOT is_subscribed THEN retired_at BETWEEN last_applied_at AND cutoff END
-    ), gone AS (
+    ), deleted AS (
         DELETE FROM inbox_consumption WHERE ctid = ANY (ARRAY(
             SELECT c.ctid FROM retired CROSS JOIN LATERAL (
                 SELECT ctid FROM inbox_consumption WHERE consumer_id = name ORDER BY applied_at LIMIT most) AS c
              LIMIT most))
         RETURNING consumer_id, effect_generation, applied_at
-    ), noted AS (
+    ), recorded_cutoff AS (
         -- As a consumer's own cleanup does, record before which time it can no longer recognize a duplicate, in case
         -- the subscription comes back. The added hour allows for the producers' clocks.
         INSERT INTO inbox_forgotten AS f
-        SELECT consumer_id, effect_generation, max(applied_at) + interval '1 hour' FROM gone
+        SELECT consumer_id, effect_generation, max(applied_at) + interval '1 hour' FROM deleted
          GROUP BY consumer_id, effect_generation
             ON CONFLICT (consumer_id, effect_generation) DO UPDATE SET before = greatest(f.before, excluded.before)
     )
-    SELECT count(*) FROM gone
+    SELECT count(*) FROM deleted
 $$;
 
 -- Deletes up to `most` events that were resolved longer ago than their period. `older_than` is the default period,
 -- unless `by_destination` is set and the destinations have declared theirs. Batch records and proofs are deleted at
--- twice the default period, once their events are gone. `page` is how many
--- rows each scan examines. `removed` counts the deleted events, and `more` means that another step is due at once.
+-- twice the default period, once their events are gone. `page` is how many rows each scan examines. `removed` counts
+-- the deleted events, and `more` means that another step is due at once.
+--
 -- No role has the DELETE privilege on events. Only functions such as this one and an erasure delete them.
 CREATE OR REPLACE FUNCTION retention_step(
     older_than interval, most bigint, page bigint, by_destination boolean DEFAULT true,
@@ -348,9 +355,10 @@ CREATE OR REPLACE FUNCTION retention_step(
     SET jit = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    progress outbox_retention_cursor;
-    step     record;
-    periods  jsonb;
+    progress      outbox_retention_cursor;
+    step          record;
+    periods       jsonb;
+    period_length interval;  -- The cursor's period, or the default period for the cursor of period 0.
 BEGIN
     LOCK TABLE outbox_retention_cursor IN EXCLUSIVE MODE;
     periods := contract_periods(by_destination);
@@ -362,7 +370,7 @@ BEGIN
         DELETE FROM outbox_retention_due;
     END IF;
 
-    -- Give each period a cursor.
+    -- Give each period a cursor. `default_period` is no longer used, and is always 0.
     INSERT INTO outbox_retention_cursor (period, default_period, next_position)
     SELECT seconds::float8 * interval '1 second', '0', 0
       FROM (SELECT value FROM jsonb_each_text(periods) UNION SELECT '0') AS used (seconds)
@@ -370,6 +378,7 @@ BEGIN
     removed := 0;
 
     -- Delete a page of retired subscriptions' inbox rows, and a page of the superseded records of contracts' last uses.
+    -- A full page means that more are left.
     more := (trim_retired_inboxes(clock_timestamp() - older_than, page) = page);
     more := (trim_contract_uses(page) = page) OR more;
 
@@ -382,14 +391,15 @@ BEGIN
         END IF;
 
         IF removed < most THEN
-            step := expire_period(progress, periods,
-                                  clock_timestamp() - coalesce(nullif(progress.period, '0'), older_than),
-                                  most - removed, page);
+            period_length := coalesce(nullif(progress.period, '0'), older_than);
+            step := expire_period(progress, periods, cutoff => clock_timestamp() - period_length,
+                                  most => most - removed, page => page);
             progress := step.progress;
             removed := removed + step.removed;
             more := more OR step.more OR removed >= most;
         END IF;
 
+        -- Save the cursor, if it has changed.
         UPDATE outbox_retention_cursor c
            SET (next_position, started_at, rechecked_to, batches_to)
              = (progress.next_position, progress.started_at, progress.rechecked_to, progress.batches_to)
@@ -404,11 +414,13 @@ CREATE OR REPLACE FUNCTION remove_old(older_than interval, most bigint) RETURNS 
 AS $$
 DECLARE
     deadline timestamptz := clock_timestamp() + interval '2 seconds';
+    -- Each scan examines `most` rows, but at least 5,000 and at most ten million.
+    page     bigint := least(greatest(most, 5000), 10000000);
     removed  bigint := 0;
     step     record;
 BEGIN
     LOOP
-        step := retention_step(older_than, most - removed, least(greatest(most, 5000), 10000000), false);
+        step := retention_step(older_than, most - removed, page, by_destination => false);
         removed := removed + step.removed;
         IF removed >= most OR step.removed = 0 OR NOT step.more OR clock_timestamp() > deadline THEN
             RETURN removed;
@@ -416,14 +428,17 @@ BEGIN
     END LOOP;
 END $$;
 
--- Cancels the bulk actions that were not started within `older_than`. Deletes the items of finished ones, and the
--- verifications of that age, up to `most` items per table. An erasure that was not applied is cancelled after 30 days
--- at the earliest, and loses its aggregate id, which may be personal data.
+-- Cleans up the operators' requests that are older than `older_than`, and deletes up to `most` items from each table.
+-- A bulk action applies one decision to many events or records, its items. A verification compares a topic with the
+-- outbox, and its items are the missing and different events.
 CREATE OR REPLACE FUNCTION forget_selections(older_than interval, most bigint) RETURNS void
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
+    -- Cancel the erasures that were never applied, after 30 days at the earliest. An aggregate id may be personal data.
     UPDATE outbox_erasure SET state = 'CANCELLED', aggregate_id = NULL
      WHERE state IN ('PREVIEWED', 'APPROVED') AND requested_at < clock_timestamp() - greatest(older_than, '30 days');
+
+    -- Cancel the bulk actions that were never started, and delete the items of those that have ended.
     UPDATE outbox_bulk SET state = 'CANCELLED'
      WHERE state = 'PREVIEWED' AND selected_at < clock_timestamp() - older_than;
     DELETE FROM inbox_bulk_item WHERE (bulk_id, position) IN (
@@ -432,6 +447,8 @@ AS $$
     DELETE FROM outbox_bulk_item WHERE (bulk_id, position) IN (
         SELECT i.bulk_id, i.position FROM outbox_bulk b JOIN outbox_bulk_item i USING (bulk_id)
          WHERE b.state IN ('DONE', 'CANCELLED') AND b.selected_at < clock_timestamp() - older_than LIMIT most);
+
+    -- Delete the items of the verifications that are not running, and then the verifications themselves.
     DELETE FROM outbox_verification_item WHERE (report_id, position) IN (
         SELECT i.report_id, i.position FROM outbox_verification v JOIN outbox_verification_item i USING (report_id)
          WHERE v.lease_until < clock_timestamp() AND v.requested_at < clock_timestamp() - older_than LIMIT most);

@@ -85,6 +85,7 @@ BEGIN
         END LOOP;
     END IF;
 
+    -- Without an update, return the session in a row of its own.
     IF sequence IS NULL THEN
         RETURN NEXT;
     END IF;
@@ -121,8 +122,8 @@ CREATE OR REPLACE FUNCTION admit_command(of_session text, command text, command_
     SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off
 AS $$
 DECLARE
-    place   bigint;
-    is_idle boolean;
+    new_head bigint;
+    is_idle  boolean;
 BEGIN
     SELECT replace(h.id::text, '-', '') INTO id FROM command_host h WHERE h.only_row;
     IF NOT FOUND OR id <> expected_id THEN
@@ -134,32 +135,36 @@ BEGIN
     UPDATE command_session s SET head = s.head + 1, taken = s.taken + 2
      WHERE s.session = of_session AND s.taken + 2 <= s.capacity
        AND s.actor = of_actor AND s.profile = of_profile AND s.creator IS NOT DISTINCT FROM of_creator
-    RETURNING s.head, s.taken = s.head + 1, s.state INTO place, is_idle, state;
+    RETURNING s.head, s.taken = s.head + 1, s.state INTO new_head, is_idle, state;
     IF NOT FOUND THEN
         RETURN;
     END IF;
 
-    -- That number is too high if a queued command was deleted by hand.
+    -- `taken - head` is too high if a queued command was deleted by hand, so check the queue itself.
     IF NOT is_idle THEN
         is_idle := NOT EXISTS (SELECT FROM command_pending WHERE session = of_session);
     END IF;
+
+    -- From here on, a null `worker` means that the command is not leased.
     IF NOT is_idle OR worker IS NULL THEN
         worker := NULL;
         state := NULL;
     END IF;
 
     INSERT INTO command_update AS u (session, sequence, command_id, kind, name, data)
-    VALUES (of_session, place, command, 'ACCEPTED', command_name, input) ON CONFLICT DO NOTHING
+    VALUES (of_session, new_head, command, 'ACCEPTED', command_name, input) ON CONFLICT DO NOTHING
     RETURNING u.sequence, (extract(epoch FROM u.written_at) * 1000000)::bigint INTO sequence, written_at;
     IF NOT FOUND THEN
         RETURN;
     END IF;
 
     INSERT INTO command_pending (session, sequence, command_id, submitter, route, due_at, owner, owned_until, attempts)
-    VALUES (of_session, place, command, principal, command_route(of_actor, command_name, of_profile),
-            CASE WHEN is_idle THEN now() ELSE 'infinity' END, worker,
+    VALUES (of_session, new_head, command, principal, command_route(of_actor, command_name, of_profile),
+            CASE WHEN is_idle THEN now() ELSE 'infinity' END,
+            -- A lease is the command's first attempt.
+            worker,
             CASE WHEN worker IS NOT NULL THEN clock_timestamp() + lease * interval '1 second' END,
-            (worker IS NOT NULL)::integer);
+            CASE WHEN worker IS NOT NULL THEN 1 ELSE 0 END);
 END $$;
 
 -- Undoes the lease of `admit_command`, for a command whose handler was never started.
@@ -188,7 +193,7 @@ AS $$
 #variable_conflict use_column
 BEGIN
     RETURN QUERY
-    WITH next AS MATERIALIZED (
+    WITH claimed AS MATERIALIZED (
         SELECT due.session, due.sequence, handler.actor, handler.name, handler.profile
           FROM unnest(actors, names, profiles) AS handler (actor, name, profile)
          CROSS JOIN LATERAL (
@@ -207,9 +212,10 @@ BEGIN
     UPDATE command_pending p
        SET owner = worker, owned_until = clock_timestamp() + lease * interval '1 second', attempts = attempts + 1,
            failures = failures + (owner IS NOT NULL)::integer, in_doubt = in_doubt OR owner IS NOT NULL
-      FROM next WHERE p.session = next.session AND p.sequence = next.sequence
+      FROM claimed WHERE p.session = claimed.session AND p.sequence = claimed.sequence
     RETURNING p.session, p.command_id, p.submitter, p.attempts, p.failures, p.in_doubt, p.cancel_requested,
-              next.actor, next.profile, (SELECT s.state FROM command_session s WHERE s.session = p.session), next.name,
+              claimed.actor, claimed.profile,
+              (SELECT s.state FROM command_session s WHERE s.session = p.session), claimed.name,
               (SELECT u.data FROM command_update u WHERE u.session = p.session AND u.sequence = p.sequence);
 END $$;
 
@@ -239,20 +245,22 @@ CREATE OR REPLACE FUNCTION finish_command(of_session text, command text, worker 
     SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off
 AS $$
 DECLARE
-    room  integer := cardinality(kinds) - 1;
-    last  bigint;
-    free  bigint;
-    saved timestamptz;
+    -- The application's updates, without the outcome.
+    update_count integer := cardinality(kinds) - 1;
+    old_head     bigint;
+    free_places  bigint;
+    saved_at     timestamptz;
 BEGIN
     -- The session is locked before the command, as in a cancellation.
     SELECT s.head, s.capacity - s.taken, s.taken > s.head + 1, s.actor, s.profile, s.capacity, s.creator,
            (SELECT replace(h.id::text, '-', '') FROM command_host h WHERE h.only_row)
-      INTO last, free, has_next, actor, profile, capacity, creator, id
+      INTO old_head, free_places, has_next, actor, profile, capacity, creator, id
       FROM command_session s WHERE s.session = of_session FOR NO KEY UPDATE;
 
     -- One statement checks all the conditions. Only a failure pays for finding out which one it was.
     DELETE FROM command_pending
-     WHERE command_id = command AND owner = worker AND NOT (cancel_requested AND cancellable) AND room <= free;
+     WHERE command_id = command AND owner = worker AND NOT (cancel_requested AND cancellable)
+       AND update_count <= free_places;
     IF NOT FOUND THEN
         SELECT CASE WHEN cancel_requested AND cancellable THEN 'CANCEL_REQUESTED' ELSE 'FULL' END INTO result
           FROM command_pending WHERE command_id = command AND owner = worker;
@@ -260,17 +268,18 @@ BEGIN
         RETURN;
     END IF;
 
-    saved := clock_timestamp();
+    saved_at := clock_timestamp();
     INSERT INTO command_update (session, sequence, command_id, kind, name, data, written_at)
-    SELECT of_session, last + place, command, kind, name, data, saved
+    SELECT of_session, old_head + place, command, kind, name, data, saved_at
       FROM unnest(kinds, names, documents) WITH ORDINALITY AS given (kind, name, data, place);
-    UPDATE command_session s SET head = last + room + 1, taken = s.taken + room, state = coalesce(new_state, s.state)
+    UPDATE command_session s
+       SET head = old_head + update_count + 1, taken = s.taken + update_count, state = coalesce(new_state, s.state)
      WHERE s.session = of_session;
     IF has_next THEN
         PERFORM dequeue_command(of_session, command);
     END IF;
 
     result := 'SAVED';
-    head := last + room + 1;
-    written_at := extract(epoch FROM saved) * 1000000;
+    head := old_head + update_count + 1;
+    written_at := extract(epoch FROM saved_at) * 1000000;
 END $$;

@@ -36,6 +36,8 @@ BEGIN
     UPDATE outbox_process p SET confirmed_at = clock_timestamp()
      WHERE p.token = own_token
        AND p.confirmed_at NOT BETWEEN clock_timestamp() - interval '1 minute' AND clock_timestamp();
+
+    -- An unchanged report is not written again.
     IF NOT is_blocked AND EXISTS (SELECT FROM outbox_process p
                                    WHERE p.token = own_token AND NOT p.blocked AND p.findings = own_findings) THEN
         RETURN;
@@ -64,33 +66,37 @@ CREATE OR REPLACE FUNCTION live_relays()
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     WITH leased AS MATERIALIZED (
+        -- `lease_until - lease_duration` is the time of the last renewal.
         SELECT w.token, w.worker AS name, true AS leased, w.cluster_id, w.destinations FROM outbox_worker w
          WHERE w.lease_until > clock_timestamp()
            AND (w.lease_until - w.lease_duration > clock_timestamp() + interval '2 seconds') IS NOT TRUE
     )
-    SELECT r.name, p.version, r.leased, p.blocked IS TRUE, r.cluster_id,
-           ARRAY(SELECT d.destination::text FROM outbox_destination d WHERE can_serve(r.destinations, d.destination)
-                  ORDER BY 1),
-           (SELECT count(*) FROM outbox_lane l WHERE l.owner = r.token),
-           (SELECT coalesce(jsonb_agg(f.finding || jsonb_build_object(
+    SELECT relay.name, p.version, relay.leased, p.blocked IS TRUE AS blocked, relay.cluster_id,
+           ARRAY(SELECT d.destination::text FROM outbox_destination d
+                  WHERE can_serve(relay.destinations, d.destination) ORDER BY 1) AS destinations,
+           (SELECT count(*) FROM outbox_lane l WHERE l.owner = relay.token) AS lanes,
+           -- A finding's age is its age at the report (`ages`), plus the time since.
+           (SELECT coalesce(jsonb_agg(listed.finding || jsonb_build_object(
                        'seconds',
-                       p.ages[f.place] + greatest(extract(epoch FROM clock_timestamp() - p.reported_at), 0)::bigint)
-                       ORDER BY f.place), '[]')
-              FROM jsonb_array_elements(p.findings) WITH ORDINALITY AS f (finding, place))
+                       p.ages[listed.place]
+                           + greatest(extract(epoch FROM clock_timestamp() - p.reported_at), 0)::bigint)
+                       ORDER BY listed.place), '[]')
+              FROM jsonb_array_elements(p.findings) WITH ORDINALITY AS listed (finding, place)) AS findings
       FROM (TABLE leased
              UNION ALL
-            SELECT p.token, p.name, false, w.cluster_id, coalesce(w.destinations, '{}')
+            -- The blocked relays without a lease.
+            SELECT p.token, p.name, false AS leased, w.cluster_id, coalesce(w.destinations, '{}')
               FROM outbox_process p LEFT JOIN outbox_worker w USING (token)
              WHERE p.blocked
                AND p.reported_at BETWEEN clock_timestamp() - interval '15 seconds'
                                      AND clock_timestamp() + interval '2 seconds'
-               AND p.token NOT IN (SELECT token FROM leased)) AS r
+               AND p.token NOT IN (SELECT token FROM leased)) AS relay
       LEFT JOIN outbox_process p USING (token)
-     ORDER BY r.name
+     ORDER BY relay.name
 $$;
 
--- Returns whether a destination was reported as changed, no live relay reports that any longer, and no verification has
--- started since. Reconciliation deletes the row in `outbox_changed_destination` when it starts one.
+-- Returns whether the destination $1 was reported as changed, no live relay reports that any longer, and no
+-- verification has started since. Reconciliation deletes the row in `outbox_changed_destination` when it starts one.
 CREATE OR REPLACE FUNCTION change_has_ended(text) RETURNS boolean LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
@@ -121,13 +127,13 @@ AS $$
                             THEN greatest(extract(epoch FROM clock_timestamp() - t.last_seen_at), 0)::bigint
                        END AS seconds_since_seen,
 
-                       -- `replaced` means that events may be lost, and that `watch_topic` will start
-                       -- a verification at its next call. The destination's own reconciliation
-                       -- account, which has no consumer id, remembers two values from its last call:
-                       -- - `incarnation`, which increases when the topic is replaced;
-                       -- - `server`, which changes with a restart or failover (the start time), with
-                       --   a restored dump (the file), and when a refusal of this database as a copy
-                       --   begins or ends.
+                       -- `replaced` means that events may be lost, and that reconciliation (`watch_topic`) will
+                       -- start a verification at its next call. The destination's own account remembers two values
+                       -- from the last call, and a change of either is such a sign:
+                       -- - `incarnation` increases when the topic is replaced.
+                       -- - `server` identifies this run of the database, and is computed as in `watch_topic`. Its
+                       --   start time changes with a restart or failover, and the table's file with a restored dump.
+                       --   'refused' is present while this database is refused as a copy of another.
                        EXISTS (SELECT FROM outbox_account a
                                 WHERE (a.destination, a.consumer_id) = (d.destination, '') AND NOT is_log(d.topic)
                                   AND (a.server IS NOT NULL AND coalesce(a.incarnation, 1) <> t.incarnation
@@ -166,6 +172,7 @@ AS $$
 BEGIN
     RETURN pg_total_relation_size(relation);
 EXCEPTION WHEN lock_not_available THEN
+    -- The pages of the table and its TOAST table (`heap`), and of their indexes.
     RETURN (WITH heap AS (SELECT unnest(ARRAY[oid, reltoastrelid]) AS oid FROM pg_class WHERE oid = relation)
             SELECT sum(relpages) * current_setting('block_size')::bigint FROM pg_class
              WHERE oid IN (TABLE heap UNION ALL SELECT indexrelid FROM pg_index WHERE indrelid IN (TABLE heap)));

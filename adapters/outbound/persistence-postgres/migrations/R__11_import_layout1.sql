@@ -16,14 +16,16 @@ SET LOCAL search_path = countersign, pg_temp;
 CREATE OR REPLACE FUNCTION number_list(number bigint) RETURNS bytea
     LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE AS $$
 DECLARE
-    rest bigint := (number << 1) # (number >> 63);
-    list bytea := '';
+    -- The zigzag form of the number. `#` is XOR.
+    unwritten bigint := (number << 1) # (number >> 63);
+    encoded   bytea := '';
 BEGIN
-    WHILE rest > 127 LOOP
-        list := list || set_byte(E'\\x00', 0, (rest & 127 | 128)::integer);
-        rest := rest >> 7;
+    -- `set_byte` on a single zero byte turns an integer into one byte.
+    WHILE unwritten > 127 LOOP
+        encoded := encoded || set_byte(E'\\x00', 0, (unwritten & 127 | 128)::integer);
+        unwritten := unwritten >> 7;
     END LOOP;
-    RETURN list || set_byte(E'\\x00', 0, rest::integer);
+    RETURN encoded || set_byte(E'\\x00', 0, unwritten::integer);
 END $$;
 
 -- Returns the current name of one of layout 1's failure classes. Classes without an equivalent become the catch-all.
@@ -49,19 +51,25 @@ CREATE OR REPLACE FUNCTION layout1_forward_event() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
-    marker  constant text := ',"contentType":"application/json","payload":';
-    document text := convert_from(new.envelope_bytes, 'UTF8');
+    marker       CONSTANT text := ',"contentType":"application/json","payload":';
+    document     text := convert_from(new.envelope_bytes, 'UTF8');
+    -- The text between the marker and the envelope's closing brace.
+    payload_text text := left(substr(document, strpos(document, marker) + length(marker)), -1);
 BEGIN
-    -- The payload is the text between the marker and the closing brace. The last argument says that it was validated,
-    -- and is null unless the writer used the published schema.
     PERFORM append(
-        new.contract_id, new.aggregate_id, left(substr(document, strpos(document, marker) + length(marker)), -1),
-        new.aggregate_sequence, new.aggregate_event_index, new.payload_version, new.event_id,
-        new.occurred_at AT TIME ZONE 'UTC', new.correlation_id, new.causation_id, new.traceparent, new.tracestate,
-        nullif(new.tenant_scope, 'system'),
-        (SELECT c.schema_sha256 FROM outbox_contract c
-          WHERE c.contract_id = new.contract_id AND c.payload_version = new.payload_version
-            AND c.schema_sha256 = encode(new.payload_schema_hash, 'hex')));
+        contract => new.contract_id, aggregate_id => new.aggregate_id, payload => payload_text,
+        sequence => new.aggregate_sequence, event_index => new.aggregate_event_index, version => new.payload_version,
+        event_id => new.event_id, occurred_at => new.occurred_at AT TIME ZONE 'UTC',
+        correlation_id => new.correlation_id, causation_id => new.causation_id,
+        traceparent => new.traceparent, tracestate => new.tracestate,
+        -- Layout 1 stores `system` for an event without a tenant.
+        tenant_id => nullif(new.tenant_scope, 'system'),
+        -- This says that the payload was validated, and is null unless the writer used the published schema.
+        schema_sha256 => (SELECT c.schema_sha256 FROM outbox_contract c
+                           WHERE c.contract_id = new.contract_id AND c.payload_version = new.payload_version
+                             AND c.schema_sha256 = encode(new.payload_schema_hash, 'hex')));
+
+    -- `append` has built the envelope again, and it must be the one that the program wrote.
     IF NOT EXISTS (SELECT FROM outbox_event e
                     WHERE e.event_id = new.event_id AND e.envelope_sha256 = new.envelope_sha256) THEN
         PERFORM refuse(

@@ -1,19 +1,16 @@
 -- Grants all privileges of the `countersign_*` roles. Grants to other roles are left alone. This file is installed
 -- last, because it names the functions of every other file.
--- Grants are grouped by feature, so one role or table can appear in several groups. Column lists keep payloads and
--- lease tokens from the roles that must not read them.
 --
--- Terms:
--- - The roles are `business` (appends), `relay` (publishes), `consumer` (uses the inbox), `operator` (acts on events),
---   `reader` (sees status and history), `session` (hosts commands) and `executor` (runs NATS operations).
--- - The gate (`outbox_gate`) is the one row that says whether appends are frozen, and which system publishes.
--- - The inbox records the events that consumers have applied, and stores the records that they could
---   not (`inbox_hold`).
--- - A profile is a process's configuration file. Preflight is the check of the database and the broker against it.
--- - An adopted table is an application's own outbox table, whose inserts become events. A polled table is one that a
---   hand-written poller used to publish.
--- - A cutover changes the system that publishes. A managed connector is a Debezium connector that Countersign manages.
--- - docs/internals/schema.md gives the purpose of every table and view.
+--   business   applications, which append events
+--   relay      publishes events to the broker
+--   consumer   uses the inbox, which has the applied events and stores the records that could not be applied yet
+--   operator   publishes contracts (event types), and acts on events and records
+--   reader     sees the status and history
+--   session    hosts idempotent commands
+--   executor   runs NATS operations
+--
+-- Grants are grouped by feature, so one role or table can appear in several groups. Column lists keep payloads and
+-- lease tokens from the roles that must not read them. docs/internals/schema.md describes every table and view.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Functions are executable by PUBLIC when they are created or restored without ACLs.
@@ -60,10 +57,11 @@ GRANT EXECUTE ON FUNCTION declare_retention TO countersign_relay;
 GRANT EXECUTE ON FUNCTION remove_old, retention_step, forget_selections, check_consistency
    TO countersign_relay, countersign_operator;
 
--- Consumers own the inbox. They read the gate to tell a freeze from a handler's failure.
+-- Consumers own the inbox. `outbox_gate` says whether appends are frozen, to tell a freeze from a handler's error.
 GRANT SELECT ON outbox_gate, inbox_replay_hold TO countersign_consumer;
 GRANT SELECT, INSERT, DELETE ON inbox_consumption TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_hold TO countersign_consumer;
+-- Twins are different records of another producer that have the same id and value.
 GRANT SELECT (twin_hash) ON inbox_hold TO countersign_operator;
 GRANT EXECUTE ON FUNCTION are_twins TO countersign_consumer, countersign_operator;
 GRANT SELECT ON inbox_hold_count TO countersign_consumer;
@@ -71,6 +69,8 @@ GRANT EXECUTE ON FUNCTION recount_holds, inbox_heartbeat TO countersign_consumer
 GRANT SELECT, INSERT, UPDATE ON inbox_forgotten TO countersign_consumer;
 GRANT SELECT, UPDATE (state, parts, matched, sha256, records_left, trouble, fates) ON inbox_replay
    TO countersign_consumer;
+
+-- Receipts, with which an application deduplicates events in its own transactions.
 GRANT SELECT, INSERT, DELETE ON inbox_receipt TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE ON inbox_receipt_horizon TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION receive, receive_in_transaction, purge_receipts TO countersign_consumer;
@@ -117,10 +117,10 @@ GRANT EXECUTE ON FUNCTION hold_appends, publish_destination, publish_contract, p
     rebind, position_at, document
    TO countersign_operator;
 
--- Production profiles reject a development database. Only the owner can set or remove the mark.
+-- A row here marks a development database, which a production configuration rejects. Only the owner can change it.
 GRANT SELECT ON outbox_development TO countersign_relay, countersign_reader, countersign_operator;
 
--- Leases and clusters. Only the functions change `outbox_cluster`.
+-- The relay workers' leases, and the Kafka cluster of each destination. Only the functions change `outbox_cluster`.
 GRANT SELECT ON outbox_cluster TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION renew_worker, can_serve, is_active_cluster, refuse_cluster TO countersign_relay;
 GRANT EXECUTE ON FUNCTION accept_cluster, can_serve, correct_clock_step TO countersign_operator;
@@ -130,12 +130,12 @@ GRANT EXECUTE ON FUNCTION report_process TO countersign_relay;
 GRANT EXECUTE ON FUNCTION live_relays, deployment_inventory
    TO countersign_relay, countersign_reader, countersign_operator;
 
--- Append rules. Preflight compares them with the profile.
+-- The rules for appends of each contract, which the startup checks compare with the configuration file.
 GRANT SELECT (contract_id, payload_version, requires_sequence, locks_aggregates) ON outbox_route
    TO countersign_relay, countersign_operator;
 GRANT EXECUTE ON FUNCTION require_sequence, set_aggregate_lock, require_validation TO countersign_operator;
 
--- Wire formats.
+-- Wire formats, and the bindings that map destinations to topics.
 GRANT EXECUTE ON FUNCTION publish_binding, publish_contract_as, partition_of_event, murmur2 TO countersign_operator;
 GRANT SELECT ON outbox_header_set, outbox_schema_pin TO countersign_relay, countersign_reader, countersign_operator;
 GRANT INSERT ON outbox_header_set, outbox_schema_pin TO countersign_operator;
@@ -159,7 +159,9 @@ BEGIN
            TO countersign_session;
     END IF;
 END $$;
--- Adopted tables. Their writers need no privilege, and nobody reads a queued row's payload.
+
+-- Adopted tables: applications' own outbox tables, whose inserts become events. Their writers need no privilege, and no
+-- role reads a queued row's payload.
 GRANT SELECT ON outbox_adoption TO countersign_relay, countersign_reader, countersign_operator;
 GRANT SELECT (adoption, number, state, queued_at, key_hash, row_id, reason, topic) ON outbox_adopted_row
    TO countersign_relay, countersign_reader, countersign_operator;
@@ -178,9 +180,11 @@ GRANT EXECUTE ON FUNCTION require_valid_handover, handover_slot TO countersign_o
 GRANT SELECT, INSERT, UPDATE ON outbox_adoption_source TO countersign_operator;
 GRANT SELECT, INSERT, DELETE ON outbox_former_partition TO countersign_operator;
 
--- Topic tracking and subscriptions. Operators read response excerpts only through `failed_attempts`, which is audited.
+-- The identity of each topic, and the handovers that keep new partitions closed until consumers have read the old ones.
 GRANT SELECT, INSERT, UPDATE ON outbox_topic TO countersign_relay;
 GRANT SELECT, UPDATE (cluster_id, topic_id, end_offsets), DELETE ON outbox_handover TO countersign_relay;
+
+-- Consumers keep the offsets of their subscriptions and replays.
 GRANT SELECT, INSERT, UPDATE ON inbox_subscription TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_partition TO countersign_consumer;
 GRANT SELECT, INSERT, DELETE ON inbox_awaited_topic TO countersign_consumer;
@@ -193,6 +197,9 @@ GRANT EXECUTE ON FUNCTION inbox_epoch, inbox_lost_progress, require_inbox_epoch,
    TO countersign_consumer;
 GRANT UPDATE (checkpoints) ON inbox_replay TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE, DELETE ON inbox_skipped_range TO countersign_consumer;
+
+-- Readers and operators see that state, and operators reset it. They read excerpts of webhook responses only through
+-- `failed_attempts`, which is audited.
 GRANT SELECT ON inbox_skipped_range TO countersign_reader, countersign_operator;
 GRANT SELECT (original_topic) ON inbox_hold TO countersign_reader, countersign_operator;
 GRANT SELECT ON outbox_topic, outbox_acknowledgement, outbox_handover, inbox_subscription, inbox_partition,
@@ -224,7 +231,7 @@ GRANT EXECUTE ON FUNCTION set_subscription_pause, hold_record, skip_record TO co
 GRANT SELECT ON inbox_decision TO countersign_consumer;
 GRANT EXECUTE ON FUNCTION remember_decision, forget_decisions TO countersign_consumer;
 
--- Cutovers. The relay reads them to report one whose runner has died.
+-- Cutovers, which change the system that publishes. The relay reads them to report one whose runner has died.
 GRANT SELECT ON cutover TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION cutover_runner_alive TO countersign_relay, countersign_reader, countersign_operator;
 GRANT INSERT, UPDATE ON cutover TO countersign_operator;
@@ -244,7 +251,8 @@ BEGIN
         END IF;
     END IF;
 END $$;
--- Managed connectors. The relay monitors them; only operators create, activate and remove them.
+
+-- The Debezium connectors that Countersign manages. The relay monitors them; only operators change them.
 GRANT SELECT ON outbox_cdc_connector, outbox_cdc_topic, outbox_cdc_pending, outbox_cdc_proof
    TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION cdc_server, cdc_is_active, cdc_drift, cdc_checkpoint, cdc_confirm, cdc_report_gap
@@ -252,19 +260,24 @@ GRANT EXECUTE ON FUNCTION cdc_server, cdc_is_active, cdc_drift, cdc_checkpoint, 
 GRANT EXECUTE ON FUNCTION cdc_blockers, cdc_publication, cdc_register, cdc_record_slot, cdc_reconfigure, cdc_activate,
                           cdc_begin_retirement, cdc_finish_retirement, cdc_backfill
    TO countersign_operator;
--- Preflight reports an unfinished import of layout 1.
+
+-- The startup checks report an unfinished import of the prototype's tables (layout 1).
 GRANT SELECT ON layout1_import TO countersign_relay, countersign_operator;
 
--- Polled tables. The operator who owns the table reads its view; the working tables hold ids and hashes only.
+-- Polled tables, which a hand-written poller used to publish. The operator who owns the table reads its view; the
+-- working tables hold ids and hashes only.
 GRANT SELECT ON outbox_polled_row TO countersign_operator;
 GRANT SELECT, INSERT, DELETE ON outbox_polled_plan TO countersign_operator;
 GRANT EXECUTE ON FUNCTION row_columns, column_type, polled_view, polled_obstacles, plan_polled_rows, import_polled_rows,
     import_polled_row, drop_polled_rows, release_polled_rows, switch_polled_table, capture_polled_row, fence_poller,
     polled_trigger_function, install_polled_capture, remove_polled_capture
    TO countersign_operator;
+
+-- A cutover's switch, and the sentinel events that test it.
 GRANT EXECUTE ON FUNCTION enter_cutover, commit_cutover, append_sentinel, sentinel_status TO countersign_operator;
 
--- Topic verifications. Operators request them; the relay runs them, because that needs payloads.
+-- Verifications, which compare a topic with the outbox. Operators request them; the relay runs them, because that needs
+-- payloads.
 GRANT SELECT ON outbox_verification, outbox_verification_item
    TO countersign_relay, countersign_reader, countersign_operator;
 GRANT INSERT (report_id, destination, topic, since, last_position, requested_by) ON outbox_verification
@@ -312,7 +325,8 @@ GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, claim_groups, detach_ou
 GRANT SELECT ON outbox_republish, outbox_republish_key TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION select_republish, republish_batch TO countersign_operator;
 
--- Reconciliation. Only its functions change its tables.
+-- Reconciliation, which checks that events reached their topics and subscriptions. Only its functions change its
+-- tables.
 GRANT SELECT ON outbox_acknowledged_batch TO countersign_relay, countersign_reader, countersign_operator;
 GRANT SELECT ON outbox_discrepancy, inbox_filter TO countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION reconciliation_status, stalled_accounts

@@ -1,4 +1,6 @@
--- Makes Citus commit in two phases. It does nothing on other servers.
+-- Makes Citus commit in two phases when a user's transaction writes to Countersign's tables. It does nothing on other
+-- servers. Citus does not count the coordinator's plain tables as participants, so triggers add a write to an empty
+-- table that it does count. The caller replaces the placeholder in the loop with citus_unguarded.sql.
 DO $guard$
 DECLARE
     target record;

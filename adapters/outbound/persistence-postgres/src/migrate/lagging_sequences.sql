@@ -1,4 +1,5 @@
--- Sequences that are behind the values stored from them. Logical replication copies rows but not sequences.
+-- Returns the sequences that are behind the highest value `stored` from them. That happens after logical replication,
+-- which copies rows but not sequences. A tick is a value of `logical_clock`.
 SELECT sequence, stored FROM (VALUES
     ('countersign.outbox_position', greatest((SELECT max(position) FROM outbox_event), last_sent_position(),
                                              (SELECT max(number) FROM outbox_scheduled))),

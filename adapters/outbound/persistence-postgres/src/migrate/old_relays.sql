@@ -4,15 +4,17 @@
 -- A relay renews its lease every second. While it cannot reach its broker it has none, and reports every five seconds.
 DO $relays$
 DECLARE
-    patience CONSTANT interval := '7 seconds';
-    deadline timestamptz := clock_timestamp() + patience;
-    applied  bigint := (SELECT coalesce(max(version), 0) FROM countersign.migration);
-    reports  jsonb := '[]';
-    earlier  text[];
-    signs    text[];
-    running  text;
+    -- Longer than either interval.
+    patience        CONSTANT interval := '7 seconds';
+    deadline        timestamptz := clock_timestamp() + patience;
+    applied_version bigint := (SELECT coalesce(max(version), 0) FROM countersign.migration);
+    reports         jsonb := '[]';
+    -- A sign of life is a relay's name with its expiry time, so a renewal makes a new one.
+    signs           text[];
+    previous_signs  text[];
+    running_relays  text;
 BEGIN
-    IF applied >= 69 OR to_regclass('countersign.outbox_worker') IS NULL THEN
+    IF applied_version >= 69 OR to_regclass('countersign.outbox_worker') IS NULL THEN
         RETURN;
     END IF;
 
@@ -32,20 +34,21 @@ BEGIN
              -- 0.1.0 and 0.1.1 report no version, and store no lease duration.
              WHERE coalesce(p.version ~ '^0[.]1[.][0-8]$', to_jsonb(w) ->> 'lease_duration' IS NULL)
         )
-        -- Above READ COMMITTED no renewal would become visible, so the lease has to be enough.
+        -- A relay is running if its sign is new since the last round. In the first round the comparison is null. Above
+        -- READ COMMITTED no renewal would become visible, so an unexpired lease has to be enough.
         SELECT array_agg(sign), string_agg(DISTINCT name, ', ') FILTER (
-                   WHERE sign <> ALL (earlier) OR current_setting('transaction_isolation') <> 'read committed')
-          INTO signs, running
+                   WHERE sign <> ALL (previous_signs) OR current_setting('transaction_isolation') <> 'read committed')
+          INTO signs, running_relays
           FROM relay, concat(name, alive_until) AS sign WHERE alive_until > clock_timestamp();
 
-        IF running IS NOT NULL THEN
+        IF running_relays IS NOT NULL THEN
             RAISE EXCEPTION 'cannot migrate while a relay of 0.1.8 or older is running: %. Stop all relays, consumers '
-                            'and session hosts of those versions first, or upgrade them to 0.1.9', running
+                            'and session hosts of those versions first, or upgrade them to 0.1.9', running_relays
                 USING ERRCODE = 'CS001';
         END IF;
         EXIT WHEN signs IS NULL OR clock_timestamp() > deadline;
 
-        earlier := signs;
+        previous_signs := signs;
         PERFORM pg_sleep(0.1);
     END LOOP;
 END $relays$

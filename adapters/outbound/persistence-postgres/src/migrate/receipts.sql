@@ -1,3 +1,6 @@
+-- The last part of the PL/pgSQL block that `migrate --only receipts` runs (see receipts.rs). That installs no outbox,
+-- but only the tables and functions with which an application deduplicates the events that it receives.
+
 -- The client libraries' test helpers call this as the schema's owner. Without an outbox, there is nothing to publish.
 CREATE OR REPLACE FUNCTION prepare_test_database(files json) RETURNS integer LANGUAGE sql SET search_path FROM CURRENT
 AS $$

@@ -6,7 +6,8 @@ SELECT current_setting('server_version_num')::integer AS version,
        current_setting('fsync') = 'on' AND current_setting('full_page_writes') = 'on'
            AND current_setting('synchronous_commit') <> 'off' AS durable,
        -- The owner of the tables has every role's privileges without being a member, even if the role does not exist.
-       ARRAY(SELECT rolname::text FROM pg_roles r WHERE starts_with(rolname, 'countersign_') AND pg_has_role(r.oid, 'USAGE')
+       ARRAY(SELECT rolname::text FROM pg_roles r
+              WHERE starts_with(rolname, 'countersign_') AND pg_has_role(r.oid, 'USAGE')
              UNION
              SELECT 'countersign_' || role
                FROM unnest(ARRAY['business', 'relay', 'consumer', 'operator', 'reader', 'session', 'executor']) AS role,

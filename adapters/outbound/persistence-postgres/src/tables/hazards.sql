@@ -13,6 +13,7 @@ WITH relation AS MATERIALIZED (
     SELECT (SELECT mode() WITHIN GROUP (ORDER BY proowner) FROM function)::regrole AS definer,
            (SELECT relowner FROM relation WHERE relname = 'outbox_event') AS of_events
 ), hazard (relation, object, problem, statement) AS MATERIALIZED (
+    -- `outbox_aggregate_lock` is unlogged by design.
     SELECT oid, NULL, 'is unlogged, so a crash or a failover resets it',
            format('ALTER %s %s SET LOGGED', kind, oid::regclass)
       FROM relation WHERE relpersistence = 'u' AND relkind <> 'p' AND relname <> 'outbox_aggregate_lock'
@@ -23,6 +24,8 @@ WITH relation AS MATERIALIZED (
       FROM relation r WHERE relam = (SELECT oid FROM pg_am WHERE amname = 'columnar')
 
     UNION ALL
+    -- The functions must have the privileges of a relation's owner. A view runs as its owner, who must in turn have
+    -- those of the functions' or the events' owner.
     SELECT oid, NULL, format('belongs to %s, but the schema''s functions belong to %s', relowner::regrole, definer),
            format('ALTER %s %s OWNER TO %s', kind, oid::regclass, definer)
       FROM relation, owner
@@ -41,6 +44,7 @@ WITH relation AS MATERIALIZED (
 
     UNION ALL
     -- The index of a replica identity may have been dropped. `outbox_audit_turn` is only ever locked.
+    -- In `relreplident`, 'f' is FULL, 'd' is the primary key and 'i' is an index.
     SELECT r.oid, NULL, 'is published without a replica identity, so its updates and deletes fail',
            format('ALTER TABLE %s REPLICA IDENTITY %s', r.oid::regclass,
                   CASE WHEN has_key THEN 'DEFAULT' ELSE 'FULL' END)
@@ -65,6 +69,7 @@ WITH relation AS MATERIALIZED (
                                   WHERE indrelid = r.oid
                                     AND (relreplident = 'd' AND indisprimary OR relreplident = 'i' AND indisreplident))
                                AS identity,
+                           -- The column numbers in the row filter's expression tree.
                            ARRAY(SELECT found[1]::smallint
                                    FROM regexp_matches(prqual::text, ':varattno ([0-9]+)', 'g') AS found) AS filtered)
                AS columns
@@ -78,6 +83,7 @@ WITH relation AS MATERIALIZED (
       FROM relation r JOIN pg_inherits ON inhparent = r.oid WHERE relkind = 'r'
 
     UNION ALL
+    -- `ev_type` 1 is a view's own SELECT rule. Here and below, 'O' and 'A' are enabled in ordinary sessions.
     SELECT r.oid, format('rule %I', rulename), 'rewrites Countersign''s statements',
            format('DROP RULE %I ON %s', rulename, r.oid::regclass)
       FROM relation r JOIN pg_rewrite ON ev_class = r.oid WHERE ev_type <> '1' AND ev_enabled IN ('O', 'A')
@@ -100,6 +106,7 @@ SELECT quote_ident(relname) AS relation,
        concat(coalesce(object || ' on', lower(kind)), ' ', oid::regclass) AS object, problem, statement
   FROM hazard JOIN relation ON oid = hazard.relation
  UNION ALL
+-- A function has no relation, so one with the wrong owner is listed under the main table.
 SELECT 'outbox_event', 'function ' || oid::regprocedure,
        format('runs as %s, who does not own the tables', proowner::regrole),
        format('ALTER FUNCTION %s OWNER TO %s', oid::regprocedure, definer)

@@ -3,8 +3,8 @@
 -- The fields of a line are separated by tabs: the kind, the table, the name, and then those that each branch names.
 -- The lines omit what is harmless to change, such as storage settings. Their order is one in which they can be created.
 --
--- Printing a definition waits for an exclusive lock on its table, which `VACUUM FULL` holds for long. A locked table, and
--- then every view, has one line of the kind `locked` instead.
+-- Printing a definition waits for an exclusive lock on its table, which `VACUUM FULL` holds for long. A locked table,
+-- and then every view, has one line of the kind `locked` instead.
 WITH locked AS MATERIALIZED (
     SELECT coalesce(indrelid, c.oid) AS oid
       FROM pg_locks l JOIN pg_class c ON c.oid = l.relation LEFT JOIN pg_index ON indexrelid = c.oid
@@ -18,6 +18,8 @@ WITH locked AS MATERIALIZED (
 ), relation AS MATERIALIZED (
     SELECT * FROM listed WHERE NOT is_locked
 ), object (step, relation, number, fields) AS (
+    -- The first three columns only sort the lines. Foreign keys (step 5) follow the other constraints (step 4).
+
     -- A sequence: its options and, unless it belongs to an identity column, its first value.
     SELECT 1, '', 0::oid, ARRAY['sequence', '', r.name,
            format('AS %s INCREMENT %s MAXVALUE %s CACHE %s %s', seqtypid::regtype, seqincrement, seqmax, seqcache,
@@ -88,6 +90,7 @@ WITH locked AS MATERIALIZED (
     UNION ALL
     SELECT 9, name, 0, ARRAY['locked', name] FROM listed WHERE is_locked
 )
+-- Collapse the white space in each field, join the fields with tabs, and drop the empty ones at the end.
 SELECT rtrim(array_to_string(ARRAY(SELECT btrim(regexp_replace(field, '[[:space:]]+', ' ', 'g') COLLATE "C")
                                      FROM unnest(fields) AS field), E'\t', ''), E'\t')
   FROM object

@@ -19,7 +19,7 @@ WITH secured AS MATERIALIZED (
     TABLE role UNION SELECT relowner FROM secured
      UNION
     SELECT nullif(unnest(polroles), 0) FROM secured JOIN pg_policy ON polrelid = secured.oid
-), kind AS MATERIALIZED (
+), user_group AS MATERIALIZED (
     -- Users with the same roles are judged together, because a server can have thousands.
     SELECT array_agg(rolname) AS users, u.oid IN (TABLE owner) AS is_owner,
            ARRAY(SELECT oid FROM relevant WHERE pg_has_role(u.oid, relevant.oid, 'USAGE')) AS roles
@@ -29,6 +29,7 @@ WITH secured AS MATERIALIZED (
             OR rolcanlogin AND has_database_privilege(u.oid, current_database(), 'CONNECT'))
      GROUP BY 2, 3
 ), clause (privilege, command, is_check) AS (
+    -- Each privilege with its letter in `pg_policy.polcmd`, and whether WITH CHECK applies instead of USING.
     VALUES ('SELECT', 'r', false), ('INSERT', 'a', true), ('UPDATE', 'w', false), ('UPDATE', 'w', true),
            ('DELETE', 'd', false)
 ), policy AS MATERIALIZED (
@@ -38,8 +39,9 @@ WITH secured AS MATERIALIZED (
            pg_get_expr(coalesce(CASE WHEN is_check THEN polwithcheck END, polqual), polrelid) AS expression
      WHERE expression IS NOT NULL
 ), restricted AS MATERIALIZED (
+    -- The users to whom a table's policies apply, who have the privilege, and whose rows may not all be accepted.
     SELECT DISTINCT t.relname, k.users, k.is_owner
-      FROM secured t, kind k, clause c
+      FROM secured t, user_group k, clause c
      WHERE (t.relforcerowsecurity OR t.relowner <> ALL (k.roles))
        AND (k.is_owner OR EXISTS (
             SELECT FROM role

@@ -2,18 +2,21 @@
 -- examines up to 10,000 rows; `further` is the position to continue from if there may be more.
 --
 -- $1: the states
--- $2 to $7: filters, where null matches all
+-- $2 to $7: the failure class, contract, destinations, tenants, time limit in Unix microseconds, and aggregate id.
+--   Null matches all. The lists are JSON arrays.
 -- $8, $9: the position to start after, and the page size
 -- $10: the limit for `blocks`, the number of events parked behind each one
-WITH looked AS MATERIALIZED (
+WITH examined AS MATERIALIZED (
+    -- Only one branch has rows: the first reads by state, and the second by the aggregate id if there is one.
     SELECT * FROM (
         SELECT * FROM outbox_delivery
-         WHERE $7 IS NULL AND state IN (SELECT value FROM json_each($1)) AND position > $8 ORDER BY position LIMIT 10000)
+         WHERE $7 IS NULL AND state IN (SELECT value FROM json_each($1)) AND position > $8
+         ORDER BY position LIMIT 10000)
      UNION ALL
     SELECT * FROM (
         SELECT * FROM outbox_delivery WHERE aggregate_id = $7 AND position > $8 ORDER BY position LIMIT 10000)
-), fits AS MATERIALIZED (
-    SELECT * FROM looked
+), page AS MATERIALIZED (
+    SELECT * FROM examined
      WHERE state IN (SELECT value FROM json_each($1))
        AND ($2 IS NULL OR failure_class = $2)
        AND ($3 IS NULL OR contract_id = $3)
@@ -22,13 +25,14 @@ WITH looked AS MATERIALIZED (
        AND ($6 IS NULL OR written_at < $6)
      ORDER BY position LIMIT $9
 )
-SELECT (SELECT max(position) FROM looked HAVING count(*) = 10000) AS further,
+SELECT (SELECT max(position) FROM examined HAVING count(*) = 10000) AS further,
        e.event_id, e.partition_key_text, f.*, (SELECT head FROM outbox_head h WHERE h.position = f.position) AS head,
        (SELECT count(*) FROM (
             SELECT 1 FROM outbox_parked own JOIN outbox_parked behind USING (partition_key_text)
              WHERE own.partition_key_text = e.partition_key_text AND own.position = f.position AND own.blocks
                AND behind.position > f.position
              LIMIT $10)) AS blocks
-  FROM (SELECT 1) AS one
-  LEFT JOIN fits f ON true LEFT JOIN outbox_event e ON e.position = f.position
+  -- An empty page still has one row, which carries `further`.
+  FROM (SELECT 1) AS single_row
+  LEFT JOIN page f ON true LEFT JOIN outbox_event e ON e.position = f.position
  ORDER BY f.position

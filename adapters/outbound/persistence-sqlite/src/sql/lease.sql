@@ -1,7 +1,12 @@
--- Renews the lease of the worker with token $1 for $3 microseconds, or takes the lane if it is
--- free. Returns the lane if the worker may fetch. A leaving worker ($4) neither takes the lane nor
--- fetches. A lease lasts at most ten minutes, so one that ends later predates a clock that was set
--- back.
+-- Renews a relay worker's lease on the outbox's only lane (queue), or takes the lane if it is free. Returns the lane if
+-- the worker may fetch from it.
+--
+-- $1, $2: the worker's token and name
+-- $3: the length of the lease, in microseconds
+-- $4: whether the worker is shutting down, in which case it neither takes the lane nor fetches
+--
+-- A lease lasts at most ten minutes (600,000,000 microseconds), so one that ends later predates a clock that was set
+-- back, and counts as expired.
 UPDATE outbox_lane
    SET owned_since = CASE WHEN owner IS $1 THEN owned_since ELSE clock.now END,
        -- A change of owner invalidates earlier fetches.

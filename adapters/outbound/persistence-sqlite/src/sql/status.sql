@@ -1,6 +1,7 @@
 -- The status of the event with id $1, and the facts that an operator's decision is checked against.
 -- `blocks` counts the events parked behind it, up to 1,000.
-SELECT s.*, h.head, c.ordered, c.sensitivity, (SELECT now FROM outbox_clock) >= s.created_at + c.requeue_horizon AS horizon_passed,
+SELECT s.*, h.head, c.ordered, c.sensitivity,
+       (SELECT now FROM outbox_clock) >= s.created_at + c.requeue_horizon AS horizon_passed,
        -- From the batch in which it was acknowledged.
        (SELECT o.value FROM outbox_window w, json_each(w.positions) p, json_each(w.offsets) o
          WHERE w.phase IN ('SETTLED', 'LATE') AND w.last_position >= s.position AND w.first_position <= s.position

@@ -1,4 +1,9 @@
--- Saves the progress of the runner whose ticket is ($1, $2).
+-- Saves the progress of a cutover, which changes the system that publishes. It updates nothing if another run has taken
+-- over. `committed` is never reset.
+--
+-- $1, $2: the cutover's id, and the number of the caller's run
+-- $3: its new state
+-- $4: the JSON of the Rust type `Cutover`
 UPDATE countersign.cutover
    SET state = $3, done = (saved ->> 'done')::integer, started = (saved ->> 'started')::integer,
        committed = committed OR (saved ->> 'committed')::boolean, data = saved -> 'data',

@@ -1,4 +1,7 @@
--- The erasures that removed events with an aggregate id or event id. $1 is a filter of `matching_events`.
+-- Lists the first 100 erasures that removed events which a search would have found, with the number of those events.
+--
+-- $1 is the search's filter, as JSON: an `aggregate` id or an `event` id, and optional arrays of `destinations` and
+-- `tenants`. Each erased event has left a marker, which keeps only the hash of its aggregate id.
 SELECT erasure_id, count(*) AS events, (extract(epoch FROM max(erased_at)) * 1000000)::bigint AS erased_micros
   FROM (SELECT * FROM countersign.outbox_erased_event
          WHERE aggregate_sha256 = sha256(convert_to($1::jsonb ->> 'aggregate', 'UTF8'))

@@ -1,5 +1,9 @@
--- The event that was acknowledged at offset $3 of partition $2 of topic $1. Batches have no index by offset, so only
--- the latest 10,000 rows of each of the partition's lanes are searched.
+-- Returns the id of the event that was acknowledged at offset $3 of partition $2 of topic $1. `@DESTINATION` names a
+-- topic that is kept in PostgreSQL.
+--
+-- A lane is the queue of one partition, and `outbox_window` is the history of its batches. `numbers` decodes a batch's
+-- parallel lists of offsets and event positions. They have no index by offset, so only the latest 10,000 rows of each
+-- of the partition's lanes are searched.
 SELECT e.event_id
   FROM countersign.outbox_destination d
   JOIN countersign.outbox_lane l ON l.destination = d.destination AND l.partition = $2

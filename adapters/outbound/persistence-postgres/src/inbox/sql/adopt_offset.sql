@@ -1,4 +1,8 @@
--- Resumes truncated partition $3 at offset $4, which was set with Kafka's tools.
+-- Resumes a partition that had stopped because its log was truncated, at an offset that was set with Kafka's tools. It
+-- audits the move, and records the offsets that it skips. It does nothing unless the partition is marked as truncated.
+--
+-- $1 to $3: the subscription, topic and partition
+-- $4: the new offset
 WITH previous AS MATERIALIZED (
     SELECT next_offset FROM countersign.inbox_partition
      WHERE consumer_id = $1 AND topic = $2 AND partition = $3 AND truncated FOR UPDATE

@@ -1,4 +1,9 @@
--- Schedules a stored record's next attempt and logs the failure. The log keeps the first entry and the latest 49.
+-- Schedules the next attempt of a record that a consumer has stored, and logs the failure. The log keeps its first
+-- entry and the latest 49: `failures - 1` removes the second.
+--
+-- $1 to $5: the record's subscription, effect generation (0 except in a replay), topic, partition and offset
+-- $6, $7: the attempts so far, and the seconds until the next. They are 0 and null for a record that is now held.
+-- $8 to $10: the HTTP status, the reason, and an excerpt of the response
 UPDATE countersign.inbox_hold
    SET attempts = $6, retry_at = clock_timestamp() + $7 * interval '1 second',
        failures = CASE WHEN jsonb_array_length(failures) < 50 THEN failures ELSE failures - 1 END

@@ -1,5 +1,13 @@
--- Moves stored records to negative offsets in one of the topic's $3 partitions: all of them if $4, otherwise those whose
--- partition no longer exists. `came` keeps their order. The scope of a record without a key is its place.
+-- Moves a consumer's stored records to negative offsets, where they cannot collide with the records of a topic that has
+-- been replaced or has fewer partitions. The `original_` columns remember where each was first read.
+--
+-- $1, $2: the subscription and its topic
+-- $3: the topic's number of partitions
+-- $4: true to move all records that are not moved yet. Those whose partition no longer exists are always moved.
+-- $5, $6: the ids of the cluster and topic that they were read from
+--
+-- `came` numbers the records by arrival, and so gives each a unique offset. A record without a key has
+-- `PARTITION/OFFSET` as its ordering key (`scope`), which must change with it.
 UPDATE countersign.inbox_hold
    SET partition = partition % $3, record_offset = -came,
        scope = CASE WHEN record_key IS NULL THEN convert_to(partition % $3 || '/' || -came, 'UTF8') ELSE scope END,

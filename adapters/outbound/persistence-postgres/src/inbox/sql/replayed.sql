@@ -1,5 +1,10 @@
--- For each event, in the order given: true if it was applied since replay $1 started, false if it was finished before,
--- and otherwise null. A replay that 0.1.9 has started lacks its start time.
+-- Tells what a replay, which reads a range of a topic again, has done with some events. For each, in the order given,
+-- it returns true if it was applied since the replay started, false if it was finished before, and otherwise null.
+--
+-- $1: the replay
+-- $2, $3: parallel arrays of the events' tenants and ids
+--
+-- A replay that release 0.1.9 started has no `started_at`, so the time of its request stands in.
 SELECT (SELECT CASE WHEN r.state = 'PREVIEWED' OR c.applied_at < coalesce(r.started_at, r.asked_at) THEN false
                     WHEN c.skipped IS NOT TRUE THEN true END
           FROM countersign.inbox_consumption c

@@ -15,4 +15,5 @@ SELECT writer, EXISTS (SELECT FROM countersign.outbox_contract) AS is_published,
                (SELECT setting FROM pg_settings
                  WHERE name = 'default_transaction_read_only' AND source IN ('configuration file', 'command line')) END,
            'off')::boolean AS is_read_only
-  FROM coalesce((SELECT created_by FROM countersign.outbox_event ORDER BY position DESC LIMIT 1), session_user::text) AS writer
+  FROM coalesce((SELECT created_by FROM countersign.outbox_event ORDER BY position DESC LIMIT 1), session_user::text)
+           AS writer

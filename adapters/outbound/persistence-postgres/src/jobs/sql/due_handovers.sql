@@ -1,4 +1,8 @@
--- Each destination's oldest handover, once the lanes before it are empty. No event enters those lanes again.
+-- Returns the handovers whose end offsets can now be measured. When a destination's number of partitions changes, it
+-- gets a new `binding_revision` and new lanes (queues). A handover keeps those closed until the consumer groups have
+-- read what the old lanes sent.
+--
+-- Only each destination's oldest handover is due, once the earlier lanes are empty. No event enters those again.
 SELECT h.* FROM countersign.outbox_handover h
  WHERE NOT EXISTS (SELECT FROM countersign.outbox_handover earlier
                     WHERE earlier.destination = h.destination AND earlier.binding_revision < h.binding_revision)

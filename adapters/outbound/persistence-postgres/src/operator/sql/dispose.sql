@@ -1,6 +1,10 @@
--- Saves an operator's decision, which puts the event at position $2 into state $3. A held event
--- leaves the queue and is parked, and a resolved one stops blocking its ordering key. The new lane
--- revision invalidates the relay's earlier fetches (protocol rule L6).
+-- Saves an operator's decision on an event. A held event leaves the queue and is parked, and a resolved one (in any
+-- state but HOLD and READY) stops blocking its ordering key. A requeued one (READY) loses its failure.
+--
+-- $1, $2: the event's lane (the queue of its partition), and its position in the outbox
+-- $3 to $5: its new state, delivery generation and row version
+-- $6, $7: its ordering key, and whether it blocks the later events of that key
+-- $8 to $11: its contract, destination, tenant and aggregate id
 WITH delivery AS (
     INSERT INTO countersign.outbox_delivery AS d (position, delivery_generation, row_version, state,
                                                   contract_id, destination, tenant_scope, aggregate_id)
@@ -19,8 +23,9 @@ WITH delivery AS (
     DELETE FROM countersign.outbox_parked
      WHERE $3 NOT IN ('HOLD', 'READY') AND partition_key_text = $6 AND position = $2
 )
+-- The new revision invalidates the relay's earlier fetches (docs/internals/protocol.md, L6).
 UPDATE countersign.outbox_lane SET revision = revision + 1
- -- Later events of the key may be in another lane by now.
+ -- The event's own lane, and the one that its key maps to now, which may have the key's later events.
  WHERE lane = ANY (ARRAY[$1, (SELECT d.first_lane + countersign.partition_of_event($6, e.key_hash, d.partitions)
                                 FROM countersign.outbox_destination d, countersign.outbox_event e
                                WHERE d.destination = $9 AND e.position = $2)])

@@ -1,5 +1,6 @@
 -- Remembers an event of the ordering key $1, which has just been paused, so that the status can name its aggregate.
--- Events have no index by key, so only the latest 100,000 are searched.
+-- Events have no index by key, so only the latest 100,000 are searched. `outbox_fence` has the pauses, and SCOPE is
+-- the kind that pauses one key.
 UPDATE countersign.outbox_fence
    SET event_position = (
        SELECT position

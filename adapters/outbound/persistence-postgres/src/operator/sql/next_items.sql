@@ -1,5 +1,5 @@
--- The next $3 events of bulk action $1 after position $2. It locks every lane, because the events
--- may move to any of them, and does so in ascending order to prevent deadlocks.
+-- The next $3 events of bulk action $1 after position $2. It locks every lane (partition queue),
+-- because the events may move to any of them, and does so in ascending order to prevent deadlocks.
 WITH next AS MATERIALIZED (
     SELECT i.position, i.delivery_generation, i.row_version, e.event_id
       FROM countersign.outbox_bulk_item i LEFT JOIN countersign.outbox_event e USING (position)
@@ -7,4 +7,5 @@ WITH next AS MATERIALIZED (
 ), locked AS MATERIALIZED (
     SELECT lane FROM countersign.outbox_lane ORDER BY lane FOR NO KEY UPDATE
 )
-SELECT next.* FROM next, (SELECT count(*) FROM locked) AS all_of_them ORDER BY position
+-- Counting `locked` makes it run to its end, which takes the locks.
+SELECT next.* FROM next, (SELECT count(*) FROM locked) AS lock_count ORDER BY position

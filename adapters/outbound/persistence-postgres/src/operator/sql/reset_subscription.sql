@@ -1,10 +1,13 @@
--- Accepts the cluster that a consumer found, and discards the offsets of its truncated partitions. Returns what was
--- accepted as a JSON array, or null if nothing was stopped.
+-- Restarts the subscription $1 after it has stopped because it found another Kafka cluster, or a truncated partition.
+-- It accepts the cluster and discards the offsets of those partitions. The new revision makes running consumers notice.
+--
+-- Returns what was accepted as a JSON array, or null if nothing was stopped.
 WITH stopped AS MATERIALIZED (
     SELECT s.topic, s.cluster_id, s.found_cluster_id, s.revision + 1 AS revision, p.partitions
       FROM countersign.inbox_subscription s
      CROSS JOIN LATERAL (
-            SELECT json_agg(json_build_object('partition', partition, 'nextOffset', next_offset, 'endOffset', end_offset)
+            SELECT json_agg(json_build_object('partition', partition, 'nextOffset', next_offset,
+                                              'endOffset', end_offset)
                             ORDER BY partition) AS partitions
               FROM countersign.inbox_partition WHERE consumer_id = $1 AND topic = s.topic AND truncated) AS p
      WHERE s.consumer_id = $1 AND (s.found_cluster_id IS NOT NULL OR p.partitions IS NOT NULL)

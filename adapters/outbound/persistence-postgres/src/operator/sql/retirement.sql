@@ -1,4 +1,9 @@
--- Whether subscription $1 can be retired, and its stored records transferred to $2.
+-- Returns the facts that decide whether the subscription $1 can be retired, and its stored records transferred to the
+-- successor $2, which may be null.
+--
+-- - `served`: a process still runs it.
+-- - `abandoned`: the events that it has not read, and that the successor will not read either.
+-- - `unread_topic`: a topic of its stored records that the successor does not read, if any. Replays do not count.
 SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1)
        OR EXISTS (SELECT FROM countersign.inbox_hold WHERE consumer_id = $1) AS known,
        countersign.is_served($1) AS served,

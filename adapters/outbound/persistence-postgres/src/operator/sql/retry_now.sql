@@ -1,5 +1,10 @@
--- Makes subscription $1's records in backoff due, or only record ($2, $3, $4, $5). Their schedule starts again, so that a
--- premature retry cannot use up a record's last attempt. A locked record is being attempted already.
+-- Makes a subscription's records that are in backoff due at once. Their schedule starts again, so that a premature
+-- retry cannot use up a record's last attempt. A locked record is being attempted already.
+--
+-- $1: the subscription
+-- $2 to $5: the effect generation, topic, partition and offset of a single record, or nulls for all
+--
+-- Returns the number of records, whether the subscription exists, and whether it has recently reported being throttled.
 WITH due AS (
     UPDATE countersign.inbox_hold SET retry_at = least(retry_at, clock_timestamp()), attempts = 0
      WHERE (consumer_id, effect_generation, topic, partition, record_offset) IN (

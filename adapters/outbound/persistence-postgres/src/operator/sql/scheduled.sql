@@ -1,4 +1,7 @@
--- Up to $2 scheduled events that match the filter $1, and the number of matches up to $3.
+-- Returns, as JSON, a page of the events that are scheduled to enter the outbox later, and the number of matches.
+--
+-- $1: the filter, a JSON object whose members are all optional. `after` is [due time in microseconds, number].
+-- $2, $3: the page size, and the limit of the count
 WITH matching AS NOT MATERIALIZED (
     SELECT event_id, due_at, number, (extract(epoch FROM due_at) * 1000000)::bigint AS due_micros, failure,
            CASE WHEN attempt_at IS NULL THEN 'SUSPENDED' WHEN failure IS NOT NULL THEN 'FAILED'
@@ -15,7 +18,8 @@ WITH matching AS NOT MATERIALIZED (
        AND (filter ->> 'destinations' IS NULL OR filter -> 'destinations' ? destination)
        AND (filter ->> 'tenants' IS NULL OR filter -> 'tenants' ? tenant_scope)
        AND (filter ->> 'after' IS NULL
-            OR (due_at, number) > (timestamptz 'epoch' + (filter #>> '{after,0}' || ' us')::interval, (filter #>> '{after,1}')::bigint))
+            OR (due_at, number) > (timestamptz 'epoch' + (filter #>> '{after,0}' || ' us')::interval,
+                                   (filter #>> '{after,1}')::bigint))
 )
 SELECT json_build_object('count', (SELECT count(*) FROM (SELECT FROM matching LIMIT $3) AS counted),
                          'events', coalesce(json_agg(page), '[]'))::text

@@ -1,5 +1,8 @@
 -- Adds the events that match filters $1 to $7 to bulk action $8. It stores their current versions,
 -- so that a change after the preview is noticed. Unverified events match only if $9 is true.
+--
+-- The filters are the states, failure class, contract, destinations, tenants, a time limit in Unix microseconds, and an
+-- aggregate id. A null matches all.
 INSERT INTO countersign.outbox_bulk_item (bulk_id, position, delivery_generation, row_version)
 SELECT $8, position, delivery_generation, row_version FROM countersign.outbox_delivery
  WHERE state = ANY ($1::text[])

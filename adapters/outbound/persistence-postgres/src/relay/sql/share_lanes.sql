@@ -1,4 +1,10 @@
--- Assigns worker $1 its share of the lanes, releases its other lanes unless they are busy ($2), and returns the share.
+-- Rebalances the lanes for one relay worker, and returns those that it should send from. A lane is the queue of one
+-- topic partition, and has one owner at a time. The worker takes free lanes up to its share, and releases any others.
+--
+-- $1: the worker's token
+-- $2: its busy lanes, which it must not release
+--
+-- In `outbox_worker`, `worker` is the name of the worker's process, and `workers` is how many that process runs.
 WITH alive AS MATERIALIZED (
     SELECT token, worker, workers, number, leaving, destinations FROM countersign.outbox_worker
      WHERE lease_until > clock_timestamp()
@@ -10,16 +16,21 @@ WITH alive AS MATERIALIZED (
       JOIN alive w ON NOT w.leaving AND countersign.can_serve(w.destinations, d.destination)
      GROUP BY d.destination HAVING bool_or(w.token = $1)
 ), member AS MATERIALIZED (
-    -- Each process's first worker ranks before any second one, and workers that have not started yet are counted.
+    -- This worker's rank (`place`) in each pool, and the pool's size (`workers`). Each process's first worker ranks
+    -- before any second one. The size includes the workers that have not started yet, and is at least the number of
+    -- live ones, because two processes may have the same name.
     SELECT pool, ranked.place, ranked.workers FROM (SELECT DISTINCT pool FROM served) AS pools CROSS JOIN LATERAL (
-        SELECT token, row_number() OVER (ORDER BY nth, worker) AS place,
-               greatest((SELECT sum(workers) FROM (SELECT DISTINCT worker, workers FROM alive WHERE number = ANY (pool)) AS process),
-                        count(*) OVER ()) AS workers -- Processes may have the same name.
-          FROM (SELECT *, row_number() OVER (PARTITION BY worker ORDER BY number) AS nth FROM alive WHERE number = ANY (pool)) AS one
+        SELECT token, row_number() OVER (ORDER BY place_in_process, worker) AS place,
+               greatest((SELECT sum(workers)
+                           FROM (SELECT DISTINCT worker, workers FROM alive WHERE number = ANY (pool)) AS process),
+                        count(*) OVER ()) AS workers
+          FROM (SELECT *, row_number() OVER (PARTITION BY worker ORDER BY number) AS place_in_process FROM alive
+                 WHERE number = ANY (pool)) AS pool_worker
     ) AS ranked
      WHERE ranked.token = $1
-), due AS MATERIALIZED (
-    -- The lanes of each destination's oldest binding that still has pending events.
+), sendable AS MATERIALIZED (
+    -- A destination gets new lanes, with a higher `binding_revision`, when its topic or partitions change. Only the
+    -- oldest set that still has pending events may send, or else the current one.
     SELECT l.lane, l.owner, l.partition, d.pool
       FROM served d
       JOIN countersign.outbox_open_lane l ON l.destination = d.destination
@@ -29,20 +40,24 @@ WITH alive AS MATERIALIZED (
                   AND EXISTS (SELECT FROM countersign.outbox_waiting w WHERE w.lane = o.lane)
                 ORDER BY o.binding_revision LIMIT 1), d.binding_revision)
 ), share AS MATERIALIZED (
-    -- Ordered by partition before lane, so that every worker gets a part of a busy destination.
+    -- Choose among the lanes that are free or this worker's: its busy ones first, and then its others. The rest are
+    -- ordered by partition before lane, so that every worker gets a part of a busy destination.
     SELECT taken.* FROM member m CROSS JOIN LATERAL (
-        SELECT lane, owner FROM due
+        SELECT lane, owner FROM sendable
          WHERE pool = m.pool AND (owner IS NULL OR owner = $1 OR owner NOT IN (SELECT token FROM alive))
          ORDER BY lane = ANY ($2) DESC, owner IS NOT DISTINCT FROM $1 DESC, partition, lane
-         LIMIT ((SELECT count(*) FROM due WHERE pool = m.pool) + m.workers - m.place) / m.workers
+         -- An equal share, with one more lane for the first ranks if there is a remainder.
+         LIMIT ((SELECT count(*) FROM sendable WHERE pool = m.pool) + m.workers - m.place) / m.workers
     ) AS taken
 ), change AS MATERIALIZED (
+    -- The lanes to take and to release, each with its owner before and after.
     SELECT lane, owner AS before, $1 AS after FROM share WHERE owner IS DISTINCT FROM $1
      UNION ALL
     SELECT lane, owner, NULL FROM countersign.outbox_lane
      WHERE owner = $1 AND NOT lane = ANY ($2) AND lane NOT IN (SELECT lane FROM share)
      ORDER BY lane
 ), changed AS (
+    -- A lane whose owner has changed meanwhile is left alone.
     UPDATE countersign.outbox_lane l SET owner = change.after, owned_since = clock_timestamp()
       FROM change WHERE l.lane = change.lane AND l.owner IS NOT DISTINCT FROM change.before
     RETURNING l.lane

@@ -3,6 +3,10 @@
 //!
 //! Invariant: only a worker records an event as applied, in its handler's transaction. A request that
 //! is gone proves nothing, so its event is screened again.
+//!
+//! An event that crashes a worker makes the requests in its other slots time out too. Their retries
+//! fall due together, and would fail together until all of them were held. An event that has timed
+//! out is therefore a *suspect*, and suspects are offered one at a time.
 
 use super::handle::PostgresInbox;
 use super::webhook::{self, GROUP, Item, Screening, Step};
@@ -13,9 +17,10 @@ use application_core::inbox::ports::{
     ApplyError, FailedAttempt, Later, Received, Response, Workers,
 };
 use application_core::store::StoreError;
+use domain_core::identity::EventId;
 use domain_core::inbox::schedule::FailureKind;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -24,6 +29,12 @@ use tokio::time::{Instant, timeout};
 /// The limits of the time between two polls, which is a quarter of the time since the last change.
 const SHORTEST_POLL: Duration = Duration::from_millis(1);
 const LONGEST_POLL: Duration = Duration::from_millis(100);
+
+/// How many of the latest events that timed out are remembered as suspects.
+const MOST_SUSPECTS: usize = 1_024;
+/// A suspect waits for its turn for at most this many handler timeouts, so that many handlers that
+/// hang do not stall their retries.
+const SUSPECT_PATIENCE: u32 = 2;
 
 type Outcome = Result<Answer, FailedAttempt>;
 
@@ -34,10 +45,13 @@ pub(super) struct Offers(mpsc::UnboundedSender<Attempt>);
 struct Attempt {
     event: Arc<Received>,
     stage: Stage,
+    is_suspect: bool,
     reply: oneshot::Sender<Outcome>,
 }
 
 enum Stage {
+    /// The event is a suspect that waits for its turn, at most until this time.
+    Waiting(Instant),
     /// The event has not been offered to the workers.
     Unoffered,
     /// The request with this token awaits a worker, or a worker is handling it.
@@ -51,12 +65,12 @@ impl Attempt {
     fn token(&self) -> Option<&str> {
         match &self.stage {
             Stage::Offered(token) => Some(token),
-            Stage::Unoffered | Stage::Gone => None,
+            Stage::Waiting(_) | Stage::Unoffered | Stage::Gone => None,
         }
     }
 
     fn needs_screening(&self) -> bool {
-        self.token().is_none()
+        matches!(self.stage, Stage::Unoffered | Stage::Gone)
     }
 }
 
@@ -70,6 +84,8 @@ enum Progress {
 struct Task {
     inbox: PostgresInbox,
     workers: Arc<dyn Workers>,
+    /// The latest first.
+    suspects: VecDeque<EventId>,
 }
 
 impl Offers {
@@ -77,19 +93,25 @@ impl Offers {
         let (sender, attempts) = mpsc::unbounded_channel();
         // The task must not own the sender, which would keep it alive forever.
         let inbox = PostgresInbox { webhook_delivery: None, ..inbox.clone() };
-        tokio::spawn(Task { inbox, workers: Arc::clone(workers) }.run(attempts));
+        let task = Task { inbox, workers: Arc::clone(workers), suspects: VecDeque::new() };
+        tokio::spawn(task.run(attempts));
         Self(sender)
     }
 
     pub(super) async fn attempt(&self, event: &Arc<Received>) -> Outcome {
         let (reply, outcome) = oneshot::channel();
-        drop(self.0.send(Attempt { event: Arc::clone(event), stage: Stage::Unoffered, reply }));
+        drop(self.0.send(Attempt {
+            event: Arc::clone(event),
+            stage: Stage::Unoffered,
+            is_suspect: false,
+            reply,
+        }));
         outcome.await.map_err(|_| webhook::shutting_down())?
     }
 }
 
 impl Task {
-    async fn run(self, mut new: mpsc::UnboundedReceiver<Attempt>) {
+    async fn run(mut self, mut new: mpsc::UnboundedReceiver<Attempt>) {
         let mut open = Vec::new();
         let mut changed_at = Instant::now();
         loop {
@@ -98,20 +120,35 @@ impl Task {
             } else {
                 (changed_at.elapsed() / 4).clamp(SHORTEST_POLL, LONGEST_POLL)
             };
+            let first_new = open.len();
             if timeout(pause, new.recv_many(&mut open, GROUP)).await == Ok(0) {
                 return;
             }
+            self.mark_suspects(&mut open[first_new..]);
 
             // The offer of a cancelled attempt expires, unless its partition's next owner adopts it.
             open.retain(|attempt| !attempt.reply.is_closed());
             let collected = self.collect(&open).await;
             let mut has_changed = self.settle_all(&mut open, collected);
+
+            start_next_suspects(&mut open);
             if open.iter().any(Attempt::needs_screening) {
                 let screened = self.inbox.store.run(|tx| self.screen_and_offer(tx, &open)).await;
                 has_changed |= self.settle_all(&mut open, screened);
             }
             if has_changed {
                 changed_at = Instant::now();
+            }
+        }
+    }
+
+    /// Makes the new attempts of suspects wait for their turn.
+    fn mark_suspects(&self, new: &mut [Attempt]) {
+        let until = Instant::now() + self.inbox.handler_timeout * SUSPECT_PATIENCE;
+        for attempt in new {
+            if self.suspects.contains(&attempt.event.event_id) {
+                attempt.is_suspect = true;
+                attempt.stage = Stage::Waiting(until);
             }
         }
     }
@@ -145,7 +182,7 @@ impl Task {
     }
 
     /// Finds the requests that have ended, in one round trip, and returns each attempt's progress.
-    async fn collect(&self, open: &[Attempt]) -> Result<Vec<Progress>, StoreError> {
+    async fn collect(&mut self, open: &[Attempt]) -> Result<Vec<Progress>, StoreError> {
         // The tokens are UUIDs from the database, so they need no escaping.
         let tokens = Vec::from_iter(open.iter().filter_map(Attempt::token)).join(",");
         let mut ended = HashMap::new();
@@ -157,9 +194,15 @@ impl Task {
             ended.extend(rows.into_iter().map(|row| (row.request.clone(), row)));
         }
 
-        let progress = |attempt: &Attempt| match attempt.token().and_then(|id| ended.remove(id)) {
-            Some(row) => row.into_progress(&attempt.event),
-            None => Progress::Unchanged,
+        let progress = |attempt: &Attempt| {
+            let Some(row) = attempt.token().and_then(|token| ended.remove(token)) else {
+                return Progress::Unchanged;
+            };
+            if row.outcome == TIMED_OUT {
+                self.suspects.truncate(MOST_SUSPECTS - 1);
+                self.suspects.push_front(attempt.event.event_id.clone());
+            }
+            row.into_progress(&attempt.event)
         };
         Ok(open.iter().map(progress).collect())
     }
@@ -229,6 +272,24 @@ impl Task {
     }
 }
 
+/// Ends the wait of the first suspect if no other is in flight, and of those whose time is up.
+fn start_next_suspects(open: &mut [Attempt]) {
+    let is_in_flight =
+        |attempt: &Attempt| attempt.is_suspect && !matches!(attempt.stage, Stage::Waiting(_));
+    let mut is_turn_free = !open.iter().any(is_in_flight);
+    for attempt in open {
+        if let Stage::Waiting(until) = attempt.stage
+            && (is_turn_free || until <= Instant::now())
+        {
+            attempt.stage = Stage::Unoffered;
+            is_turn_free = false;
+        }
+    }
+}
+
+/// The outcome of a request whose worker has crashed or hung.
+const TIMED_OUT: &str = "TIMED_OUT";
+
 /// A row of `collect_requests`.
 struct Collected {
     request: String,
@@ -250,7 +311,7 @@ impl Collected {
                 )
             }
             "FAILED" => (later("the worker's handler failed"), Some(FailureKind::Transient)),
-            "TIMED_OUT" => (
+            TIMED_OUT => (
                 later("the worker did not finish within `timeout`; it may have crashed or hung"),
                 None,
             ),

@@ -51,24 +51,27 @@ fn demanded(mut command: std::process::Command) -> Vec<String> {
     options.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
 }
 
-/// What happened when a record was skipped in the console, with the tickets left blank.
+/// What happened when a form of the console was submitted with the tickets left blank.
 #[derive(Debug, PartialEq)]
-struct BlankSkip {
+struct BlankForm {
     form_requires_reference: bool,
     status: u16,
 }
 
-async fn skip_without_tickets(process: &Serving, record: &str) -> BlankSkip {
-    let api = operator_api(process).await;
-    let path = format!("/console/inbox/{record}/skip");
-    let form = http_get(&api, &path);
+async fn skip_without_tickets(process: &Serving, record: &str) -> BlankForm {
+    submit_without_tickets(process, &format!("/console/inbox/{record}/skip")).await
+}
 
-    // The form sends back the version of the record that it showed.
+async fn submit_without_tickets(process: &Serving, path: &str) -> BlankForm {
+    let api = operator_api(process).await;
+    let form = http_get(&api, path);
+
+    // The form sends back the version of the data that it showed.
     let version = form.split_once(r#"name="seen" value=""#).unwrap().1.split('"').next().unwrap();
     let [(_, url), (_, token)] = &api;
-    let response = post_form(url, token, &path, &format!("seen={version}&reference=&reason="));
+    let response = post_form(url, token, path, &format!("seen={version}&reference=&reason="));
 
-    BlankSkip {
+    BlankForm {
         form_requires_reference: form.contains(r#"name="reference" required"#),
         status: response.split(' ').nth(1).unwrap().parse().unwrap(),
     }
@@ -136,6 +139,14 @@ async fn the_cli_fills_in_what_is_missing_only_for_development() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_console_of_dev_retries_all_held_records_without_tickets() {
+    let (app, dev, _) = with_held_records().await;
+    let submitted = submit_without_tickets(&dev, "/console/select-records/retry").await;
+    assert_eq!(submitted, BlankForm { form_requires_reference: false, status: 303 });
+    assert_eq!(audited_tickets(&app, "act = 'apply_bulk'").await, ["development development"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_console_of_dev_shows_contents_and_asks_for_no_tickets() {
     let (app, dev, records) = with_held_records().await;
     let shows_contents = |page: &str| {
@@ -148,14 +159,14 @@ async fn the_console_of_dev_shows_contents_and_asks_for_no_tickets() {
     // In development, showing a payload is no audited read.
     assert_eq!(audited_tickets(&app, "permission = 'outbox:payload'").await, [""; 0]);
 
-    let accepted = BlankSkip { form_requires_reference: false, status: 303 };
+    let accepted = BlankForm { form_requires_reference: false, status: 303 };
     assert_eq!(skip_without_tickets(&dev, &records[0]).await, accepted);
     let skipped = audited_tickets(&app, "approval IS NOT NULL").await;
     assert_eq!(skipped, ["development development development"]);
 
     sql(&app, UNMARK).await;
     assert!(!shows_contents(&event_page(&app, &dev, "bad-0").await));
-    let rejected = BlankSkip { form_requires_reference: true, status: 400 };
+    let rejected = BlankForm { form_requires_reference: true, status: 400 };
     assert_eq!(skip_without_tickets(&dev, &records[1]).await, rejected);
     dev.stop().await;
 

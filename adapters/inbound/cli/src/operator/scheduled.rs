@@ -78,12 +78,8 @@ impl Scheduled {
 
 impl Filter {
     fn query(self) -> ScheduledQuery {
-        let mut query = ScheduledQuery::default();
-        query.event = self.event;
-        query.aggregate = self.aggregate;
-        query.contract = self.contract;
-        query.schedule_key = self.schedule_key;
-        query
+        let Self { event, aggregate, contract, schedule_key } = self;
+        ScheduledQuery { event, aggregate, contract, schedule_key, ..ScheduledQuery::default() }
     }
 }
 

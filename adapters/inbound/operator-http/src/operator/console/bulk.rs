@@ -14,6 +14,7 @@ use crate::console::table::{event_link, person, table};
 use crate::console::words;
 use crate::inbox::api::records::HeldRecords;
 use crate::inbox::console::filters::{HELD, RECORD_FILTER, chosen};
+use application_core::operator::ports::development::DEFAULT_JUSTIFICATION;
 use application_core::shell;
 use axum::extract::Path;
 use axum::response::Response;
@@ -83,12 +84,13 @@ pub(crate) async fn select_records(
 }
 
 /// Starts the previewed retry `id`, with the reference and reason that were entered in its form.
+/// That form accepts blank ones only on a development database.
 async fn start_retry(context: &Context, id: &str, entered: &Params) -> Result<(), ErrorPage> {
     let start = json!({
         "step": BulkStep::Apply.as_str(),
         "reasonCode": "OPERATOR",
-        "reference": entered.get("reference"),
-        "reason": entered.get("reason"),
+        "reference": entered.get("reference").unwrap_or(DEFAULT_JUSTIFICATION),
+        "reason": entered.get("reason").unwrap_or(DEFAULT_JUSTIFICATION),
     });
     context.post(&format!("/bulk/{}/steps", segment(id)), &format!("{id}.start"), &start).await?;
     Ok(())

@@ -49,7 +49,7 @@ async fn with_requests(
 
 /// Get a replay's progress
 #[utoipa::path(get, path = "/internal/operations/messaging/replays/{id}", tag = "inbox",
-    operation_id = "standing",
+    operation_id = "replay",
     params(("id" = String, Path, description = "The replay's id")),
     responses((status = OK, description = "The replay", body = ReplayLine)), security(("token" = ["outbox:read"])))]
 pub(crate) async fn status(
@@ -112,6 +112,7 @@ pub(crate) async fn ask(
 
 /// Approve, start (`APPLY`), pause, resume or cancel a replay
 #[utoipa::path(post, path = "/internal/operations/messaging/replays/{id}/steps", tag = "inbox",
+    operation_id = "step_replay",
     params(("id" = String, Path, description = "The replay's id")), request_body = StepRequest,
     responses((status = OK, description = "The result, which is also returned for a repeated request", body = library_operator_api::wire::Outcome)),
     security(("token" = ["outbox:disposition"]), ("token" = ["outbox:disposition", "outbox:disposition:destructive"])))]

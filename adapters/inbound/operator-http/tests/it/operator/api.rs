@@ -321,6 +321,17 @@ async fn status_includes_the_findings_visible_to_the_role() {
     assert_eq!(summary["findings"], json!([]));
 }
 
+/// OpenAPI requires this, and client generators name their methods after the ids.
+#[test]
+fn every_operation_has_its_own_id() {
+    let paths = description().paths.paths.into_values();
+    let operations = paths.flat_map(|path| [path.get, path.post]).flatten();
+    let mut seen = std::collections::BTreeSet::new();
+    for id in operations.map(|operation| operation.operation_id.unwrap()) {
+        assert!(seen.insert(id.clone()), "two operations have the id {id}");
+    }
+}
+
 /// Fails when a route is added or removed, or its permissions change.
 #[test]
 fn every_path_declares_its_permission() {

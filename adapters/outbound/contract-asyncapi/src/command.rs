@@ -1,4 +1,5 @@
-//! The offline `countersign bundle` subcommands. Each returns its output as a [`Report`].
+//! The offline `countersign bundle` subcommands. A bundle is a directory of AsyncAPI contracts for
+//! NATS, with a lock file of their digests. Each subcommand returns its output as a [`Report`].
 
 use crate::{
     Bundle, Finding, Generated, Language, Options, Refused, Resource, ResourcesError, sarif,
@@ -128,7 +129,8 @@ pub struct Report {
 }
 
 impl Command {
-    /// Runs the command.
+    /// Runs the command. `json` selects JSON lines instead of text, except for `topology` and
+    /// `generate`, which ignore it.
     ///
     /// # Errors
     /// [`Refused::Folder`] if a path cannot be read or written. Findings are part of the report.
@@ -150,8 +152,8 @@ impl Command {
 
         let lines = match self {
             Self::Init { bundle } => {
-                let mut lines = written(&bundle, &crate::init(&bundle)?, json);
-                let checked = lock(&bundle, None, json).and_then(|locked| {
+                let mut lines = written_lines(&bundle, &crate::init(&bundle)?, json);
+                let checked = lock_and_describe(&bundle, None, json).and_then(|locked| {
                     lines.push(locked);
                     Bundle::read(&bundle)?.check(&Options::default())
                 });
@@ -161,17 +163,17 @@ impl Command {
                         passed = false;
                         lines.extend(rows(&findings, json));
                     }
-                    proof => lines.extend(Some(proof?.to_string()).filter(|_| !json)),
+                    proof => lines.extend(summary_line(&proof?, json)),
                 }
                 lines
             }
             Self::Lock { bundle, previous, update_imports } => {
                 let mut lines = Vec::new();
                 if update_imports {
-                    lines = written(&bundle, &crate::update_imports(&bundle)?, json);
+                    lines = written_lines(&bundle, &crate::update_imports(&bundle)?, json);
                 }
 
-                match lock(&bundle, previous.as_deref(), json) {
+                match lock_and_describe(&bundle, previous.as_deref(), json) {
                     Err(Refused::Findings(findings)) => {
                         passed = false;
                         lines.extend(rows(&findings, json));
@@ -181,7 +183,7 @@ impl Command {
                 lines
             }
             Self::Check { check, format: Some(Format::Sarif) } => {
-                let findings = match check.with(&mut verify) {
+                let findings = match check.with_bundle(&mut verify) {
                     Err(Refused::Findings(findings)) => findings,
                     result => result.map(|_| Vec::new())?,
                 };
@@ -189,8 +191,8 @@ impl Command {
                 vec![sarif(&check.bundle.to_string_lossy(), &findings).to_string()]
             }
             Self::Check { check, .. } => {
-                let proof = check.with(&mut verify)?;
-                Vec::from_iter((!json).then(|| proof.to_string()))
+                let proof = check.with_bundle(&mut verify)?;
+                Vec::from_iter(summary_line(&proof, json))
             }
             Self::Link { bundle } => rows(&Bundle::read(&bundle)?.pairs()?, json),
             Self::Diff { old, new } => {
@@ -204,8 +206,9 @@ impl Command {
                     TargetLanguage::Rust => Language::Rust,
                     TargetLanguage::Typescript => Language::TypeScript,
                 };
-                let files = check.with(|bundle, options| bundle.generate(language, options))?;
-                write(&out, &files)?
+                let files =
+                    check.with_bundle(|bundle, options| bundle.generate(language, options))?;
+                write_generated(&out, &files)?
             }
         };
         Ok(Report { lines, warnings, passed })
@@ -213,7 +216,8 @@ impl Command {
 }
 
 impl CheckArgs {
-    fn with<T, E: From<Refused>>(
+    /// Reads the bundle and the previous one, if any, and calls `work` with the bundle and options.
+    fn with_bundle<T, E: From<Refused>>(
         &self,
         work: impl FnOnce(&Bundle, &Options<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -240,7 +244,7 @@ impl ResourceArgs {
         }
 
         let binding = self.binding.as_deref();
-        self.check.with(|bundle, options| {
+        self.check.with_bundle(|bundle, options| {
             Ok((
                 bundle.resources(binding, &values, options)?,
                 bundle.warnings(),
@@ -262,7 +266,17 @@ fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-fn lock(bundle: &Path, previous: Option<&Path>, json: bool) -> Result<String, Refused> {
+/// The summary of a successful check. JSON output lists only findings, and so has none.
+fn summary_line(proof: &crate::Proof, json: bool) -> Option<String> {
+    (!json).then(|| proof.to_string())
+}
+
+/// Writes the lock file, and returns the output line that describes it.
+fn lock_and_describe(
+    bundle: &Path,
+    previous: Option<&Path>,
+    json: bool,
+) -> Result<String, Refused> {
     let bundle = Bundle::read(bundle)?;
     let locked = bundle.lock(previous.map(Bundle::read).transpose()?.as_ref())?;
     let path = locked.path.display();
@@ -275,7 +289,8 @@ fn lock(bundle: &Path, previous: Option<&Path>, json: bool) -> Result<String, Re
     })
 }
 
-fn written(bundle: &Path, files: &[String], json: bool) -> Vec<String> {
+/// One output line for each file that a command has written.
+fn written_lines(bundle: &Path, files: &[String], json: bool) -> Vec<String> {
     let line = |file| match (bundle.join(file).display().to_string(), json) {
         (path, true) => serde_json::json!({"written": path}).to_string(),
         (path, false) => format!("{path}: written"),
@@ -283,7 +298,8 @@ fn written(bundle: &Path, files: &[String], json: bool) -> Vec<String> {
     files.iter().map(line).collect()
 }
 
-fn write(out: &Path, files: &[Generated]) -> Result<Vec<String>, Refused> {
+/// Writes the files into the directory `out`, and returns their paths.
+fn write_generated(out: &Path, files: &[Generated]) -> Result<Vec<String>, Refused> {
     std::fs::create_dir_all(out).map_err(|error| Refused::Folder(out.to_owned(), error))?;
     let paths = files.iter().map(|file| {
         let path = out.join(&file.name);

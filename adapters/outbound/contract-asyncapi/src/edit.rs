@@ -5,7 +5,9 @@ use serde_json::Value;
 
 /// Parses a document, or returns `None` if it is not strict YAML.
 pub(crate) fn parse(text: &str) -> Option<Value> {
-    strict::read(text, false, &mut { crate::documents::MAX_VALUES }).ok()
+    let require_json = false;
+    let mut budget = crate::documents::MAX_VALUES;
+    strict::read(text, require_json, &mut budget).ok()
 }
 
 /// Sets the members at these JSON pointers to strings that need no escaping.
@@ -15,25 +17,29 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
     let mut expected = parse(text)?;
     let mut places: strict::Places = changes.iter().map(|(at, _)| (at.clone(), None)).collect();
     strict::locate(text, &mut places);
-    let lines: Vec<usize> =
+    let line_starts: Vec<usize> =
         std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
 
     let mut edits = Vec::new();
     for (pointer, new) in changes {
         *expected.pointer_mut(pointer)? = Value::from(new.as_str());
-        let (line, column) = places[pointer]?;
-        let start = *lines.get(line - 1)?;
-        let key = start + text[start..].char_indices().nth(column - 1)?.0;
-        let after = text[key..].split_once(':')?.1.trim_start();
-        let begin = text.len() - after.len();
 
-        let (length, quote) = match after.chars().next()? {
-            quote @ ('\'' | '"') => (after[1..].find(quote)? + 2, &after[..1]),
+        // A member's place is that of its key, counted from 1. Its value follows the next colon.
+        let (line, column) = places[pointer]?;
+        let line_start = *line_starts.get(line - 1)?;
+        let (key_offset, _) = text[line_start..].char_indices().nth(column - 1)?;
+        let (_, after_colon) = text[line_start + key_offset..].split_once(':')?;
+        let from_value = after_colon.trim_start();
+        let begin = text.len() - from_value.len();
+
+        // The old value's length, including any quotes, and the quote for the new value.
+        let (length, quote) = match from_value.chars().next()? {
+            quote @ ('\'' | '"') => (from_value[1..].find(quote)? + 2, &from_value[..1]),
             _ => {
                 let ends = |next: char| next.is_whitespace() || ",}".contains(next);
                 // A version such as 1.2.3 stays plain; a digest could be read as a number.
                 let quote = if new.split('.').count() == 3 { "" } else { "'" };
-                (after.find(ends).unwrap_or(after.len()), quote)
+                (from_value.find(ends).unwrap_or(from_value.len()), quote)
             }
         };
         edits.push((begin, begin + length, format!("{quote}{new}{quote}")));
@@ -41,13 +47,14 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
 
     edits.sort();
     let mut edited = String::new();
-    let mut done = 0;
+    let mut copied_until = 0;
     for (begin, end, new) in edits {
-        edited.extend([text.get(done..begin)?, &new]);
-        done = end;
+        edited.extend([text.get(copied_until..begin)?, &new]);
+        copied_until = end;
     }
 
-    edited.push_str(&text[done..]);
+    edited.push_str(&text[copied_until..]);
+    // The search above is only textual, so confirm that exactly the intended values changed.
     (parse(&edited)? == expected).then_some(edited)
 }
 
@@ -85,11 +92,15 @@ mod tests {
     #[test]
     fn only_the_named_scalars_change() {
         let change = |at: &str| (at.to_owned(), "1e3".to_owned());
+        // `1e3` needs quotes to stay a string. The text has comments, a two-byte character, CRLF,
+        // and a value on the line after its key.
         let text = "# é\r\né: {a: x, \"b\": \"x\"} # c\r\nd:\r\n  ''\r\n";
         assert_eq!(
             replace(text, &[change("/d"), change("/é/a"), change("/é/b")]).unwrap(),
             "# é\r\né: {a: '1e3', \"b\": \"1e3\"} # c\r\nd:\r\n  '1e3'\r\n"
         );
+
+        // A block scalar and an absent value cannot be replaced.
         assert_eq!(replace("a: |\n  x\n", &[change("/a")]), None);
         assert_eq!(replace("a:\nb: 1\n", &[change("/a")]), None);
     }

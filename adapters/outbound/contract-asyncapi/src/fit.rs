@@ -13,6 +13,11 @@ use serde_json::{Value, json};
 /// references.
 const MAX_VALUES: usize = 1_000;
 
+/// The largest integer that every JSON parser reads exactly: 2^53-1.
+const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
+
+/// Whether all of a source's values satisfy a schema (`Yes`), none does (`Never`), or neither can
+/// be shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
     Yes,
@@ -38,7 +43,9 @@ impl<'a> Source<'a> {
     pub(crate) fn context(field: &str) -> Self {
         match field {
             "nowMs" | "deadlineMs" => Self::Integer(0),
+            // A SHA-256 in hex.
             "contractDigest" => Self::Text(64, 64),
+            // `op` and 64 hex digits.
             "operationId" => Self::Text(66, 66),
             _ => Self::Text(1, usize::MAX),
         }
@@ -49,34 +56,45 @@ impl<'a> Source<'a> {
             Self::Schema(source) => {
                 let identities = [source, destination].map(|schema| model.schemas.identity(schema));
                 // An integer can also be a number, so treat the two types alike.
-                let kind = |schema| match kind(schema) {
+                let broad_type = |schema| match sole_type(schema) {
                     Some("integer") => Some("number"),
-                    kind => kind,
+                    declared => declared,
                 };
 
-                let one = kind(source);
-                let other = kind(destination);
+                let source_type = broad_type(source);
+                let destination_type = broad_type(destination);
+                let types_differ = source_type.is_some()
+                    && destination_type.is_some()
+                    && source_type != destination_type;
                 match identities {
                     [Ok(one), Ok(other)] if one == other => Fit::Yes,
-                    _ if one.is_some() && other.is_some() && one != other => Fit::Never,
+                    _ if types_differ => Fit::Never,
                     _ => Fit::Unproved,
                 }
             }
-            Self::Text(least, most) => bounded(
+            Self::Text(shortest, longest) => range_fits(
                 destination,
-                &["string"],
-                ["minLength", "maxLength"],
-                [*least as f64, *most as f64],
+                &ValueRange {
+                    types: &["string"],
+                    minimum_keyword: "minLength",
+                    maximum_keyword: "maxLength",
+                    lowest: *shortest as f64,
+                    highest: *longest as f64,
+                },
             ),
-            Self::Integer(least) => bounded(
+            Self::Integer(lowest) => range_fits(
                 destination,
-                &["integer", "number"],
-                ["minimum", "maximum"],
-                [*least as f64, 9_007_199_254_740_991.0],
+                &ValueRange {
+                    types: &["integer", "number"],
+                    minimum_keyword: "minimum",
+                    maximum_keyword: "maximum",
+                    lowest: *lowest as f64,
+                    highest: MAX_SAFE_INTEGER,
+                },
             ),
             Self::Literal(value) => {
-                let mut left = MAX_VALUES;
-                let Some(schema) = inlined(destination, &mut left) else {
+                let mut budget = MAX_VALUES;
+                let Some(schema) = inlined(destination, &mut budget) else {
                     return Fit::Unproved;
                 };
 
@@ -94,12 +112,22 @@ impl<'a> Source<'a> {
 }
 
 /// The schema's type, if it declares exactly one.
-fn kind<'a>(schema: &Node<'a>) -> Option<&'a str> {
+fn sole_type<'a>(schema: &Node<'a>) -> Option<&'a str> {
     schema.resolved().ok()?.text("type")
 }
 
-/// Whether all values between two bounds are of these types and within the schema's own bounds.
-fn bounded(destination: &Node<'_>, types: &[&str], keys: [&str; 2], bounds: [f64; 2]) -> Fit {
+/// A source's numbers or string lengths, with the JSON Schema types and keywords that apply.
+struct ValueRange {
+    types: &'static [&'static str],
+    minimum_keyword: &'static str,
+    maximum_keyword: &'static str,
+    lowest: f64,
+    highest: f64,
+}
+
+/// Checks the range against each keyword of the schema. The worst result decides.
+fn range_fits(destination: &Node<'_>, range: &ValueRange) -> Fit {
+    let &ValueRange { types, minimum_keyword, maximum_keyword, lowest, highest } = range;
     let Ok(schema) = destination.resolved() else {
         return Fit::Unproved;
     };
@@ -107,7 +135,7 @@ fn bounded(destination: &Node<'_>, types: &[&str], keys: [&str; 2], bounds: [f64
     let mut fit = Fit::Yes;
     for (key, member) in schema.members() {
         let number = member.value.as_f64();
-        let this = match (key, number) {
+        let keyword_fit = match (key, number) {
             ("type", _) => {
                 let allowed = match member.value {
                     Value::Array(allowed) => allowed.iter().filter_map(Value::as_str).collect(),
@@ -117,12 +145,14 @@ fn bounded(destination: &Node<'_>, types: &[&str], keys: [&str; 2], bounds: [f64
                 if allowed { Fit::Yes } else { Fit::Never }
             }
             (key, _) if ANNOTATIONS.contains(&key) => Fit::Yes,
-            (key, Some(least)) if key == keys[0] => within(least <= bounds[0], least > bounds[1]),
-            (key, Some(most)) if key == keys[1] => within(most >= bounds[1], most < bounds[0]),
+            (key, Some(minimum)) if key == minimum_keyword && minimum <= lowest => Fit::Yes,
+            (key, Some(minimum)) if key == minimum_keyword && minimum > highest => Fit::Never,
+            (key, Some(maximum)) if key == maximum_keyword && maximum >= highest => Fit::Yes,
+            (key, Some(maximum)) if key == maximum_keyword && maximum < lowest => Fit::Never,
             _ => Fit::Unproved,
         };
 
-        fit = match (fit, this) {
+        fit = match (fit, keyword_fit) {
             (Fit::Never, _) | (_, Fit::Never) => Fit::Never,
             (Fit::Unproved, _) | (_, Fit::Unproved) => Fit::Unproved,
             _ => Fit::Yes,
@@ -131,28 +161,20 @@ fn bounded(destination: &Node<'_>, types: &[&str], keys: [&str; 2], bounds: [f64
     fit
 }
 
-fn within(always: bool, never: bool) -> Fit {
-    match (always, never) {
-        (true, _) => Fit::Yes,
-        (_, true) => Fit::Never,
-        _ => Fit::Unproved,
-    }
-}
-
 /// The schema without references; `None` if it is recursive or large.
-fn inlined(node: &Node<'_>, left: &mut usize) -> Option<Value> {
-    *left = left.checked_sub(1)?;
+fn inlined(node: &Node<'_>, budget: &mut usize) -> Option<Value> {
+    *budget = budget.checked_sub(1)?;
     let node = node.resolved().ok()?;
     Some(match node.value {
         Value::Object(_) => {
             let mut members = serde_json::Map::new();
             for (key, member) in node.members() {
-                members.insert(key.to_owned(), inlined(&member, left)?);
+                members.insert(key.to_owned(), inlined(&member, budget)?);
             }
             Value::Object(members)
         }
         Value::Array(_) => {
-            let items = node.items().map(|item| inlined(&item, left));
+            let items = node.items().map(|item| inlined(&item, budget));
             json!(items.collect::<Option<Vec<_>>>()?)
         }
         scalar => scalar.clone(),

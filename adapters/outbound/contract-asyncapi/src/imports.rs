@@ -12,7 +12,8 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// An import or artifact: an object with `path` and `sha256`.
+/// A contract's reference to an exact version of another file: an import of a contract, or an
+/// artifact such as a stream's configuration.
 struct Pin {
     pointer: String,
     path: String,
@@ -48,22 +49,8 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
     let mut changed = Vec::new();
     let mut findings = Findings::default();
     for path in imported_first(&pins) {
-        let mut changes = Vec::new();
-        for pin in &pins[path] {
-            let digest = files.sha256(&pin.path);
-            let version = versions.get(&pin.path).cloned();
-            for (field, pinned, actual) in
-                [("sha256", Some(&pin.sha256), digest), ("version", pin.version.as_ref(), version)]
-            {
-                if let (Some(pinned), Some(actual)) = (pinned, actual)
-                    && *pinned != actual
-                {
-                    changes.push((format!("{}/{field}", pin.pointer), actual));
-                }
-            }
-        }
-
-        let Some((first, _)) = changes.first() else {
+        let changes = stale_values(&pins[path], &files, &versions);
+        let Some((first_pointer, _)) = changes.first() else {
             continue;
         };
 
@@ -74,7 +61,7 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
         } else {
             let reason = "A digest or version in this file cannot be edited in place; write each as a quoted \
                 string on one line, such as sha256: ''.";
-            findings.add(RESOLVE_IMPORT, (path, first), reason);
+            findings.add(RESOLVE_IMPORT, (path, first_pointer), reason);
         }
     }
 
@@ -87,6 +74,29 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
         std::fs::write(&target, &files.0[path]).map_err(|error| Refused::Folder(target, error))?;
     }
     Ok(changed)
+}
+
+/// The JSON pointer and the correct value of each digest or version that is out of date.
+fn stale_values(
+    pins: &[Pin],
+    files: &Files,
+    versions: &BTreeMap<String, String>,
+) -> Vec<(String, String)> {
+    let mut changes = Vec::new();
+    for pin in pins {
+        let digest = files.sha256(&pin.path);
+        let version = versions.get(&pin.path).cloned();
+        for (field, pinned, actual) in
+            [("sha256", Some(&pin.sha256), digest), ("version", pin.version.as_ref(), version)]
+        {
+            if let (Some(pinned), Some(actual)) = (pinned, actual)
+                && *pinned != actual
+            {
+                changes.push((format!("{}/{field}", pin.pointer), actual));
+            }
+        }
+    }
+    changes
 }
 
 fn pins_of(document: &Value) -> Vec<Pin> {
@@ -115,9 +125,11 @@ fn pins_of(document: &Value) -> Vec<Pin> {
 fn imported_first(pins: &BTreeMap<String, Vec<Pin>>) -> Vec<&str> {
     let mut order = Vec::new();
     let mut seen = BTreeSet::new();
+    // A depth-first search. A contract is pushed again below its imports, and listed when it is
+    // popped for the second time.
     let mut stack: Vec<_> = pins.keys().map(|path| (path.as_str(), false)).collect();
-    while let Some((path, visited)) = stack.pop() {
-        if visited {
+    while let Some((path, imports_are_listed)) = stack.pop() {
+        if imports_are_listed {
             order.push(path);
         } else if let Some(imports) = pins.get(path).filter(|_| seen.insert(path)) {
             stack.push((path, true));

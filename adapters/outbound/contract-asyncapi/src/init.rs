@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-/// The profile's version, and the oldest server version that it allows.
-const VERSION: &str = "0.2.0-draft";
-const SERVER: &str = "2.11.0";
+/// The version of the profile's format, and the oldest nats-server version that it allows.
+const PROFILE_VERSION: &str = "0.2.0-draft";
+const OLDEST_SERVER: &str = "2.11.0";
 
 const STARTER: [(&str, &str); 4] = [
     ("billing/asyncapi.yaml", include_str!("../starter/billing.yaml")),
@@ -39,18 +39,20 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
     let files = Files::open(folder, &mut findings, &mut paths).map_err(unusable)?;
     findings.append(paths);
 
+    // A rejected path, such as a symbolic link, counts too, so that its own finding is reported.
     let mut refusals = findings.located(|file| files.text(file));
     let mut names = files.0.keys().chain(refusals.iter().map(|finding| &finding.file));
-    let empty = files.0.is_empty();
-    if !empty && !names.any(|path| is_application(path)) {
+    let is_new_bundle = files.0.is_empty();
+    if !is_new_bundle && !names.any(|path| is_application(path)) {
         return Err(unusable(io::Error::other(
             "the directory is not empty and has no asyncapi.yaml; choose an empty directory, or rename your AsyncAPI \
              document, whether YAML or JSON, to asyncapi.yaml",
         )));
     }
 
+    // Prepare and check every file in memory before writing any.
     let mut findings = Findings::default();
-    let written = if empty {
+    let new_texts = if is_new_bundle {
         STARTER.map(|(path, text)| (path, text.to_owned())).into()
     } else {
         extend(&files, &mut findings)
@@ -60,25 +62,26 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
         return Err(Refused::Findings(refusals));
     }
 
-    if !empty && !written.is_empty() {
+    if !is_new_bundle && !new_texts.is_empty() {
         let mut extended = files.0.clone();
         extended.extend(
-            written.iter().map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())),
+            new_texts.iter().map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())),
         );
         Bundle::check_lockable(Files(extended))?;
     }
 
-    for (path, text) in &written {
+    for (path, text) in &new_texts {
         let target = folder.join(path);
         std::fs::create_dir_all(target.parent().unwrap_or(folder))
             .and_then(|()| std::fs::write(&target, text))
             .map_err(|error| Refused::Folder(target, error))?;
     }
 
-    if empty {
+    if is_new_bundle {
+        // Fills in the digests with which the starter's contracts pin other files.
         update_imports(folder)?;
     }
-    Ok(written.iter().map(|(path, _)| (*path).to_owned()).collect())
+    Ok(new_texts.iter().map(|(path, _)| (*path).to_owned()).collect())
 }
 
 /// Returns the new text of each application that has no profile yet.
@@ -95,6 +98,7 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
             continue;
         }
 
+        // The channels and operations of other protocols than NATS get no entry in the profile.
         let ignored = Ignored::of(&root);
         if !matches!(root.text("asyncapi"), Some("3.0.0" | "3.1.0")) {
             let reason =
@@ -131,14 +135,17 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
 fn invalid_ids(root: &Node<'_>, ignored: &Ignored<'_>) -> Option<String> {
     let channels = ignored.other_members(root, "channels");
     let operations = ignored.other_members(root, "operations");
-    let parameters: Vec<_> =
-        channels.iter().filter_map(|(_, it)| it.resolved().ok()?.get("parameters")).collect();
+    let parameters: Vec<_> = channels
+        .iter()
+        .filter_map(|(_, channel)| channel.resolved().ok()?.get("parameters"))
+        .collect();
     let is_name = |id: &str| {
         id.len() <= 64
             && id.starts_with(|first: char| first.is_ascii_alphabetic())
             && domain_core::subject::is_token(id)
     };
 
+    // Unlike a parameter's name, the id of a channel or operation may contain dots.
     let ids = channels.iter().chain(&operations).map(|(id, _)| *id);
     let mut invalid: BTreeSet<_> = ids.filter(|id| !is_name(&id.replace('.', "_"))).collect();
     let names = parameters.iter().flat_map(Node::members).map(|(name, _)| name);
@@ -146,20 +153,21 @@ fn invalid_ids(root: &Node<'_>, ignored: &Ignored<'_>) -> Option<String> {
     (!invalid.is_empty()).then(|| format!("`{}`", Vec::from_iter(invalid).join("`, `")))
 }
 
+/// The document's text with a profile added, or `None` if the text cannot be edited.
 fn with_profile(root: &Node<'_>, ignored: &Ignored<'_>, text: &str) -> Option<String> {
     let mut types = Map::new();
-    let channels = profiles(ignored.other_members(root, "channels"), |channel| {
+    let channels = profile_entries(ignored.other_members(root, "channels"), |channel| {
         channel_profile(channel, &mut types)
     });
-    let operations = profiles(ignored.other_members(root, "operations"), |operation| {
+    let operations = profile_entries(ignored.other_members(root, "operations"), |operation| {
         operation_profile(operation, ignored)
     });
     let addition = Addition {
-        id: root.value.get("id").is_none().then(|| id(root)),
+        id: root.value.get("id").is_none().then(|| id_from_title(root)),
         sections: [("tokenTypes", types), ("channels", channels), ("operations", operations)],
     };
 
-    // 3.1.0 only adds to 3.0.0.
+    // A bundle requires AsyncAPI 3.1.0, which only adds to 3.0.0.
     let text = match root.text("asyncapi") {
         Some("3.1.0") => text.to_owned(),
         _ => edit::replace(text, &[("/asyncapi".to_owned(), "3.1.0".to_owned())])?,
@@ -177,8 +185,10 @@ impl Addition {
     fn yaml(&self) -> Vec<String> {
         let mut lines = Vec::from_iter(self.id.iter().map(|id| format!("id: {id}")));
         lines.push("x-nats-contract:".to_owned());
-        lines.push(format!("  version: {VERSION}"));
-        lines.push(format!("  deployment: {{binding: default, minimumServerVersion: {SERVER}}}"));
+        lines.push(format!("  version: {PROFILE_VERSION}"));
+        lines.push(format!(
+            "  deployment: {{binding: default, minimumServerVersion: {OLDEST_SERVER}}}"
+        ));
 
         for (section, members) in &self.sections {
             let empty = if members.is_empty() { " {}" } else { "" };
@@ -192,8 +202,9 @@ impl Addition {
 
     fn json(self) -> Value {
         let mut profile = Value::from_iter(self.sections);
-        profile["version"] = VERSION.into();
-        profile["deployment"] = json!({"binding": "default", "minimumServerVersion": SERVER});
+        profile["version"] = PROFILE_VERSION.into();
+        profile["deployment"] =
+            json!({"binding": "default", "minimumServerVersion": OLDEST_SERVER});
 
         let mut members = json!({"x-nats-contract": profile});
         if let Some(id) = self.id {
@@ -203,8 +214,7 @@ impl Addition {
     }
 }
 
-/// An id that is derived from the document's title.
-fn id(root: &Node<'_>) -> String {
+fn id_from_title(root: &Node<'_>) -> String {
     let title = root.value["info"]["title"].as_str().unwrap_or_default();
     let words: Vec<_> = title
         .split(|next: char| !next.is_ascii_alphanumeric())
@@ -218,7 +228,7 @@ fn id(root: &Node<'_>) -> String {
 }
 
 /// Maps each member to its entry in the profile, following references.
-fn profiles<'a>(
+fn profile_entries<'a>(
     members: impl IntoIterator<Item = (&'a str, Node<'a>)>,
     mut map: impl FnMut(&Node<'_>) -> Value,
 ) -> Map<String, Value> {
@@ -228,10 +238,12 @@ fn profiles<'a>(
         .collect()
 }
 
-/// A parameter takes the values of its `enum`, or else any token.
+/// Gives each parameter a *token type*, which allows the values of its `enum`, or else any token of
+/// a subject. A new type is added to `types` as `Token1`, `Token2` and so on; equal ones are
+/// shared.
 fn channel_profile(channel: &Node<'_>, types: &mut Map<String, Value>) -> Value {
     let declared = channel.get("parameters");
-    let parameters = profiles(declared.iter().flat_map(Node::members), |parameter| {
+    let parameters = profile_entries(declared.iter().flat_map(Node::members), |parameter| {
         let kind = match parameter.value.get("enum") {
             Some(values) => json!({"kind": "enum", "values": values}),
             None => json!({

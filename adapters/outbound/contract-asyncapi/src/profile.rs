@@ -38,6 +38,7 @@ pub(crate) struct Profile {
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Deployment {
+    /// The name of the NATS deployment. Contracts with the same name share its subjects.
     pub(crate) binding: String,
     #[serde(rename = "minimumServerVersion")]
     pub(crate) minimum_server_version: String,
@@ -93,12 +94,14 @@ pub(crate) enum First {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Channel {
+    /// The name of each subject parameter's token type.
     pub(crate) parameters: Named<String>,
     #[serde(default)]
     pub(crate) filters: Named<String>,
     pub(crate) publisher_identity: Option<PublisherIdentity>,
 }
 
+/// Declares that a subject parameter names the publisher. NATS permissions must enforce this.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PublisherIdentity {
@@ -128,6 +131,8 @@ pub(crate) struct Native {
     pub(crate) source: Source,
 }
 
+/// Where a stream's or consumer's configuration is: in the contract, which then owns the resource,
+/// or at a JSON pointer in another file.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "authority", rename_all = "lowercase")]
 pub(crate) enum Source {
@@ -141,6 +146,8 @@ pub(crate) struct Artifact {
     pub(crate) sha256: String,
 }
 
+/// Code that the executor calls for one task, such as listing an audience or counting results.
+/// `kind` is the task, and `version` selects the implementation, such as `count.v1`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Adapter {
@@ -152,7 +159,7 @@ pub(crate) struct Adapter {
 
 /// A request to peers and the collection of their results. `audience` lists the peers, `dispatch`
 /// picks those that get a request, `correlation` matches results to requests, and `completion`
-/// decides the outcome.
+/// decides the outcome. The request to one peer, with its retries, is a *branch*.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Interaction {
@@ -185,6 +192,7 @@ pub(crate) enum InputSource {
     Generated,
 }
 
+/// The source of each subject parameter and payload field of an outgoing message.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Bindings<S> {
     pub(crate) subject: Named<S>,
@@ -223,6 +231,7 @@ pub(crate) enum InteractionSource {
     Literal(Value),
 }
 
+/// The source of a value in a pipeline step. `StageInput` is a JSON pointer into the step's input.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StageSource {
@@ -256,10 +265,15 @@ pub(crate) struct Dispatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum DispatchMode {
+    /// One request to a single peer.
     Direct,
+    /// A request to every peer of the audience.
     Independent,
+    /// A request to one peer, which the selector picks and may replace.
     OneEligible,
+    /// A request for each branch that the caller lists.
     Branches,
+    /// No request; the interaction only collects results.
     None,
 }
 
@@ -286,13 +300,16 @@ pub(crate) struct Ownership {
     pub(crate) renew_every_ms: u64,
 }
 
-/// Expressions such as `$message.payload#/op`.
+/// Where a message carries the fields that match a result to its request, as expressions such as
+/// `$message.payload#/op`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Correlation {
     pub(crate) operation: String,
     pub(crate) branch: String,
     pub(crate) attempt: String,
     pub(crate) peer: String,
+    /// A fencing token, which rises with each attempt, so that a replaced worker's result is
+    /// rejected.
     pub(crate) fence: String,
     pub(crate) verifier: Option<String>,
 }

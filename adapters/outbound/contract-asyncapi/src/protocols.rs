@@ -1,7 +1,8 @@
 //! Finds the parts of an AsyncAPI document that belong to other protocols, such as WebSocket.
 //!
 //! Invariant: a channel is ignored only if each of its servers has a protocol that is known not to
-//! be NATS, and the profile lists neither the channel nor any of its operations.
+//! be NATS, and the profile (the `x-nats-contract` extension) lists neither the channel nor any of
+//! its operations.
 
 use crate::documents::{Node, reference};
 use serde_json::Value;
@@ -26,17 +27,20 @@ impl<'a> Ignored<'a> {
         let profile = &root.value["x-nats-contract"];
         let is_listed = |section: &str, name: &str| profile[section].get(name).is_some();
 
+        // The operations of each channel.
         let mut operations: HashMap<_, Vec<_>> = HashMap::new();
         for (name, operation) in root.get("operations").iter().flat_map(Node::members) {
-            if let Some(channel) = operation.resolved().ok().and_then(|it| it.get("channel")) {
-                operations.entry(identity(&channel)).or_default().push((name, operation));
+            if let Some(channel) =
+                operation.resolved().ok().and_then(|operation| operation.get("channel"))
+            {
+                operations.entry(location(&channel)).or_default().push((name, operation));
             }
         }
 
         let mut parts = Vec::new();
         let mut channels = 0;
         for (name, channel, target) in channels_without_nats(root) {
-            let operations = operations.remove(&identity(&target)).unwrap_or_default();
+            let operations = operations.remove(&location(&target)).unwrap_or_default();
             let is_used = operations.iter().any(|(name, _)| is_listed("operations", name));
             if !is_used && !is_listed("channels", name) {
                 channels += 1;
@@ -47,7 +51,8 @@ impl<'a> Ignored<'a> {
 
         let mut pointers = components(root, parts.clone());
         pointers.extend(parts.into_iter().map(|part| part.pointer));
-        for pointer in texts(profile).filter_map(|text| text.strip_prefix('#')) {
+        // A schema that the profile itself points to is checked after all.
+        for pointer in strings_in(profile).filter_map(|text| text.strip_prefix('#')) {
             pointers.remove(pointer);
         }
         Self { file: root.file, pointers, channels }
@@ -59,7 +64,7 @@ impl<'a> Ignored<'a> {
         node.file == self.file && self.pointers.contains(&node.pointer)
     }
 
-    /// The other members of a map, without following references.
+    /// The members of the map at `key` that are not ignored, without following their references.
     pub(crate) fn other_members<'n>(&self, node: &Node<'n>, key: &str) -> Vec<(&'n str, Node<'n>)> {
         let map = node.get(key);
         map.iter().flat_map(Node::members).filter(|(_, member)| !self.contains(member)).collect()
@@ -81,7 +86,7 @@ fn channels_without_nats<'a>(root: &Node<'a>) -> Vec<(&'a str, Node<'a>, Node<'a
             continue;
         };
 
-        let lacks_nats = known.entry(identity(&target)).or_insert_with(|| {
+        let lacks_nats = known.entry(location(&target)).or_insert_with(|| {
             let listed = target.get("servers");
             have_other_protocols(listed.iter().flat_map(Node::items)).unwrap_or(default)
         });
@@ -103,17 +108,20 @@ fn have_other_protocols<'a>(servers: impl Iterator<Item = Node<'a>>) -> Option<b
 }
 
 /// The pointers of the document's components that these parts refer to, directly or indirectly.
-fn components<'a>(root: &Node<'a>, mut left: Vec<Node<'a>>) -> BTreeSet<String> {
+fn components<'a>(root: &Node<'a>, mut unvisited: Vec<Node<'a>>) -> BTreeSet<String> {
     let mut targets = HashSet::new();
-    while let Some(node) = left.pop() {
+    while let Some(node) = unvisited.pop() {
         if let Some(reference) = reference(node.value) {
-            left.extend(node.target(reference).ok().filter(|it| targets.insert(identity(it))));
+            unvisited
+                .extend(node.target(reference).ok().filter(|node| targets.insert(location(node))));
         } else {
             let children = node.members().map(|(_, member)| member).chain(node.items());
-            left.extend(children.filter(|it| it.value.is_object() || it.value.is_array()));
+            unvisited
+                .extend(children.filter(|node| node.value.is_object() || node.value.is_array()));
         }
     }
 
+    // A whole component has a pointer of the form `/components/KIND/NAME`.
     let is_component =
         |pointer: &String| pointer.starts_with("/components/") && pointer.matches('/').count() == 3;
     let local = targets.into_iter().filter(|(file, _)| *file == root.file);
@@ -121,17 +129,17 @@ fn components<'a>(root: &Node<'a>, mut left: Vec<Node<'a>>) -> BTreeSet<String> 
 }
 
 /// Every string in a value. In a profile, these include the pointers to its schemas.
-fn texts(value: &Value) -> impl Iterator<Item = &str> {
-    let mut left = vec![value];
+fn strings_in(value: &Value) -> impl Iterator<Item = &str> {
+    let mut unvisited = vec![value];
     let values = std::iter::from_fn(move || {
-        let value = left.pop()?;
-        left.extend(value.as_object().into_iter().flat_map(|members| members.values()));
-        left.extend(value.as_array().into_iter().flatten());
+        let value = unvisited.pop()?;
+        unvisited.extend(value.as_object().into_iter().flat_map(|members| members.values()));
+        unvisited.extend(value.as_array().into_iter().flatten());
         Some(value)
     });
     values.filter_map(Value::as_str)
 }
 
-fn identity<'a>(node: &Node<'a>) -> (&'a str, String) {
+fn location<'a>(node: &Node<'a>) -> (&'a str, String) {
     (node.file, node.pointer.clone())
 }

@@ -81,10 +81,12 @@ impl Bundle {
 
         // Several contracts may describe one resource, all identically.
         // It is owned if any of them owns it.
+        // The key starts with whether it is a consumer, so that streams come first.
         let mut resources: BTreeMap<(bool, String, Option<String>), Resource> = BTreeMap::new();
-        let here = model.contracts.iter();
-        for contract in here.filter(|contract| contract.profile.deployment.binding == binding) {
-            for resource in of(&model, contract, values)? {
+        for contract in
+            model.contracts.iter().filter(|contract| contract.profile.deployment.binding == binding)
+        {
+            for resource in resources_of(&model, contract, values)? {
                 let key = (
                     resource.consumer.is_some(),
                     resource.stream.clone(),
@@ -98,7 +100,8 @@ impl Bundle {
     }
 }
 
-fn of(
+/// One contract's streams and consumers.
+fn resources_of(
     model: &Model<'_>,
     contract: &Contract<'_>,
     values: &BTreeMap<String, Vec<String>>,
@@ -121,7 +124,7 @@ fn of(
             continue;
         };
 
-        for (consumer_name, filter) in named(contract, name, &consumer, values)? {
+        for (consumer_name, filter) in expand_consumer(contract, name, &consumer, values)? {
             let mut config = consumer.config.clone();
             config["durable_name"] = consumer_name.clone().into();
             config["filter_subject"] = filter.into();
@@ -136,8 +139,9 @@ fn of(
     Ok(resources)
 }
 
-/// The consumer's name and filter, expanded for each value if it has a placeholder.
-fn named(
+/// The consumer's name and filter. A name with a placeholder, such as `worker-{peer}`, gives one
+/// pair for each value of that parameter. `key` is the consumer's key in the contract.
+fn expand_consumer(
     contract: &Contract<'_>,
     key: &str,
     consumer: &Consumer<'_>,
@@ -150,6 +154,7 @@ fn named(
         return Ok(vec![(name.to_owned(), filter.to_owned())]);
     };
 
+    // Parsing the placeholder alone as a filter yields its domain: the values that it allows.
     let braced = format!("{{{parameter}}}");
     let pattern = native::filter(contract, key, &braced);
     let domain = match pattern.as_ref().map(|pattern| pattern.segments()) {

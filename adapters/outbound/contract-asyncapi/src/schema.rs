@@ -1,4 +1,5 @@
-//! Compares payload schemas and looks up their fields.
+//! Compares the JSON Schemas of AsyncAPI messages, looks up their fields, and rejects schemas that
+//! validators would interpret differently. A [`Node`] is a JSON value with its file and pointer.
 //!
 //! Invariant: two schemas are equal only if, after following references, they differ at most in
 //! annotations. Each referenced schema is processed once, however often it is used.
@@ -15,6 +16,7 @@ use std::collections::{HashMap, HashSet};
 /// The nesting limit for schemas, after following references.
 const MAX_DEPTH: usize = 256;
 
+/// Keywords that do not affect validation.
 pub(crate) const ANNOTATIONS: [&str; 8] = [
     "title",
     "description",
@@ -27,7 +29,7 @@ pub(crate) const ANNOTATIONS: [&str; 8] = [
 ];
 
 /// Keywords that Draft 07 and 2020-12 do not both interpret in the same way.
-const DISPUTED: [&str; 18] = [
+const NON_PORTABLE: [&str; 18] = [
     "$id",
     "$anchor",
     "$dynamicAnchor",
@@ -63,6 +65,7 @@ pub(crate) enum Role {
     Schemas,
     /// An unordered list.
     Set,
+    /// A literal value, such as that of `const`.
     Data,
 }
 
@@ -95,7 +98,8 @@ impl Role {
 /// Compares schemas, and caches the digests of referenced ones.
 #[derive(Debug, Default)]
 pub(crate) struct Schemas {
-    /// `None` while a schema's digest is being computed.
+    /// The digests by file and pointer. `None` marks one that is being computed, so that meeting it
+    /// again reveals a recursion.
     known: RefCell<HashMap<(String, String), Option<Identity>>>,
 }
 
@@ -123,15 +127,16 @@ impl Schemas {
             return None;
         }
 
-        let below = |key: &str, pair, role| {
+        let difference_below = |key: &str, pair, role| {
             let (rest, values) = self.difference(pair, role)?;
             Some((format!("/{key}{rest}"), values))
         };
 
+        // The digests differ, so look for a member or item that differs.
         let inner = match (one.value, other.value) {
             (Value::Object(_), Value::Object(_)) => {
                 one.members().chain(other.members()).find_map(|(key, member)| {
-                    below(
+                    difference_below(
                         key,
                         [one.member(key), other.member(key)],
                         role.of_member(key, member.value)?,
@@ -140,7 +145,7 @@ impl Schemas {
             }
             _ if role == Role::Schemas => {
                 one.items().zip(other.items()).enumerate().find_map(|(index, (one, other))| {
-                    below(&index.to_string(), [Some(one), Some(other)], Role::Schema)
+                    difference_below(&index.to_string(), [Some(one), Some(other)], Role::Schema)
                 })
             }
             _ => None,
@@ -165,22 +170,24 @@ impl Schemas {
             return Ok(identity);
         }
 
-        let mut text = Vec::new();
+        // Hashes a canonical form: a tag for the kind of value, and then its contents. Keys and
+        // sets are sorted, annotations are omitted, and a key is preceded by its length.
+        let mut canonical = Vec::new();
         match node.value {
             Value::Object(_) => {
-                text.push(b'{');
+                canonical.push(b'{');
                 let mut members: Vec<_> = node.members().collect();
                 members.sort_by_key(|(key, _)| *key);
                 for (key, member) in members {
                     if let Some(role) = role.of_member(key, member.value) {
-                        text.extend((key.len() as u64).to_be_bytes());
-                        text.extend(key.as_bytes());
-                        text.extend(self.digest(&member, role, depth + 1)?.as_bytes());
+                        canonical.extend((key.len() as u64).to_be_bytes());
+                        canonical.extend(key.as_bytes());
+                        canonical.extend(self.digest(&member, role, depth + 1)?.as_bytes());
                     }
                 }
             }
             Value::Array(_) => {
-                text.push(b'[');
+                canonical.push(b'[');
                 let inner = if role == Role::Schemas { Role::Schema } else { Role::Data };
                 let mut items = node
                     .items()
@@ -190,14 +197,14 @@ impl Schemas {
                     items.sort_unstable();
                     items.dedup();
                 }
-                items.iter().for_each(|item| text.extend(item.as_bytes()));
+                items.iter().for_each(|item| canonical.extend(item.as_bytes()));
             }
             scalar => {
-                text.push(b'=');
-                text.extend(scalar.to_string().into_bytes());
+                canonical.push(b'=');
+                canonical.extend(scalar.to_string().into_bytes());
             }
         }
-        Ok(Sha256Digest::of(&text))
+        Ok(Sha256Digest::of(&canonical))
     }
 }
 
@@ -269,7 +276,7 @@ pub(crate) fn payload<'a>(message: &Node<'a>) -> Option<Node<'a>> {
     message.get("payload")
 }
 
-/// READ_SCHEMA for one application and all schemas that it uses.
+/// Reports payloads of one application that are not JSON, and schemas with non-portable keywords.
 ///
 /// `seen` holds the schemas already checked for other applications.
 pub(crate) fn check<'a>(
@@ -285,6 +292,7 @@ pub(crate) fn check<'a>(
     let default = root.text("defaultContentType");
     let mut messages = Vec::new();
     let mut schemas = Vec::new();
+    // Channels of other protocols than NATS, and their components, are not checked.
     let ignored = Ignored::of(&root);
     let channels = ignored.other_members(&root, "channels").into_iter();
     let holders = channels.map(|(_, channel)| channel).chain(root.get("components"));
@@ -308,13 +316,15 @@ pub(crate) fn check<'a>(
     check_keywords(schemas, seen, findings);
 }
 
+/// Walks the schemas in `roots` and those that they reference, and reports non-portable keywords.
 fn check_keywords<'a>(
-    mut left: Vec<Node<'a>>,
+    mut roots: Vec<Node<'a>>,
     seen: &mut HashSet<(&'a str, String)>,
     findings: &mut Findings,
 ) {
-    let mut values: Vec<(Node<'a>, Role)> = Vec::new();
-    while let Some((node, role)) = values.pop().or_else(|| Some((left.pop()?, Role::Schema))) {
+    // The unvisited parts of the current root.
+    let mut nested: Vec<(Node<'a>, Role)> = Vec::new();
+    while let Some((node, role)) = nested.pop().or_else(|| Some((roots.pop()?, Role::Schema))) {
         if role == Role::Schema {
             if reference(node.value).is_some() {
                 // The RESOLVE phase reports broken references.
@@ -322,14 +332,14 @@ fn check_keywords<'a>(
                     continue;
                 };
                 if seen.insert((target.file, target.pointer.clone())) {
-                    left.push(target);
+                    roots.push(target);
                 }
                 continue;
             }
 
             if node.value.get("schemaFormat").is_some_and(Value::is_string) {
                 if let Some(schema) = node.wrapped_schema() {
-                    left.push(schema);
+                    roots.push(schema);
                 } else {
                     let reason =
                         "Only JSON Schema is supported; describe the payload with JSON Schema.";
@@ -340,8 +350,9 @@ fn check_keywords<'a>(
         }
 
         for (key, member) in node.members() {
-            let disputed = DISPUTED.contains(&key) || (key == "items" && member.value.is_array());
-            if role == Role::Schema && disputed {
+            let is_non_portable =
+                NON_PORTABLE.contains(&key) || (key == "items" && member.value.is_array());
+            if role == Role::Schema && is_non_portable {
                 let reason = format!(
                     "`{key}` means different things in Draft 07 and 2020-12; use other keywords."
                 );
@@ -349,13 +360,13 @@ fn check_keywords<'a>(
             } else if let Some(role @ (Role::Schema | Role::Schemas)) =
                 role.of_member(key, member.value)
             {
-                values.push((member, role));
+                nested.push((member, role));
             }
         }
 
         if role == Role::Schemas {
             let objects = node.items().filter(|item| item.value.is_object());
-            values.extend(objects.map(|item| (item, Role::Schema)));
+            nested.extend(objects.map(|item| (item, Role::Schema)));
         }
     }
 }

@@ -14,7 +14,15 @@ const MAX_DEPTH: usize = 64;
 pub(crate) type Places = BTreeMap<String, Option<(usize, usize)>>;
 
 /// A map's cost against the budget. It needs more memory than a few scalars.
-const MAP: usize = 8;
+const MAP_COST: usize = 8;
+
+/// The checks keep a copy of each value's JSON pointer. Beyond its first `FREE_POINTER_BYTES`, a
+/// pointer therefore costs as much as one more value for each `POINTER_BYTES_PER_VALUE`.
+const FREE_POINTER_BYTES: usize = 128;
+const POINTER_BYTES_PER_VALUE: usize = 32;
+
+/// The most recoverable errors to report. A malicious file could have millions.
+const MAX_REFUSALS: usize = 100;
 
 /// A parse error.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +33,8 @@ pub(crate) struct Refusal {
     pub(crate) reason: String,
 }
 
-/// Parses one document of at most `budget` values, and deducts its size from the budget.
+/// Parses one document of at most `budget` values, and deducts its size from the budget. If `json`
+/// is set, the text must also be valid JSON.
 pub(crate) fn read(text: &str, json: bool, budget: &mut usize) -> Result<Value, Vec<Refusal>> {
     if json {
         // The YAML parser accepts more than JSON allows, so check the JSON syntax first.
@@ -67,8 +76,11 @@ pub(crate) fn escaped(key: &str) -> String {
 struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
     budget: usize,
+    /// The errors after which parsing continued. A fatal error is returned instead.
     refusals: Vec<Refusal>,
+    /// The pointers to locate, if any.
     places: Option<Places>,
+    /// The JSON pointer of the current value.
     pointer: String,
     depth: usize,
 }
@@ -110,28 +122,32 @@ impl<'a> Reader<'a> {
                 Event::StreamEnd { .. } => return Err(refusal(place, "The file is empty.")),
                 first => {
                     let value = self.value(first, place)?;
-                    loop {
-                        let (event, place) = self.next()?;
-                        match event {
-                            Event::DocumentEnd { .. } => {}
-                            Event::StreamEnd { .. } => return Ok(value),
-                            _ => {
-                                return Err(refusal(
-                                    place,
-                                    "The file contains several YAML documents; keep one per file.",
-                                ));
-                            }
-                        }
-                    }
+                    self.require_end()?;
+                    return Ok(value);
+                }
+            }
+        }
+    }
+
+    /// Reads to the end of the file, and fails if a second document follows.
+    fn require_end(&mut self) -> Result<(), Refusal> {
+        loop {
+            let (event, place) = self.next()?;
+            match event {
+                Event::DocumentEnd { .. } => {}
+                Event::StreamEnd { .. } => return Ok(()),
+                _ => {
+                    let reason = "The file contains several YAML documents; keep one per file.";
+                    return Err(refusal(place, reason));
                 }
             }
         }
     }
 
     fn value(&mut self, event: Event<'a>, place: (usize, usize)) -> Result<Value, Refusal> {
-        let cost = if matches!(event, Event::MappingStart { .. }) { MAP } else { 1 };
-        // The checks keep a copy of a value's pointer.
-        let cost = cost + self.pointer.len().saturating_sub(128) / 32;
+        let cost = if matches!(event, Event::MappingStart { .. }) { MAP_COST } else { 1 };
+        let excess_pointer_bytes = self.pointer.len().saturating_sub(FREE_POINTER_BYTES);
+        let cost = cost + excess_pointer_bytes / POINTER_BYTES_PER_VALUE;
         self.budget = self.budget.checked_sub(cost).ok_or_else(|| {
             refusal(place, "The bundle contains too many values, or very long keys; split it.")
         })?;
@@ -173,9 +189,9 @@ impl<'a> Reader<'a> {
             if matches!(event, Event::SequenceEnd { .. }) {
                 return Ok(Value::Array(values));
             }
-            let end = self.enter(&values.len().to_string());
+            let parent_length = self.push_pointer_step(&values.len().to_string());
             values.push(self.value(event, place)?);
-            self.pointer.truncate(end);
+            self.pointer.truncate(parent_length);
         }
     }
 
@@ -192,11 +208,11 @@ impl<'a> Reader<'a> {
                 self.refuse(place, "YAML merge keys are not supported; use $ref.");
             }
 
-            let end = self.enter(&escaped(&key));
+            let parent_length = self.push_pointer_step(&escaped(&key));
             self.record_location(place);
             let (event, at) = self.next()?;
             let value = self.value(event, at)?;
-            self.pointer.truncate(end);
+            self.pointer.truncate(parent_length);
             if members.contains_key(&key) {
                 self.refuse(place, &format!("Duplicate key `{key}`; remove one."));
             }
@@ -225,10 +241,13 @@ impl<'a> Reader<'a> {
             );
         }
 
+        // JSON has no such numbers as `+1`, `.5` or `0x1F`, but a YAML parser would read them.
         let digits = lower.trim_start_matches(['+', '-']);
-        let based = ["0x", "0o", "0b", ".inf", ".nan"];
+        let yaml_number_prefixes = ["0x", "0o", "0b", ".inf", ".nan"];
         let numeric = digits.starts_with(|first: char| first.is_ascii_digit() || first == '.');
-        if numeric && (digits.parse::<f64>().is_ok() || based.iter().any(|b| digits.starts_with(b)))
+        if numeric
+            && (digits.parse::<f64>().is_ok()
+                || yaml_number_prefixes.iter().any(|prefix| digits.starts_with(prefix)))
         {
             self.refuse(place, "Ambiguous number; write it as a JSON number, or quote the string.");
         }
@@ -236,11 +255,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Appends a step to the pointer and returns its previous length.
-    fn enter(&mut self, step: &str) -> usize {
-        let end = self.pointer.len();
+    fn push_pointer_step(&mut self, step: &str) -> usize {
+        let parent_length = self.pointer.len();
         self.pointer.push('/');
         self.pointer.push_str(step);
-        end
+        parent_length
     }
 
     /// Records the first location of the current pointer, if it was requested.
@@ -252,8 +271,7 @@ impl<'a> Reader<'a> {
     }
 
     fn refuse(&mut self, place: (usize, usize), reason: &str) {
-        // A malicious file could have millions of errors.
-        if self.refusals.len() < 100 {
+        if self.refusals.len() < MAX_REFUSALS {
             self.refusals.push(refusal(place, reason));
         }
     }
@@ -272,6 +290,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    /// Parses YAML with a budget of 1,000 values, and returns each error as `LINE:COLUMN REASON`.
+    /// For a valid text, it returns one line that starts with `taken`.
     fn reasons(text: &str) -> Vec<String> {
         match read(text, false, &mut 1000) {
             Ok(value) => vec![format!("taken: {value}")],
@@ -318,11 +338,15 @@ mod tests {
         }
         assert!(reasons("a: 1\n---\nb: 1\n")[0].contains("one per file"));
         assert!(reasons("")[0].contains("empty"));
+
+        // The limits on depth and size apply, and extreme nesting does not overflow the stack.
         assert!(
             reasons(&format!("{}{}", "[".repeat(70), "]".repeat(70)))[0].contains("64 levels deep")
         );
         assert!(!reasons(&"[".repeat(1_000_000))[0].starts_with("taken"));
         assert!(reasons(&format!("[{}]", "1,".repeat(2000)))[0].contains("too many values"));
+
+        // An unquoted key is valid YAML, but not JSON.
         assert!(read("{a: 1}", true, &mut 10).is_err());
     }
 

@@ -31,15 +31,17 @@ const MAX_ERRORS: usize = 100;
 /// The largest [`weight`] whose errors are listed. A unit takes up to about 100 bytes.
 const MAX_WEIGHT: usize = 2_000_000;
 
-/// The schemas that a bundle with these profiles carries, by the path that they have in it.
+/// The path and text of each schema that locking copies into a bundle with these profiles (its
+/// contracts' `x-nats-contract` extensions).
 ///
-/// It keeps the released contract schema for as long as that accepts its profiles. Its lock file,
-/// which evidence pins, then stays the same, and earlier releases can still load it.
+/// The bundle keeps the released contract schema for as long as that accepts its profiles. Its lock
+/// file, whose digest deployments pin, then stays the same, and earlier releases can still load it.
 pub(crate) fn carried<'p>(
     profiles: impl IntoIterator<Item = &'p Profile>,
 ) -> [(&'static str, &'static str); 3] {
-    let mut ids =
-        profiles.into_iter().flat_map(|it| it.channels.keys().chain(it.operations.keys()));
+    let mut ids = profiles
+        .into_iter()
+        .flat_map(|profile| profile.channels.keys().chain(profile.operations.keys()));
     let has_dots = ids.any(|id| id.contains('.'));
     let contract = if has_dots { CONTRACT_SCHEMA } else { RELEASED_CONTRACT_SCHEMA };
 
@@ -53,8 +55,13 @@ pub(crate) fn carried<'p>(
 /// Estimates the memory that listing a value's errors takes. The validator keeps the errors of
 /// every failed alternative at every level, each with its path, so this grows with the square of
 /// the depth.
-fn weight(value: &Value, depth: usize, pointer: usize) -> usize {
-    let below = |step: usize, value| weight(value, depth + 1, pointer + step);
+fn weight(value: &Value, depth: usize, pointer_bytes: usize) -> usize {
+    /// The weight of any value, however shallow.
+    const BASE_WEIGHT: usize = 20;
+    /// A value counts once more for each such length of its JSON pointer.
+    const LONG_POINTER_BYTES: usize = 256;
+
+    let below = |step: usize, value| weight(value, depth + 1, pointer_bytes + step);
     let inner: usize = match value {
         // Extensions of the document are not validated.
         Value::Object(members) => members
@@ -65,7 +72,7 @@ fn weight(value: &Value, depth: usize, pointer: usize) -> usize {
         Value::Array(items) => items.iter().map(|item| below(1, item)).sum(),
         _ => 0,
     };
-    inner + (20 + depth * depth) * (1 + pointer / 256)
+    inner + (BASE_WEIGHT + depth * depth) * (1 + pointer_bytes / LONG_POINTER_BYTES)
 }
 
 /// Like [`errors`], but validates the members of `maps` one at a time if the document is too large
@@ -79,25 +86,27 @@ pub(crate) fn errors_by_member(
         return errors(validator, document);
     }
 
-    let mut rest = document.clone();
+    // First validate the document with those maps emptied.
+    let mut skeleton = document.clone();
     let mut members = Vec::new();
     for at in maps {
-        if let Some(map) = rest.pointer_mut(at).and_then(Value::as_object_mut) {
+        if let Some(map) = skeleton.pointer_mut(at).and_then(Value::as_object_mut) {
             members.push((at, std::mem::take(map)));
         }
     }
 
-    let mut found = errors(validator, &rest);
+    let mut found = errors(validator, &skeleton);
     if !found.is_empty() {
         return found;
     }
 
+    // Then put back one member at a time.
     for (at, map) in members {
         for (name, member) in map {
             let pointer = format!("{at}/{}", crate::strict::escaped(&name));
             let alone = Value::from_iter([(name, member)]);
-            *rest.pointer_mut(at).expect("the map was found above") = alone;
-            for (inside, reason) in errors(validator, &rest) {
+            *skeleton.pointer_mut(at).expect("the map was found above") = alone;
+            for (inside, reason) in errors(validator, &skeleton) {
                 let at = if inside.is_empty() { pointer.clone() } else { inside };
                 found.push((at, reason));
             }
@@ -105,7 +114,7 @@ pub(crate) fn errors_by_member(
                 return found;
             }
         }
-        *rest.pointer_mut(at).expect("the map was found above") = json!({});
+        *skeleton.pointer_mut(at).expect("the map was found above") = json!({});
     }
     if found.is_empty() { errors(validator, document) } else { found }
 }
@@ -140,15 +149,15 @@ fn deepest<'e, 'i>(error: &'e ValidationError<'i>) -> &'e ValidationError<'i> {
         _ => return error,
     };
 
-    let no_reference = |error: &ValidationError<'_>| matches!(error.kind(), ValidationErrorKind::Required { property } if property == "$ref");
-    let meant = context.iter().filter(|errors| !errors.iter().any(no_reference));
+    let is_missing_ref = |error: &ValidationError<'_>| matches!(error.kind(), ValidationErrorKind::Required { property } if property == "$ref");
+    let alternatives = context.iter().filter(|errors| !errors.iter().any(is_missing_ref));
     let depth = |error: &ValidationError<'_>| error.instance_path().as_str().matches('/').count();
-    meant
+    alternatives
         .filter_map(|errors| {
             let inner = errors.iter().map(deepest).max_by_key(|inner| depth(inner))?;
-            Some((errors.len(), usize::MAX - depth(inner), inner))
+            Some((errors.len(), std::cmp::Reverse(depth(inner)), inner))
         })
-        .min_by_key(|(count, height, _)| (*count, *height))
+        .min_by_key(|(count, deepest_first, _)| (*count, *deepest_first))
         .map_or(error, |(.., inner)| inner)
 }
 
@@ -180,6 +189,8 @@ fn sentence(error: &ValidationError<'_>) -> String {
     }
 }
 
+/// A validator for one of the contract schema's `$defs`. The root's own constraints are replaced by
+/// a reference to it, so that references between the definitions still resolve.
 fn definition(name: &str) -> Validator {
     let mut schema = parsed(CONTRACT_SCHEMA);
     schema["$ref"] = json!(format!("#/$defs/{name}"));

@@ -40,6 +40,7 @@ impl Consumer for Owners {
         Ok(())
     }
 
+    /// Called once, when the replay is complete.
     fn online(&self) -> Result<(), ConsumerError> {
         self.online.store(true, Ordering::Relaxed);
         Ok(())
@@ -58,6 +59,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let subscription = journal.subscribe(owners.clone(), options)?;
 
+    // The replay runs on its own thread. An owner whose record is committed before the replay ends
+    // counts as part of it, and is listed but not welcomed.
     for name in arguments {
         let outcome = journal.append_event(&registered(name)?).wait();
         if !matches!(outcome, AppendOutcome::Committed { .. }) {

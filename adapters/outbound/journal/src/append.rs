@@ -118,8 +118,15 @@ pub(crate) struct Ticket {
     answer: Option<Box<dyn FnOnce(AppendOutcome) + Send>>,
 }
 
-/// The outcome, once known, and the task to wake.
-type Slot = Mutex<(Option<AppendOutcome>, Option<Waker>)>;
+/// The state that an [`Append`] shares with its [`Ticket`].
+type Slot = Mutex<SlotState>;
+
+#[derive(Default)]
+struct SlotState {
+    outcome: Option<AppendOutcome>,
+    /// The task that waits for the outcome.
+    waker: Option<Waker>,
+}
 
 impl Append {
     /// Creates a pending append and the ticket that completes it.
@@ -129,8 +136,8 @@ impl Append {
         let ticket = Ticket::new(move |outcome| {
             let waker = {
                 let mut slot = filled.lock().unwrap_or_else(PoisonError::into_inner);
-                slot.0 = Some(outcome);
-                slot.1.take()
+                slot.outcome = Some(outcome);
+                slot.waker.take()
             };
             if let Some(waker) = waker {
                 waker.wake();
@@ -165,10 +172,10 @@ impl Future for Append {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<AppendOutcome> {
         let mut slot = self.slot.lock().unwrap_or_else(PoisonError::into_inner);
-        match slot.0.take() {
+        match slot.outcome.take() {
             Some(outcome) => Poll::Ready(outcome),
             None => {
-                slot.1 = Some(context.waker().clone());
+                slot.waker = Some(context.waker().clone());
                 Poll::Pending
             }
         }

@@ -1,5 +1,6 @@
 //! Corrupts in-memory journals, and checks that the scanner rejects each and names the validation
-//! layer that failed.
+//! layer that failed. The layers are, in order: framing (the length header), PDE (the binary
+//! encoding), integrity (the checksum chain) and schema. An `image` is a journal file's bytes.
 
 use std::cell::Cell;
 
@@ -104,7 +105,8 @@ fn journal(payloads: &[Payload]) -> (Vec<u8>, Vec<usize>) {
     (image, ends)
 }
 
-fn small() -> (Vec<u8>, Vec<usize>) {
+/// A journal of three records of different sizes, and where each ends.
+fn three_records() -> (Vec<u8>, Vec<usize>) {
     journal(&[
         payload(1, None),
         payload(-70_000, Some("a note of some length")),
@@ -125,7 +127,7 @@ fn rejection(image: &[u8]) -> Rejection {
 
 #[test]
 fn an_intact_journal_is_read_record_by_record() {
-    let (image, ends) = small();
+    let (image, ends) = three_records();
     let mut scanner = Scanner::new(&image[..], schemas());
     for (index, end) in ends.iter().enumerate() {
         let record = scanner.next(image.len() as u64).expect("valid").expect("there");
@@ -139,28 +141,29 @@ fn an_intact_journal_is_read_record_by_record() {
 
 #[test]
 fn every_byte_changed_to_every_other_value_is_refused() {
-    let (image, _) = small();
-    let mut layers = [0_usize; 4];
+    let (image, _) = three_records();
+    let mut rejections_by_layer = [0_usize; 4];
     for at in 0..image.len() {
         for flip in 1..=255_u8 {
             let mut damaged = image.clone();
             damaged[at] ^= flip;
             let rejection = rejection(&damaged);
             assert!(!rejection.is_truncated_tail(), "byte {at}: {rejection:?}");
-            layers[rejection.layer() as usize] += 1;
+            rejections_by_layer[rejection.layer() as usize] += 1;
         }
     }
 
     // Every layer before the schema catches some mutations.
     // None reaches the schema, because the checksum fails first.
-    assert_eq!(layers.iter().sum::<usize>(), image.len() * 255);
-    assert!(layers[..3].iter().all(|count| *count > 0), "{layers:?}");
-    assert_eq!(layers[3], 0, "{layers:?}");
+    assert_eq!(rejections_by_layer.iter().sum::<usize>(), image.len() * 255);
+    let [framing, pde, integrity, schema] = rejections_by_layer;
+    assert!(framing > 0 && pde > 0 && integrity > 0, "{rejections_by_layer:?}");
+    assert_eq!(schema, 0, "{rejections_by_layer:?}");
 }
 
 #[test]
 fn a_cut_inside_a_record_is_a_truncated_tail_and_between_records_opens_shorter() {
-    let (image, ends) = small();
+    let (image, ends) = three_records();
     for length in 0..image.len() {
         let cut = &image[..length];
         let whole = ends.iter().filter(|end| **end <= length).count();
@@ -181,7 +184,7 @@ fn a_cut_inside_a_record_is_a_truncated_tail_and_between_records_opens_shorter()
 
 #[test]
 fn rejects_a_tail_of_zeros() {
-    let (mut image, ends) = small();
+    let (mut image, ends) = three_records();
     image.extend_from_slice(&[0; 40]);
     let rejection = rejection(&image);
     assert_eq!(rejection.layer(), Layer::Framing);
@@ -199,6 +202,7 @@ fn records_swapped_dropped_repeated_or_spliced_from_elsewhere_are_refused() {
     let (other, other_ends) = journal(&[payload(9, None), payload(2, None)]);
     let spliced = &other[other_ends[0]..];
 
+    // `sequence` is the position, from 1, of the first record that breaks the chain.
     for (name, sequence, records) in [
         ("swapped", 2, vec![record(0), record(2), record(1)]),
         ("first dropped", 1, vec![record(1), record(2)]),
@@ -222,12 +226,15 @@ fn records_swapped_dropped_repeated_or_spliced_from_elsewhere_are_refused() {
 fn rejects_a_wrong_sequence_with_a_valid_checksum() {
     let (image, ends) = journal(&[payload(1, None), payload(2, None)]);
     let mut forged = image.clone();
-    // The second record's sequence number follows its header and two checksums.
-    let sequence_at = ends[0] + 3 + 34 + 34 + 1;
+    const HEADER: usize = 3;
+    const CHECKSUM_FIELD: usize = 34;
+    // The second record's sequence number follows its header, two checksums and a type code.
+    let sequence_at = ends[0] + HEADER + 2 * CHECKSUM_FIELD + 1;
     assert_eq!(forged[sequence_at], 2);
 
     forged[sequence_at] = 3;
-    let covered = ends[0] + 3 + 34;
+    // The first field ends with the SHA-256 of everything after it.
+    let covered = ends[0] + HEADER + CHECKSUM_FIELD;
     let checksum = domain_core::hashing::Sha256Digest::of(&forged[covered..]);
     forged[covered - 32..covered].copy_from_slice(checksum.as_bytes());
     assert!(matches!(
@@ -262,7 +269,7 @@ fn a_sealed_record_of_another_schema_is_refused_by_the_schema_layer() {
 
 #[test]
 fn ignores_damage_past_the_limit() {
-    let (mut image, ends) = small();
+    let (mut image, ends) = three_records();
     let limit = ends[1] as u64;
     for byte in &mut image[ends[1]..] {
         *byte = 0xff;
@@ -291,7 +298,7 @@ impl Source for Watched<'_> {
 #[test]
 fn never_reads_past_the_limit() {
     // Bytes past the limit may belong to a partly written batch, and would go stale in the buffer.
-    let (image, ends) = small();
+    let (image, ends) = three_records();
     let watched = Watched { image: &image, furthest: Cell::new(0) };
     let mut scanner = Scanner::new(&watched, schemas());
     for end in ends {
@@ -302,7 +309,7 @@ fn never_reads_past_the_limit() {
 
 #[test]
 fn error_names_layer_sequence_and_offset() {
-    let (image, ends) = small();
+    let (image, ends) = three_records();
     let rejection = rejection(&image[..ends[1] + 5]);
     assert_eq!(rejection.to_string(), format!("framing: record 3 at byte {} is invalid", ends[1]));
     let source = std::error::Error::source(&rejection).expect("the fault");

@@ -33,6 +33,15 @@ use tempfile::tempdir;
 /// Schedules tried by each of the two schedulers.
 const SCHEDULES: usize = 2_000;
 
+/// The number of ordering constraints that the PCT scheduler tries to hit at once.
+const PCT_DEPTH: usize = 3;
+
+/// A number of successful syncs that no test uses up.
+const SYNCS_NEVER_FAIL: u64 = u64::MAX;
+
+/// A queue size in records that no test fills.
+const UNBOUNDED_QUEUE: u64 = u64::MAX;
+
 /// Every sync succeeds until the one that is to fail.
 struct Syncs {
     file: FileStorage,
@@ -60,7 +69,7 @@ impl Storage for Syncs {
 }
 
 /// Records its calls, and fails at a chosen one.
-struct Witness {
+struct Recorder {
     calls: Mutex<Vec<Call>>,
     fails_at: Option<Call>,
 }
@@ -71,16 +80,16 @@ enum Call {
     Online,
 }
 
-impl Witness {
-    fn failing_at(fails_at: Option<Call>) -> Arc<Witness> {
-        Arc::new(Witness { calls: Mutex::new(Vec::new()), fails_at })
+impl Recorder {
+    fn failing_at(fails_at: Option<Call>) -> Arc<Recorder> {
+        Arc::new(Recorder { calls: Mutex::new(Vec::new()), fails_at })
     }
 
-    fn note(&self, calls: Call) -> Result<(), ConsumerError> {
-        if self.fails_at == Some(calls) {
+    fn note(&self, call: Call) -> Result<(), ConsumerError> {
+        if self.fails_at == Some(call) {
             return Err("it is to fail".into());
         }
-        self.calls.lock().expect("unpoisoned").push(calls);
+        self.calls.lock().expect("unpoisoned").push(call);
         Ok(())
     }
 
@@ -89,7 +98,7 @@ impl Witness {
     fn events(&self) -> u64 {
         let calls = self.calls.lock().expect("unpoisoned").clone();
         let (online, events): (Vec<Call>, Vec<Call>) =
-            calls.iter().partition(|calls| **calls == Call::Online);
+            calls.iter().partition(|call| **call == Call::Online);
         assert!(online.len() <= 1, "{calls:?}");
         let count = events.len() as u64;
         assert!(events.into_iter().eq((1..=count).map(Call::Event)), "{calls:?}");
@@ -102,7 +111,7 @@ impl Witness {
     }
 }
 
-impl Consumer for Witness {
+impl Consumer for Recorder {
     fn apply(&self, sequence: Sequence, _event: &dyn Event) -> Result<(), ConsumerError> {
         self.note(Call::Event(sequence.value()))
     }
@@ -134,7 +143,7 @@ fn try_interleavings(syncs: u64, scenario: impl Fn(&Arc<Journal>) + Send + Sync 
 
     let config = Config::new;
     Runner::new(RandomScheduler::new(SCHEDULES), config()).run(run.clone());
-    Runner::new(PctScheduler::new(3, SCHEDULES), config()).run(run);
+    Runner::new(PctScheduler::new(PCT_DEPTH, SCHEDULES), config()).run(run);
 }
 
 fn record() -> NewRecord {
@@ -149,7 +158,8 @@ fn append(journal: &Journal) -> AppendOutcome {
     journal.append(record()).wait()
 }
 
-fn appending(journal: &Arc<Journal>, count: usize) -> thread::JoinHandle<u64> {
+/// Starts a thread that appends `count` records in turn, and returns how many were committed.
+fn spawn_producer(journal: &Arc<Journal>, count: usize) -> thread::JoinHandle<u64> {
     let journal = Arc::clone(journal);
     thread::spawn(move || {
         (0..count).filter(|_| matches!(append(&journal), AppendOutcome::Committed { .. })).count()
@@ -157,12 +167,12 @@ fn appending(journal: &Arc<Journal>, count: usize) -> thread::JoinHandle<u64> {
     })
 }
 
-fn subscribe(journal: &Journal, witness: &Arc<Witness>, records: u64) -> Subscription {
+fn subscribe(journal: &Journal, recorder: &Arc<Recorder>, queue_records: u64) -> Subscription {
     let options = SubscribeOptions {
-        queue: QueueBounds { records, bytes: u64::MAX },
+        queue: QueueBounds { records: queue_records, bytes: u64::MAX },
         ..SubscribeOptions::default()
     };
-    journal.subscribe(Arc::clone(witness) as Arc<dyn Consumer>, options).expect("subscribed")
+    journal.subscribe(Arc::clone(recorder) as Arc<dyn Consumer>, options).expect("subscribed")
 }
 
 fn sequence(value: u64) -> Sequence {
@@ -172,11 +182,12 @@ fn sequence(value: u64) -> Sequence {
 /// The cut-over is a subscription's switch from replaying the file to following new records.
 #[test]
 fn registration_and_cut_over_lose_and_repeat_nothing() {
-    try_interleavings(u64::MAX, |journal| {
-        let producers = [appending(journal, 2), appending(journal, 2)];
-        let (roomy, narrow) = (Witness::failing_at(None), Witness::failing_at(None));
+    try_interleavings(SYNCS_NEVER_FAIL, |journal| {
+        let producers = [spawn_producer(journal, 2), spawn_producer(journal, 2)];
+        let (roomy, narrow) = (Recorder::failing_at(None), Recorder::failing_at(None));
         // One record fits the second queue, so that it falls behind and rejoins.
-        let subscriptions = [subscribe(journal, &roomy, u64::MAX), subscribe(journal, &narrow, 1)];
+        let subscriptions =
+            [subscribe(journal, &roomy, UNBOUNDED_QUEUE), subscribe(journal, &narrow, 1)];
         for subscription in &subscriptions {
             assert_eq!(subscription.barrier(sequence(4)), Ok(()));
             assert_eq!(subscription.processed_through(), 4);
@@ -189,11 +200,13 @@ fn registration_and_cut_over_lose_and_repeat_nothing() {
     });
 }
 
+/// Two threads close the journal while a third waits for a record that never comes. Each must
+/// return only after the writer has ended, and so see the final number of records.
 #[test]
 fn close_and_subscriptions_wait_for_the_writer() {
     for by_callback in [false, true] {
-        try_interleavings(u64::MAX, move |journal| {
-            let subscription = subscribe(journal, &Witness::failing_at(None), u64::MAX);
+        try_interleavings(SYNCS_NEVER_FAIL, move |journal| {
+            let subscription = subscribe(journal, &Recorder::failing_at(None), UNBOUNDED_QUEUE);
             let waiting = {
                 let journal = Arc::clone(journal);
                 thread::spawn(move || {
@@ -213,7 +226,7 @@ fn close_and_subscriptions_wait_for_the_writer() {
                 }
             });
 
-            let taken = journal.append(record());
+            let second = journal.append(record());
             let closing = || {
                 let journal = Arc::clone(journal);
                 thread::spawn(move || {
@@ -223,7 +236,7 @@ fn close_and_subscriptions_wait_for_the_writer() {
             };
             let heads = [closing(), closing()].map(|closer| closer.join().expect("it ends"));
 
-            let committed = match taken.wait() {
+            let committed = match second.wait() {
                 AppendOutcome::Committed { sequence } => sequence.value(),
                 // The callback closed the journal first.
                 AppendOutcome::Refused(Refusal::Closed) if by_callback => 1,
@@ -255,7 +268,7 @@ impl Consumer for Appending {
 
 #[test]
 fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
-    try_interleavings(u64::MAX, |journal| {
+    try_interleavings(SYNCS_NEVER_FAIL, |journal| {
         let consumer = Arc::new(Appending(Arc::clone(journal)));
         let subscription =
             journal.subscribe(consumer, SubscribeOptions::default()).expect("subscribed");
@@ -268,12 +281,12 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
 
 #[test]
 fn a_consumer_registers_once() {
-    try_interleavings(u64::MAX, |journal| {
-        let witness = Witness::failing_at(None);
+    try_interleavings(SYNCS_NEVER_FAIL, |journal| {
+        let recorder = Recorder::failing_at(None);
         let register = || {
-            let (journal, witness) = (Arc::clone(journal), Arc::clone(&witness));
+            let (journal, recorder) = (Arc::clone(journal), Arc::clone(&recorder));
             thread::spawn(move || {
-                let subscribed = journal.subscribe(witness, SubscribeOptions::default());
+                let subscribed = journal.subscribe(recorder, SubscribeOptions::default());
                 matches!(subscribed, Err(SubscribeError::Duplicate))
             })
         };
@@ -284,10 +297,11 @@ fn a_consumer_registers_once() {
 
 #[test]
 fn latched_journal_delivers_only_committed_records() {
+    // The second sync fails. The four appends need at least two, and record 5 never exists.
     try_interleavings(1, |journal| {
-        let witness = Witness::failing_at(None);
-        let producers = [appending(journal, 2), appending(journal, 2)];
-        let subscription = subscribe(journal, &witness, 1);
+        let recorder = Recorder::failing_at(None);
+        let producers = [spawn_producer(journal, 2), spawn_producer(journal, 2)];
+        let subscription = subscribe(journal, &recorder, 1);
         let waiting = {
             let subscription = subscription.clone();
             thread::spawn(move || subscription.barrier(sequence(5)))
@@ -299,7 +313,7 @@ fn latched_journal_delivers_only_committed_records() {
         assert!(matches!(append(journal), AppendOutcome::Latched(_)));
         assert_eq!(journal.head().records(), committed);
         assert_eq!(subscription.barrier(sequence(committed)), Ok(()));
-        assert_eq!(witness.events(), committed);
+        assert_eq!(recorder.events(), committed);
 
         let ended = Err(BarrierError::Latched { head: committed });
         assert_eq!(waiting.join().expect("it ends"), ended);
@@ -309,25 +323,24 @@ fn latched_journal_delivers_only_committed_records() {
 #[test]
 fn barrier_wakes_on_progress_failure_and_close() {
     for fails_at in [Some(Call::Event(2)), Some(Call::Online), None] {
-        try_interleavings(u64::MAX, move |journal| {
-            let witness = Witness::failing_at(fails_at);
-            let subscription = subscribe(journal, &witness, u64::MAX);
+        try_interleavings(SYNCS_NEVER_FAIL, move |journal| {
+            let recorder = Recorder::failing_at(fails_at);
+            let subscription = subscribe(journal, &recorder, UNBOUNDED_QUEUE);
             let waiting = {
                 let subscription = subscription.clone();
                 thread::spawn(move || subscription.barrier(sequence(4)))
             };
-            let producer = appending(journal, 3);
+            let producer = spawn_producer(journal, 3);
             assert_eq!(producer.join().expect("it ends"), 3);
 
             if fails_at.is_none() {
                 journal.close();
             }
 
-            let calls = waiting.join().expect("it ends");
-            match calls {
+            match waiting.join().expect("it ends") {
                 Err(BarrierError::Degraded { processed_through }) => {
                     assert!(fails_at.is_some());
-                    assert_eq!(processed_through, witness.events());
+                    assert_eq!(processed_through, recorder.events());
                     assert_eq!(subscription.state(), SubscriptionState::Degraded);
                 }
                 Err(BarrierError::Closed { .. }) => assert!(fails_at.is_none()),
@@ -335,7 +348,7 @@ fn barrier_wakes_on_progress_failure_and_close() {
             }
 
             if fails_at == Some(Call::Online) {
-                assert!(!witness.was_online());
+                assert!(!recorder.was_online());
             }
         });
     }

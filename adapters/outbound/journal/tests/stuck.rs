@@ -26,6 +26,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tempfile::tempdir;
 
 const APPENDS: u64 = 1_000_000;
+/// The number of appends that are timed together.
 const SLICE: u64 = 10_000;
 
 /// More than enough to read all of them on a slow machine.
@@ -51,7 +52,7 @@ impl Storage for Unsynced {
 struct Stuck {
     entered: Sender<()>,
     go: Mutex<Receiver<()>>,
-    seen: AtomicU64,
+    last_sequence: AtomicU64,
 }
 
 impl Consumer for Stuck {
@@ -62,7 +63,7 @@ impl Consumer for Stuck {
             go.recv()?;
         }
 
-        let before = self.seen.swap(sequence.value(), Ordering::Relaxed);
+        let before = self.last_sequence.swap(sequence.value(), Ordering::Relaxed);
         if before + 1 == sequence.value() {
             Ok(())
         } else {
@@ -72,7 +73,8 @@ impl Consumer for Stuck {
 }
 
 fn open(path: &Path) -> Journal {
-    let limits = Limits::new(4_096, 1 << 20, SLICE as usize).expect("valid");
+    let (batch_records, batch_bytes, queued_records) = (4_096, 1 << 20, SLICE as usize);
+    let limits = Limits::new(batch_records, batch_bytes, queued_records).expect("valid");
     let storage = |file| Box::new(Unsynced(file)) as Box<dyn Storage>;
     Journal::open_with_storage(path, facts::registry(), limits, storage).expect("it opens")
 }
@@ -114,7 +116,8 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
     let dir = tempdir().expect("a directory");
     let (alone, subscribed) = (open(&dir.path().join("a")), open(&dir.path().join("s")));
     let ((entered, stuck), (go, proceed)) = (channel(), channel());
-    let consumer = Arc::new(Stuck { entered, go: Mutex::new(proceed), seen: AtomicU64::new(0) });
+    let consumer =
+        Arc::new(Stuck { entered, go: Mutex::new(proceed), last_sequence: AtomicU64::new(0) });
     let subscription =
         subscribed.subscribe(consumer.clone(), SubscribeOptions::default()).expect("subscribed");
 
@@ -125,12 +128,12 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
     let record = facts::registry().record_of(&event).expect("it is written");
 
     let mut ratios = Vec::new();
-    let mut settled = None;
+    let mut baseline_memory = None;
     for slice in 0..APPENDS / SLICE {
-        let with = append(&subscribed, &record);
+        let seconds_with_subscriber = append(&subscribed, &record);
         // Compare adjacent slices, because CPU speed varies. A sample is enough.
         if slice % 4 == 0 {
-            ratios.push(with / append(&alone, &record));
+            ratios.push(seconds_with_subscriber / append(&alone, &record));
         }
         if slice == 0 {
             stuck.recv_timeout(Duration::from_secs(20)).expect("the consumer is called");
@@ -138,16 +141,17 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
 
         // By then its queue has been full once.
         if slice == APPENDS / SLICE / 10 {
-            settled = Some(resident());
+            baseline_memory = Some(resident());
         }
     }
 
-    let grown = resident().saturating_sub(settled.expect("measured"));
+    let grown = resident().saturating_sub(baseline_memory.expect("measured"));
     ratios.sort_by(f64::total_cmp);
     let median = ratios[ratios.len() / 2];
     println!(
         "processor time with a stuck subscriber to that without: {median:.3}; memory grew {grown} bytes"
     );
+    // The records after the baseline take over 100 MB, so keeping them would far exceed 8 MiB.
     assert!(grown < 8 << 20, "memory grew by {grown} bytes");
     assert!(median < 1.2, "appends took {median} times as long");
 
@@ -157,5 +161,5 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
     let (answer, answered) = channel();
     thread::spawn(move || answer.send(subscription.barrier(last)));
     assert_eq!(answered.recv_timeout(CATCHING_UP), Ok(Ok(())));
-    assert_eq!(consumer.seen.load(Ordering::Relaxed), APPENDS);
+    assert_eq!(consumer.last_sequence.load(Ordering::Relaxed), APPENDS);
 }

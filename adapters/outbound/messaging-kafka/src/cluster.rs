@@ -1,4 +1,6 @@
-//! The cached state of the brokers and topics, which decides whether a lane can send.
+//! The cached state of the Kafka brokers and topics, which decides whether a lane can send. A
+//! *lane* is the part of the outbox that goes to one partition, a *destination* is the logical name
+//! of a topic, and a *probe* fetches the metadata of all destinations' topics.
 //!
 //! Invariant: a query only reads memory. The brokers are probed every minute; every second while a
 //! check fails or a partition is missing; and at once when a batch fails or all brokers disconnect.
@@ -112,7 +114,7 @@ impl ClusterStatus {
             "partition {} does not exist in the topic of destination {}",
             lane.partition, lane.destination
         );
-        Err(changed(reason))
+        Err(destination_changed(reason))
     }
 
     /// Triggers a probe. Given a failure, it also stops all lanes until a probe succeeds.
@@ -176,6 +178,7 @@ impl ClusterStatus {
         self.throttle.explain(failure, Instant::now())
     }
 
+    /// Stores the result of a probe. During an outage, the last known warnings are kept.
     pub(crate) fn update(&self, mut view: View) {
         // Update the routes before the view, so that no lane is ready on a cluster that the routes
         // do not name.
@@ -200,11 +203,13 @@ impl ClusterStatus {
         }
     }
 
+    /// Waits until the next probe is due: first for the short interval and then, if all checks
+    /// pass, for the rest of the long one. A request for a probe ends either wait.
     pub(crate) async fn next_probe(&self) {
-        let failed = tokio::time::timeout(UNHEALTHY_INTERVAL, self.probe_now.notified()).await;
+        let request = tokio::time::timeout(UNHEALTHY_INTERVAL, self.probe_now.notified()).await;
         // Registered before the check, so that no notification is missed.
         let probe_soon = self.probe_soon.notified();
-        if failed.is_ok() || self.check().is_err() {
+        if request.is_ok() || self.check().is_err() {
             return;
         }
 
@@ -231,6 +236,7 @@ impl View {
             .collect();
 
         let mut found = inspect(producer.client(), &topics, timeout);
+        // Where the brokers do not report a setting, use the value that the operator declared.
         for (name, topic) in found.iter_mut().flatten() {
             if let Ok(topic) = topic {
                 options.fill_unreported(name, topic);
@@ -303,7 +309,8 @@ impl View {
     }
 }
 
-/// Compares the cluster with the provisioning evidence, if any is configured.
+/// Compares the cluster with the provisioning evidence, a signed statement of its topics' settings,
+/// if any is configured.
 fn check_evidence(
     cluster_id: Option<&str>,
     configuration: &Configuration,
@@ -347,7 +354,7 @@ pub(crate) fn unbound(destination: &LogicalDestinationId) -> Failure {
     Failure::new(Certainty::NotAccepted, FailureClass::DestinationMissing, reason)
 }
 
-fn changed(reason: String) -> Failure {
+fn destination_changed(reason: String) -> Failure {
     Failure::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason)
 }
 
@@ -393,7 +400,7 @@ mod tests {
         let cluster = ClusterStatus::new();
         assert_eq!(cluster.probe_timeout(REQUEST), PROBE_TIMEOUT);
 
-        cluster.update(View::of(changed("too slow".to_owned())));
+        cluster.update(View::of(destination_changed("too slow".to_owned())));
         assert_eq!(cluster.probe_timeout(REQUEST), REQUEST);
         cluster.update(View {
             brokers: Ok(()),

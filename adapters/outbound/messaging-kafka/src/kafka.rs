@@ -1,6 +1,7 @@
-//! Implements the relay's `RelayBroker` port on Kafka. Healthy lanes use *shared* producers. A lane that
-//! has failed uses the *isolated* producer, which sends one record at a time, so that a rejection
-//! identifies its record.
+//! Implements the relay's `RelayBroker` port on Kafka. A *lane* is the part of the outbox that goes
+//! to one partition. Healthy lanes use *shared* producers. A lane that has failed uses the
+//! *isolated* producer, which sends one record at a time, so that a rejection identifies its
+//! record.
 //!
 //! Invariant: a batch completes within its deadline, even if the caller stops polling its future. A
 //! producer on which a batch ends as [`BatchOutcome::Failed`] receives no further batches.
@@ -38,7 +39,7 @@ const RECENT_ACK: Duration = Duration::from_secs(3);
 
 /// The relay's Kafka adapter. Create and use it inside a tokio runtime.
 pub struct Kafka {
-    parts: Arc<Parts>,
+    parts: Arc<SharedState>,
     /// By lane number, a channel that closes when the lane's latest batch completes.
     last_batches: Mutex<HashMap<i32, oneshot::Receiver<()>>>,
     watch: JoinHandle<()>,
@@ -46,7 +47,7 @@ pub struct Kafka {
 
 /// The state that the adapter shares with each batch's task and with `watch`, the task that probes
 /// the brokers.
-struct Parts {
+struct SharedState {
     setup: Mutex<Arc<Setup>>,
     producers: Mutex<Producers>,
     buffer: Buffer,
@@ -67,7 +68,7 @@ impl Kafka {
         options: Options,
     ) -> Result<Self, ConfigurationError> {
         configuration.check()?;
-        let parts = Arc::new(Parts {
+        let parts = Arc::new(SharedState {
             setup: Mutex::new(Arc::new(Setup { configuration, options })),
             producers: Mutex::default(),
             buffer: Buffer::default(),
@@ -100,6 +101,8 @@ impl Kafka {
     pub async fn partitions(&self) -> Result<BTreeMap<LogicalDestinationId, i32>, Failure> {
         let mut retry_interval = tokio::time::interval(Duration::from_millis(300));
         const ATTEMPTS: u32 = 10;
+        // Each failure uses up attempts: one for a missing topic, half of them for unavailable
+        // brokers, and all of them otherwise.
         let mut attempts = ATTEMPTS;
         while let Err(failure) = self.probe().await {
             attempts -= match failure.class {
@@ -234,15 +237,15 @@ impl RelayBroker for Kafka {
         let routes = self.parts.cluster.routes();
         let parts = Arc::clone(&self.parts);
         let (ended, end) = oneshot::channel::<()>();
-        let before = lock(&self.last_batches).insert(batch.lane.number, end);
+        let previous_batch = lock(&self.last_batches).insert(batch.lane.number, end);
 
         // A separate task enforces the deadline even while the caller is too busy to poll the
         // future.
         let task = tokio::spawn(async move {
             // Wait for the lane's previous batch here. librdkafka would also hold this batch back
             // until that one is acknowledged, but it busy-waits while doing so.
-            if let Some(before) = before {
-                let _ = before.await;
+            if let Some(previous_batch) = previous_batch {
+                let _ = previous_batch.await;
             }
             let published = parts.publish(&batch, &records, &routes, called).await;
             drop(ended);
@@ -281,7 +284,7 @@ impl RelayBroker for Kafka {
     }
 }
 
-impl Parts {
+impl SharedState {
     fn setup(&self) -> Arc<Setup> {
         Arc::clone(&lock(&self.setup))
     }
@@ -301,6 +304,8 @@ impl Parts {
         lock(&self.producers).retire(|_, running| Arc::ptr_eq(running, producer));
     }
 
+    /// Sends a batch and classifies the result. `records` holds the events that are already
+    /// formatted, and `routes` names the cluster that the batch is meant for.
     async fn publish(
         &self,
         batch: &Batch,
@@ -325,7 +330,7 @@ impl Parts {
 
         let since = Instant::now();
         let (send, outcome) = if batch.alone {
-            let outcome = self.one_by_one(&producer, &topic, batch, records);
+            let outcome = self.send_one_by_one(&producer, &topic, batch, records);
             (called.elapsed(), outcome.await)
         } else {
             let limit = self.setup().configuration.buffer_bytes;
@@ -333,6 +338,8 @@ impl Parts {
             let pending = producer.send_batch(&topic, batch, records, reserved.events);
             (called.elapsed(), pending.outcome().await)
         };
+
+        // Acknowledgements count only if they came from the expected cluster.
         if !outcome.offsets.is_empty() {
             producer.confirm_leader(&topic, batch.lane.partition).await;
         }
@@ -399,7 +406,7 @@ impl Parts {
 
     /// Sends each record only after the previous one is acknowledged. A rejection therefore
     /// identifies its record, and no later record has been sent.
-    async fn one_by_one(
+    async fn send_one_by_one(
         &self,
         producer: &Arc<Producer>,
         topic: &str,
@@ -408,7 +415,7 @@ impl Parts {
     ) -> SendOutcome {
         let since = Instant::now();
         let partition = batch.lane.partition;
-        let limit = self.setup().configuration.deadline() / 2;
+        let time_limit = self.setup().configuration.deadline() / 2;
 
         let mut combined = SendOutcome { offsets: Vec::new(), record_error: None };
         for event in batch.events.iter() {
@@ -419,7 +426,7 @@ impl Parts {
             combined.offsets.extend(outcome.offsets);
             combined.record_error = outcome.record_error;
             // The relay sends the remaining events in the next batch.
-            if !acknowledged || since.elapsed() > limit {
+            if !acknowledged || since.elapsed() > time_limit {
                 break;
             }
         }
@@ -436,6 +443,7 @@ impl Parts {
         since: Instant,
         RecordError { code, mut failure }: RecordError,
     ) -> BatchOutcome {
+        // The record itself caused the error.
         if names_record(code) {
             return BatchOutcome::Refused(failure);
         }
@@ -453,11 +461,11 @@ impl Parts {
         // Count only recent acknowledgements: an outage may have begun while this batch was waiting
         // to time out.
         let recently = since.max(since + since.elapsed().saturating_sub(RECENT_ACK));
-        let delivers =
+        let delivers_other_lanes =
             |producer: &Arc<Producer>| producer.reports().other_lane_acknowledged(lane, recently);
         let lane_only = role == Role::Isolated
-            || delivers(producer)
-            || lock(&self.producers).all().any(delivers);
+            || delivers_other_lanes(producer)
+            || lock(&self.producers).all().any(delivers_other_lanes);
         self.cluster.request_probe((!lane_only).then(|| failure.clone()));
         BatchOutcome::Failed(SendFailure { failure, lane_only })
     }
@@ -465,7 +473,7 @@ impl Parts {
     async fn probe(&self) {
         let setup = self.setup();
         let timeout = self.cluster.probe_timeout(setup.configuration.connection.timeout);
-        let before = self.cluster.reachable().map(|()| self.cluster.partitions());
+        let partitions_before = self.cluster.reachable().map(|()| self.cluster.partitions());
         match self.producer(Role::MAIN) {
             Ok(producer) => self.cluster.update(probe(&producer, &setup, timeout).await),
             Err(failure) => self.cluster.request_probe(Some(failure)),
@@ -473,7 +481,7 @@ impl Parts {
 
         // A probe refreshes only the main producer's metadata.
         // The others could miss new partitions or brokers.
-        if before.ok() != Some(self.cluster.partitions()) {
+        if partitions_before.ok() != Some(self.cluster.partitions()) {
             lock(&self.producers).retire(|role, _| matches!(role, Role::Shared(1..)));
         }
     }
@@ -494,7 +502,8 @@ async fn probe(producer: &Arc<Producer>, setup: &Arc<Setup>, timeout: Duration) 
     probed.unwrap_or_else(|_| View::of(closed()))
 }
 
-async fn watch(parts: Arc<Parts>) {
+/// Probes the cluster periodically, and closes the isolated producer when no lane needs it.
+async fn watch(parts: Arc<SharedState>) {
     loop {
         parts.probe().await;
         parts.cluster.next_probe().await;

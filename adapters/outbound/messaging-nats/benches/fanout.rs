@@ -1,5 +1,6 @@
 //! The time to ask 10, 100 and 1,000 peers and collect every answer: the executor on SQLite against
-//! bare JetStream.
+//! bare JetStream. The executor is Countersign's service for such requests. It runs the `inspect`
+//! interaction of `examples/plant`, in which a planner asks workers (peers) to approve a site.
 //!
 //! `cargo xtask bench fanout` runs it and writes `target/bench/fanout.json`. Both sides use the
 //! same server, stream, consumers, peers and payloads, in alternating turns, with one operation at
@@ -60,9 +61,16 @@ async fn main() {
             [times.len() / 10, times.len() / 2, times.len() * 9 / 10]
                 .map(|rank| times[rank].as_secs_f64() * 1e3)
         });
-        let (ratio, per_peer) = (bare[1] / executor[1], executor[1] * 1e3 / peers as f64);
+        let [_, bare_median_ms, _] = bare;
+        let [_, executor_median_ms, _] = executor;
+        let ratio = bare_median_ms / executor_median_ms;
+        let micros_per_peer = executor_median_ms * 1e3 / peers as f64;
         let cell = |[low, median, high]: [f64; 3]| format!("{median:.1} ({low:.1}–{high:.1})");
-        println!("| {peers} | {} | {} | {per_peer:.0} | {ratio:.2} |", cell(bare), cell(executor));
+        println!(
+            "| {peers} | {} | {} | {micros_per_peer:.0} | {ratio:.2} |",
+            cell(bare),
+            cell(executor)
+        );
         rows.push(json!({"peers": peers, "bareMs": bare, "executorMs": executor, "ratio": ratio}));
     }
 
@@ -82,15 +90,15 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
     let peers: Vec<String> = (0..size).map(|number| format!("p{number}")).collect();
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let executor = prepare(&nats.url(), &peers, &folder.path().join("operations.db")).await;
-    let (client, theirs) = (connect(&nats).await, connect(&nats).await);
+    let (client, peer_client) = (connect(&nats).await, connect(&nats).await);
 
     let mut responders = tokio::task::JoinSet::new();
     for peer in &peers {
-        let asks = pull(&theirs, &format!("worker-{peer}")).await;
-        responders.spawn(respond(theirs.clone(), asks));
+        let asks = pull(&peer_client, &format!("worker-{peer}")).await;
+        responders.spawn(respond(peer_client.clone(), asks));
     }
 
-    let (mut bare, mut ours) = (Vec::new(), Vec::new());
+    let (mut bare, mut executor_times) = (Vec::new(), Vec::new());
     // The first operation of each turn only warms up.
     for turn in 0..turns {
         let mut answers = pull(&client, "planner").await;
@@ -115,7 +123,7 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
                 (Invocation::new("inspect", format!("{turn}-{number}"), input), Instant::now());
             let id = executor.start(&invocation).await.unwrap();
             let operation = executor.wait(&id).await.unwrap().unwrap();
-            ours.extend((number > 0).then(|| start.elapsed()));
+            executor_times.extend((number > 0).then(|| start.elapsed()));
             assert_eq!(operation.output, Some(json!({"approvals": size})));
         }
 
@@ -126,18 +134,20 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
                 .then_some(())
         });
     }
-    [bare, ours]
+    [bare, executor_times]
 }
 
 /// Provisions the plant example with one replica, and returns an executor that waits for every
 /// peer.
 async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
     let plant = plant::Plant::new();
+    // `P` is the planner's contract, and `S` the shared copy of the stream's settings.
     for (field, old, new) in [("num_replicas", "3", "1"), ("max_msgs", "100000", "10000000")] {
         plant.edit(&["P", &format!("{field}: {old}"), &format!("{field}: {new}")]);
         plant.edit(&["S", &format!("\"{field}\": {old}"), &format!("\"{field}\": {new}")]);
     }
 
+    // Raises the quorum from two thirds to all, and updates the digests of the edited files.
     plant.edit(&["P", "numerator: 2", "numerator: 3"]);
     plant.sign();
     plant.lock().unwrap();
@@ -204,6 +214,7 @@ async fn store(client: &Client, subject: String, id: String, payload: &Value) {
     assert!(serde_json::from_slice::<Value>(&ack.payload).unwrap()["error"].is_null());
 }
 
+/// A peer, which approves every request.
 async fn respond(client: Client, mut asks: Subscriber) {
     while let Some(ask) = asks.next().await {
         let mut answer: Value = serde_json::from_slice(&ask.payload).unwrap();

@@ -16,27 +16,28 @@ impl Diff<'_, '_, '_> {
             (Field::Compatible, ..) => {
                 self.value(Impact::Compatible, path, values.map(Option::<&Value>::cloned))
             }
-            (Field::Named(kind, member), ..) => self.named(kind, member, values),
+            (Field::Named(kind, member), ..) => self.named_members(kind, member, values),
             (_, Some(_), None) => self.breaking(format!("{path} removed")),
             (_, None, Some(_)) => self.breaking(format!("{path} added")),
             (Field::Object(members), ..) => {
                 for (key, member) in *members {
-                    self.field(member, &below(path, key), values.map(|it| it?.get(key)));
+                    self.field(member, &child_path(path, key), values.map(|value| value?.get(key)));
                 }
             }
             (Field::Each(member), ..) => {
                 for key in keys(values) {
-                    self.field(member, &below(path, &key), members(values, &key));
+                    self.field(member, &child_path(path, &key), members(values, &key));
                 }
             }
             (Field::Reference(target), Some(old), Some(new)) => {
-                let names = Sides { old, new }.map(|it| it.as_str().unwrap_or_default());
+                let names = Sides { old, new }.map(|value| value.as_str().unwrap_or_default());
                 self.reference(*target, path, names);
             }
         }
     }
 
-    fn named(&mut self, kind: &str, field: &Field, maps: Sides<Option<&Value>>) {
+    /// Compares two maps of named things, such as interactions. Adding one is compatible.
+    fn named_members(&mut self, kind: &str, field: &Field, maps: Sides<Option<&Value>>) {
         for name in keys(maps) {
             let mut diff = self.about(&format!("{kind} {name}"));
             match members(maps, &name) {
@@ -52,20 +53,22 @@ impl Diff<'_, '_, '_> {
         let versions = self.versions;
         let has_changed = match target {
             Target::Schema => versions
-                .map_with(names, |it, name| it.fingerprint(&it.contract.schema(name)?))
+                .map_with(names, |version, name| {
+                    version.fingerprint(&version.contract.schema(name)?)
+                })
                 .differ(),
-            Target::TokenType => {
-                versions.map_with(names, |it, name| it.contract.domains.get(name)).differ()
-            }
+            Target::TokenType => versions
+                .map_with(names, |version, name| version.contract.domains.get(name))
+                .differ(),
             Target::Import => {
-                let ids = versions.map_with(names, |it, name| {
-                    it.contract.setting("imports", name)?.get("contract").cloned()
+                let ids = versions.map_with(names, |version, name| {
+                    version.contract.setting("imports", name)?.get("contract").cloned()
                 });
                 return self.value(Impact::Breaking, path, ids);
             }
             Target::Adapter => {
-                let adapters =
-                    versions.map_with(names, |it, name| it.contract.setting("adapters", name));
+                let adapters = versions
+                    .map_with(names, |version, name| version.contract.setting("adapters", name));
                 return self.field(&fields::ADAPTER, path, adapters);
             }
         };
@@ -75,7 +78,7 @@ impl Diff<'_, '_, '_> {
     }
 }
 
-fn below(path: &str, key: &str) -> String {
+fn child_path(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
@@ -89,6 +92,7 @@ fn keys(values: Sides<Option<&Value>>) -> BTreeSet<String> {
     keys
 }
 
+/// The member with this key or position on each side.
 fn members<'v>(values: Sides<Option<&'v Value>>, key: &str) -> Sides<Option<&'v Value>> {
     values.map(|value| match value? {
         Value::Array(items) => items.get(key.parse::<usize>().ok()?),

@@ -1,4 +1,6 @@
-//! Test cases for the generated types, shared by both languages.
+//! Writes `cases.json`, with which the generated Rust and TypeScript tests check their parsers of
+//! NATS subjects. A *template* is a subject or filter such as `crew.{peer}.ask`, and a parameter's
+//! *domain* is the set of values that it allows.
 
 use super::module::{Module, Part, Template};
 use std::collections::BTreeSet;
@@ -11,11 +13,11 @@ pub(super) fn json(modules: &[Module<'_>]) -> String {
         for template in &module.templates {
             for text in texts(template) {
                 let mut line = String::new();
-                let taken = takes(template, &text);
+                let is_accepted = accepts(template, &text);
                 // No text here has a quote or a backslash.
                 let _ = write!(
                     line,
-                    "[\"{}\", \"{}\", \"{text}\", {taken}]",
+                    "[\"{}\", \"{}\", \"{text}\", {is_accepted}]",
                     module.name, template.type_name
                 );
                 lines.push(line);
@@ -35,28 +37,32 @@ fn texts(template: &Template<'_>) -> BTreeSet<String> {
             Part::Parameter { domain, .. } => domain.example(),
         })
         .collect();
-    let plain = example.join(".");
+    let valid = example.join(".");
 
+    // The valid text, and texts with the wrong number of tokens.
     let mut texts = BTreeSet::from([
         String::new(),
-        format!("{plain}.a"),
-        format!("{plain}."),
+        format!("{valid}.a"),
+        format!("{valid}."),
         example[1..].join("."),
-        plain,
+        valid,
     ]);
 
+    // Texts in which one token is replaced.
     for (position, part) in template.parts.iter().enumerate() {
         let token = &example[position];
-        let mut near = vec![String::new(), "*".to_owned(), token.to_uppercase(), "ä".to_owned()];
+        let mut replacements =
+            vec![String::new(), "*".to_owned(), token.to_uppercase(), "ä".to_owned()];
         if let Part::Parameter { domain, .. } = part {
-            let fill =
+            let padded_to =
                 |length: usize| token.clone() + &"a".repeat(length.saturating_sub(token.len()));
-            near.extend([fill(domain.longest()), fill(domain.longest() + 1)]);
-            near.extend(["0", "-a", "_", "a", "g-0"].map(str::to_owned));
-            near.extend(domain.listed().into_iter().flatten().cloned());
+            replacements.extend([padded_to(domain.longest()), padded_to(domain.longest() + 1)]);
+            // Domains differ in their alphabet, and in whether the first character is a letter.
+            replacements.extend(["0", "-a", "_", "a", "g-0"].map(str::to_owned));
+            replacements.extend(domain.listed().into_iter().flatten().cloned());
         }
 
-        for token in near {
+        for token in replacements {
             let mut tokens = example.clone();
             tokens[position] = token;
             texts.insert(tokens.join("."));
@@ -65,7 +71,7 @@ fn texts(template: &Template<'_>) -> BTreeSet<String> {
     texts
 }
 
-fn takes(template: &Template<'_>, text: &str) -> bool {
+fn accepts(template: &Template<'_>, text: &str) -> bool {
     let tokens: Vec<&str> = text.split('.').collect();
     tokens.len() == template.parts.len()
         && template.parts.iter().zip(tokens).all(|(part, token)| match part {

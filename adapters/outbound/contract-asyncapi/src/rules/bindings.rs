@@ -1,6 +1,9 @@
 //! The BINDING phase of `bundle check`. A binding fills a subject parameter or payload field of an
 //! outgoing message from a source, such as an input or a literal. Every parameter and required
 //! field needs one of a compatible type.
+//!
+//! Bindings occur in pipeline steps and in *interactions*, which send a request to peers and
+//! collect their results. The request to one peer, with its retries, is a *branch*.
 
 use crate::code::{
     BINDING_COMPOSED, BINDING_CORRELATION, BINDING_MISSING, BINDING_OVERLAP, BINDING_TYPE,
@@ -24,11 +27,11 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
 
         match &parts.request {
             Some(request) => {
-                built(request, bindings, &mut |code, rest, reason| {
+                check_coverage(request, bindings, &mut |code, rest, reason| {
                     add(code, format!("/bindings{rest}"), reason);
                 });
-                correlation(&parts, &mut add);
-                types(model, &parts, request, &mut add);
+                check_correlation(&parts, &mut add);
+                check_types(model, &parts, request, &mut add);
             }
             None if bindings.subject.is_empty() && bindings.payload.is_empty() => {}
             None => {
@@ -36,15 +39,15 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 add(BINDING_TYPE, "/bindings".to_owned(), reason);
             }
         }
-        adapters(model, &parts, &mut add);
+        check_adapters(model, &parts, &mut add);
     }
 
     for contract in &model.contracts {
         for (name, pipeline) in &contract.profile.pipelines {
             for (position, step) in pipeline.steps.iter().enumerate() {
-                let of = step.operation.as_ref().and_then(|name| contract.own(name));
-                if let Some(of) = of {
-                    built(&of, &step.bindings, &mut |code, rest, reason| {
+                let endpoint = step.operation.as_ref().and_then(|name| contract.own(name));
+                if let Some(endpoint) = endpoint {
+                    check_coverage(&endpoint, &step.bindings, &mut |code, rest, reason| {
                         let at = format!("/pipelines/{name}/steps/{position}/bindings{rest}");
                         findings.add(code, contract.at(at), reason);
                     });
@@ -54,11 +57,16 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-type Add<'f> = dyn FnMut(Code, String, String) + 'f;
+/// Reports a finding, given its code, its relative JSON pointer and its message.
+type Report<'f> = dyn FnMut(Code, String, String) + 'f;
 
 /// Checks that the bindings cover the subject and the payload, regardless of their sources.
-fn built<S>(of: &OperationRef<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>) {
-    for parameter in &of.channel.parameters {
+fn check_coverage<S>(
+    endpoint: &OperationRef<'_, '_>,
+    bindings: &Bindings<S>,
+    add: &mut Report<'_>,
+) {
+    for parameter in &endpoint.channel.parameters {
         if !bindings.subject.contains_key(*parameter) {
             let reason =
                 format!("The subject parameter `{parameter}` is not bound; add a binding for it.");
@@ -67,7 +75,7 @@ fn built<S>(of: &OperationRef<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>
     }
 
     for name in bindings.subject.keys() {
-        if !of.channel.parameters.contains(name.as_str()) {
+        if !endpoint.channel.parameters.contains(name.as_str()) {
             let reason = format!("The subject has no parameter `{name}`; remove the binding.");
             add(BINDING_TYPE, format!("/subject/{name}"), reason);
         }
@@ -81,25 +89,31 @@ fn built<S>(of: &OperationRef<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>
         }
     }
 
-    if let Some(payload) = of.operation.messages.first().and_then(payload) {
-        descend(&payload, "", &bindings.payload, add);
+    if let Some(payload) = endpoint.operation.messages.first().and_then(payload) {
+        check_object_coverage(&payload, "", &bindings.payload, add);
     }
 }
 
 /// Checks a partly bound object: each field that is required or partly bound must be bound
 /// completely.
-fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut Add<'_>) {
+fn check_object_coverage<S>(
+    schema: &Node<'_>,
+    pointer: &str,
+    bindings: &Named<S>,
+    add: &mut Report<'_>,
+) {
     if bindings.contains_key(pointer) {
         return;
     }
 
-    let begins = |inside: &str| {
+    let has_binding_within = |inside: &str| {
         bindings.keys().any(|other| {
             other.strip_prefix(inside).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         })
     };
+    // Only a closed object without conditions or alternatives can be built field by field.
     let Some(fields) = fields(schema) else {
-        if begins(pointer) {
+        if has_binding_within(pointer) {
             let reason = format!(
                 "`{pointer}` is not a plain closed object, so its fields cannot be bound separately; bind it as a \
                  whole."
@@ -117,8 +131,8 @@ fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
 
     for (key, field) in &fields.properties {
         let inside = format!("{pointer}/{}", escaped(key));
-        if begins(&inside) {
-            descend(field, &inside, bindings, add);
+        if has_binding_within(&inside) {
+            check_object_coverage(field, &inside, bindings, add);
         } else if fields.required.contains(key) {
             let reason =
                 format!("The required field `{inside}` is not bound; add a binding for it.");
@@ -126,6 +140,7 @@ fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
         }
     }
 
+    // Reports the bindings of fields that this object does not have.
     for bound in bindings.keys() {
         let step = bound
             .strip_prefix(pointer)
@@ -152,10 +167,12 @@ pub(crate) fn destination<'a>(schema: &Node<'a>, pointer: &str) -> Option<Node<'
     Some(here)
 }
 
-fn correlation(parts: &Parts<'_, '_>, add: &mut Add<'_>) {
+/// Checks the sources of the fields that match a result to its request. The operation's id must
+/// come from the input or the context, and the other fields from the branch.
+fn check_correlation(parts: &Parts<'_, '_>, add: &mut Report<'_>) {
     for (field, source, pointer) in parts.interaction.correlation_fields() {
         let bound = parts.interaction.bindings.payload.get(pointer);
-        let right = match bound {
+        let has_required_source = match bound {
             Some(InteractionSource::Branch(branch)) => field != "operation" && branch == source,
             Some(InteractionSource::Input(name) | InteractionSource::Context(name)) => {
                 field == "operation" && name == source
@@ -165,7 +182,7 @@ fn correlation(parts: &Parts<'_, '_>, add: &mut Add<'_>) {
             None => true,
         };
 
-        if !right {
+        if !has_required_source {
             let at = format!("/bindings/payload/{}", escaped(pointer));
             let reason = format!(
                 "`{pointer}` is the correlation field for the {field}; bind it to {source}."
@@ -175,17 +192,18 @@ fn correlation(parts: &Parts<'_, '_>, add: &mut Add<'_>) {
     }
 }
 
-fn types<'a>(
+/// Checks that each source can produce values that its parameter or field allows.
+fn check_types<'a>(
     model: &Model<'a>,
     parts: &Parts<'_, 'a>,
     request: &OperationRef<'_, 'a>,
-    add: &mut Add<'_>,
+    add: &mut Report<'_>,
 ) {
     let bindings = &parts.interaction.bindings;
     for (name, source) in &bindings.subject {
         let at = format!("/bindings/subject/{name}");
         if let Some(domain) = parameter(request, name)
-            && !may_name(parts, source, domain)
+            && !can_be_token(parts, source, domain)
         {
             add(
                 BINDING_TYPE,
@@ -207,7 +225,8 @@ fn types<'a>(
             continue;
         };
 
-        let fit = source_of(parts, source).map_or(Fit::Unproved, |it| it.fits(model, &destination));
+        let fit = source_of(parts, source)
+            .map_or(Fit::Unproved, |values| values.fits(model, &destination));
         match fit {
             Fit::Never => {
                 let reason = format!(
@@ -228,18 +247,20 @@ fn types<'a>(
 }
 
 /// The token type of a subject parameter.
-pub(crate) fn parameter<'m>(of: &OperationRef<'m, '_>, name: &str) -> Option<&'m Domain> {
-    let kind = of.contract.profile.channels.get(of.operation.channel)?.parameters.get(name)?;
-    of.contract.domains.get(kind.as_str())?.as_ref().ok()
+pub(crate) fn parameter<'m>(endpoint: &OperationRef<'m, '_>, name: &str) -> Option<&'m Domain> {
+    let kind =
+        endpoint.contract.profile.channels.get(endpoint.operation.channel)?.parameters.get(name)?;
+    endpoint.contract.domains.get(kind.as_str())?.as_ref().ok()
 }
 
 /// Whether the source can produce a valid token.
 /// Each actual value is checked again before it is published.
-fn may_name(parts: &Parts<'_, '_>, source: &InteractionSource, domain: &Domain) -> bool {
+fn can_be_token(parts: &Parts<'_, '_>, source: &InteractionSource, domain: &Domain) -> bool {
     match source {
         InteractionSource::Literal(value) => {
             value.as_str().is_some_and(|text| domain.contains(text))
         }
+        // `nowMs` and `deadlineMs` are numbers, and the other context fields are text.
         InteractionSource::Context(field) => !field.ends_with("Ms"),
         InteractionSource::Branch(field) => field == "id" || field == "peerId",
         InteractionSource::Input(name) => {
@@ -256,6 +277,7 @@ fn may_name(parts: &Parts<'_, '_>, source: &InteractionSource, domain: &Domain) 
     }
 }
 
+/// The set of values that a source can produce.
 fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option<Source<'a>> {
     let contract = parts.contract;
     let schema = |name: &str| {
@@ -267,6 +289,7 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
         InteractionSource::Literal(value) => Source::Literal(value),
         InteractionSource::Context(field) => Source::context(field),
         InteractionSource::Branch(field) => match field.as_str() {
+            // The attempt number and the fencing token are at least 1.
             "attempt" | "fence" => Source::Integer(1),
             // `branchesInput` is an array with one item per branch, which holds that branch's
             // `input`.
@@ -274,6 +297,7 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
                 let manifest = schema(parts.interaction.dispatch.branches_input.as_ref()?)?;
                 Source::Schema(destination(&manifest.get("items")?, "/input")?)
             }
+            // The branch's `id` or `peerId`, of 1 to 128 characters.
             _ => Source::Text(1, 128),
         },
         InteractionSource::Input(name) => {
@@ -290,10 +314,10 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
 }
 
 /// Checks that each adapter's `inputSchema` equals the schema of the message that is passed to it.
-fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
+fn check_adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Report<'_>) {
     let interaction = parts.interaction;
-    let message = |of: &Option<OperationRef<'_, '_>>| -> Option<crate::schema::Identity> {
-        let payload = payload(of.as_ref()?.operation.messages.first()?)?;
+    let message = |endpoint: &Option<OperationRef<'_, '_>>| -> Option<crate::schema::Identity> {
+        let payload = payload(endpoint.as_ref()?.operation.messages.first()?)?;
         model.schemas.identity(&payload).ok()
     };
 
@@ -309,10 +333,11 @@ fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
         let adapter = name.as_ref().and_then(|name| parts.contract.profile.adapters.get(name));
         let schema =
             adapter.and_then(|adapter| parts.contract.schema(adapter.input_schema.as_ref()?));
-        let taken = schema.and_then(|schema| model.schemas.identity(&schema).ok());
+        let input_schema = schema.and_then(|schema| model.schemas.identity(&schema).ok());
 
-        if adapter.is_some() && (taken != wanted || taken.is_none()) {
-            let reason = match (at == "/delivery/adapter", &parts.request, &parts.result) {
+        if adapter.is_some() && (input_schema != wanted || input_schema.is_none()) {
+            let takes_request = at == "/delivery/adapter";
+            let reason = match (takes_request, &parts.request, &parts.result) {
                 (true, None, _) => "The interaction sends no request; remove this adapter.",
                 (false, _, None) => "The interaction receives no results; remove this adapter.",
                 _ => "The adapter's inputSchema must be the message's schema.",

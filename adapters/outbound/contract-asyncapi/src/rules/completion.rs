@@ -23,11 +23,11 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         let mut add = |code, member: &str, reason: String| {
             findings.add(code, parts.at(format_args!("/completion{member}")), reason);
         };
-        if let Some(reason) = mode(&parts, completion) {
+        if let Some(reason) = mode_violation(&parts, completion) {
             add(COMPLETION_MODE, "", reason);
         }
 
-        let possible = match &completion.quorum {
+        let is_quorum_valid = match &completion.quorum {
             None => true,
             Some(Quorum::Count(count)) => *count > 0,
             Some(Quorum::Fraction { numerator, denominator }) => {
@@ -35,7 +35,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
             }
         };
 
-        if !possible {
+        if !is_quorum_valid {
             let reason =
                 "The quorum must be a count of at least 1, or a fraction above 0 and at most 1.";
             add(COMPLETION_THRESHOLD, "/quorum", reason.to_owned());
@@ -61,102 +61,122 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         }
 
         if completion.remaining.as_deref() == Some("cooperative") {
-            for reason in cancellation(model, &parts, completion) {
+            for reason in cancellation_violations(model, &parts, completion) {
                 add(COMPLETION_CANCEL, "", reason.to_owned());
             }
         }
     }
 }
 
+/// Whether a field must be set in the chosen mode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Required,
+    Optional,
+    Forbidden,
+}
+
 /// Checks the fields that the mode requires and forbids.
-fn mode(parts: &Parts<'_, '_>, completion: &Completion) -> Option<String> {
+fn mode_violation(parts: &Parts<'_, '_>, completion: &Completion) -> Option<String> {
+    use Presence::{Forbidden, Optional, Required};
     let gathers = completion.mode != "none";
     let cancels = completion.remaining.as_deref() == Some("cooperative");
-    let quorum = completion.mode == "quorum";
+    let for_results = if gathers { Required } else { Forbidden };
+    let for_quorum = if completion.mode == "quorum" { Required } else { Forbidden };
+    // If one of these is missing, `cancellation_violations` reports it.
+    let for_cancelling = if cancels { Optional } else { Forbidden };
+
     let fields = [
-        ("unit", completion.unit.is_some(), gathers),
-        ("success", completion.success.is_some(), gathers),
-        ("onTimeout", completion.on_timeout.is_some(), gathers),
-        ("onImpossible", completion.on_impossible.is_some(), gathers),
-        ("lateResults", completion.late_results.is_some(), gathers),
-        ("remaining", completion.remaining.is_some(), gathers),
-        ("waitFor", completion.wait_for.is_some(), gathers),
-        ("quorum", completion.quorum.is_some(), quorum),
-        ("cancelOperation", completion.cancel_operation.is_some() && !cancels, false),
-        ("cancelResultOperation", completion.cancel_result_operation.is_some() && !cancels, false),
-        ("cancelTimeoutMs", completion.cancel_timeout_ms.is_some() && !cancels, false),
+        ("unit", completion.unit.is_some(), for_results),
+        ("success", completion.success.is_some(), for_results),
+        ("onTimeout", completion.on_timeout.is_some(), for_results),
+        ("onImpossible", completion.on_impossible.is_some(), for_results),
+        ("lateResults", completion.late_results.is_some(), for_results),
+        ("remaining", completion.remaining.is_some(), for_results),
+        ("waitFor", completion.wait_for.is_some(), for_results),
+        ("quorum", completion.quorum.is_some(), for_quorum),
+        ("cancelOperation", completion.cancel_operation.is_some(), for_cancelling),
+        ("cancelResultOperation", completion.cancel_result_operation.is_some(), for_cancelling),
+        ("cancelTimeoutMs", completion.cancel_timeout_ms.is_some(), for_cancelling),
     ];
 
-    let named = |wrong: fn(bool, bool) -> bool| {
-        let wrong = fields.iter().filter(|(_, has, needs)| wrong(*has, *needs));
-        wrong.map(|(name, ..)| *name).collect::<Vec<_>>().join(", ")
-    };
-    let missing = named(|has, needs| !has && needs);
-    let foreign = named(|has, needs| has && !needs);
-    let one = parts.interaction.dispatch.mode == DispatchMode::OneEligible;
+    let mut missing = Vec::new();
+    let mut forbidden = Vec::new();
+    for (name, is_set, presence) in fields {
+        if !is_set && presence == Required {
+            missing.push(name);
+        } else if is_set && presence == Forbidden {
+            forbidden.push(name);
+        }
+    }
+    let missing = missing.join(", ");
+    let forbidden = forbidden.join(", ");
+    let is_one_eligible = parts.interaction.dispatch.mode == DispatchMode::OneEligible;
     let mode = &completion.mode;
 
     if !missing.is_empty() {
         Some(format!("Mode {mode} requires {missing}."))
-    } else if !foreign.is_empty() {
-        Some(format!("Mode {mode} does not allow {foreign}; remove it."))
+    } else if !forbidden.is_empty() {
+        Some(format!("Mode {mode} does not allow {forbidden}; remove it."))
     } else if gathers != parts.result.is_some() {
         Some(
             "Every completion mode except none requires a resultOperation, \
              and none does not allow one."
                 .to_owned(),
         )
-    } else if one && completion.unit.as_deref() == Some("distinct-peers") {
+    } else if is_one_eligible && completion.unit.as_deref() == Some("distinct-peers") {
         Some("One-eligible dispatch can replace a peer, so distinct-peers cannot be counted; use distinct-branches.".to_owned())
     } else {
         None
     }
 }
 
-fn cancellation(
+/// With cooperative cancellation, the executor asks each unfinished branch's peer to stop. Both of
+/// its messages must have the standard schemas that every bundle carries.
+fn cancellation_violations(
     model: &Model<'_>,
     parts: &Parts<'_, '_>,
     completion: &Completion,
 ) -> Vec<&'static str> {
-    let fixed = |name: &str| {
+    let standard_schema = |name: &str| {
         let file = "profile/cancellation.schema.json";
         let schema = model.documents.node(file, &format!("/$defs/{name}"))?;
         model.schemas.identity(&schema).ok()
     };
 
     let carries = |name: &Option<String>, direction: Direction, schema: &str| {
-        let of: Option<OperationRef<'_, '_>> =
+        let endpoint: Option<OperationRef<'_, '_>> =
             name.as_ref().and_then(|name| parts.contract.own(name));
-        of.is_some_and(|of| {
-            let [message] = of.operation.messages.as_slice() else {
+        endpoint.is_some_and(|endpoint| {
+            let [message] = endpoint.operation.messages.as_slice() else {
                 return false;
             };
             let identity =
                 payload(message).and_then(|payload| model.schemas.identity(&payload).ok());
-            of.operation.sends == (direction == Direction::Send)
-                && of.channel.parameters.len() == 1
+            endpoint.operation.sends == (direction == Direction::Send)
+                && endpoint.channel.parameters.len() == 1
                 && identity.is_some()
-                && identity == fixed(schema)
+                && identity == standard_schema(schema)
         })
     };
 
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     if !carries(&completion.cancel_operation, Direction::Send, "CancelRequest") {
-        found.push(
+        violations.push(
             "cancelOperation must send CancelRequest from profile/cancellation.schema.json to a \
              subject whose only parameter is the peer.",
         );
     }
 
     if !carries(&completion.cancel_result_operation, Direction::Receive, "CancelResult") {
-        found.push(
+        violations.push(
             "cancelResultOperation must receive CancelResult from \
              profile/cancellation.schema.json on a subject whose only parameter is the peer.",
         );
     }
 
     if completion.cancel_timeout_ms.is_none() {
-        found.push("Cooperative cancellation requires cancelTimeoutMs.");
+        violations.push("Cooperative cancellation requires cancelTimeoutMs.");
     }
-    found
+    violations
 }

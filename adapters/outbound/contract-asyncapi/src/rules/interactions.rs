@@ -1,6 +1,7 @@
-//! The INTERACTION phase of `bundle check`. An interaction's audience (the eligible peers),
-//! dispatch (which of them get a request), delivery (durability and retries) and correlation (how
-//! results match requests) must be consistent.
+//! The INTERACTION phase of `bundle check`. An interaction sends a NATS request to peers and
+//! collects their results; the request to one peer is a *branch*. Its audience (the eligible
+//! peers), dispatch (which of them get a request), delivery (durability and retries) and
+//! correlation (how results match requests) must be consistent.
 
 use crate::code::{
     Code, INTERACTION_AUDIENCE, INTERACTION_CORRELATION, INTERACTION_DELIVERY,
@@ -52,6 +53,8 @@ impl<'a> Parts<'_, 'a> {
     }
 }
 
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
 type Rule = fn(&Model<'_>, &Parts<'_, '_>) -> Vec<(&'static str, String)>;
 
 /// Each rule returns its violations, as a member of the interaction and a message.
@@ -97,6 +100,7 @@ struct End<O> {
     sends: bool,
 }
 
+/// The request and the result each need one message, and a link to the peer's operation.
 fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     let ends = [
@@ -126,10 +130,10 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
         };
 
         let (send, receive) = if sends { (ours, theirs) } else { (theirs, ours) };
-        let is = |of: &OperationRef<'_, '_>, reference: &Reference| {
+        let refers_to = |endpoint: &OperationRef<'_, '_>, reference: &Reference| {
             let found = model.operation(parts.contract, reference);
             found.is_some_and(|found| {
-                (found.contract.file, found.name) == (of.contract.file, of.name)
+                (found.contract.file, found.name) == (endpoint.contract.file, endpoint.name)
             })
         };
 
@@ -138,7 +142,7 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
             .profile
             .links
             .iter()
-            .any(|link| is(send, &link.send) && is(receive, &link.receive));
+            .any(|link| refers_to(send, &link.send) && refers_to(receive, &link.receive));
 
         found.extend(violations(
             member,
@@ -165,8 +169,9 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
     found
 }
 
+/// The executor can generate only one input, the operation's id.
 fn inputs(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
-    let wanted = Domain::tokens(&Shape {
+    let operation_ids = Domain::tokens(&Shape {
         prefix: "op",
         alphabet: Alphabet::Hex,
         first: First::Any,
@@ -174,13 +179,13 @@ fn inputs(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     });
 
     let inputs = parts.interaction.inputs.iter();
-    let wrong = inputs.filter(|(name, input)| {
+    let invalid = inputs.filter(|(name, input)| {
         let domain = input.token_type.as_deref().and_then(|kind| parts.contract.domains.get(kind));
         input.source == InputSource::Generated
-            && !(name.as_str() == "operationId" && domain == Some(&wanted))
+            && !(name.as_str() == "operationId" && domain == Some(&operation_ids))
     });
 
-    wrong
+    invalid
         .map(|(name, _)| {
             let reason = format!(
                 "`{name}` cannot be generated: \
@@ -197,7 +202,7 @@ fn audience(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     let inputs = &parts.interaction.inputs;
     let unknown =
         |name: &Option<String>| name.as_ref().is_some_and(|name| !inputs.contains_key(name));
-    let online = parts.interaction.delivery.mode != "durable-per-recipient";
+    let is_best_effort = parts.interaction.delivery.mode != "durable-per-recipient";
 
     violations(
         "/audience",
@@ -211,7 +216,7 @@ fn audience(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
                 "scopeInput must name one of the interaction's inputs.",
             ),
             (
-                audience.offline == "include" && online,
+                audience.offline == "include" && is_best_effort,
                 "Offline peers require durable delivery; exclude them or make the delivery durable.",
             ),
         ],
@@ -222,24 +227,25 @@ fn dispatch(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     let interaction = parts.interaction;
     let dispatch = &interaction.dispatch;
     let mode = dispatch.mode;
-    let declared = matches!(mode, DispatchMode::Branches | DispatchMode::None);
-    let manifest = dispatch
+    // In these modes the caller lists the branches, in the input that `branchesInput` names.
+    let caller_lists_branches = matches!(mode, DispatchMode::Branches | DispatchMode::None);
+    let branches_schema = dispatch
         .branches_input
         .as_ref()
         .and_then(|name| interaction.inputs.get(name)?.schema.as_ref());
 
-    let branch = manifest.and_then(|schema| parts.contract.schema(schema)?.get("items"));
-    let listed = branch.is_some_and(|branch| {
+    let branch = branches_schema.and_then(|schema| parts.contract.schema(schema)?.get("items"));
+    let has_valid_branch_schema = branch.is_some_and(|branch| {
         ["/branchId", "/peerId"].iter().all(|field| {
             required_field(&branch, field).is_some_and(|id| id.text("type") == Some("string"))
         })
     });
 
     let operation = interaction.inputs.get("operationId");
-    let given = operation.is_some_and(|input| input.source == InputSource::Argument);
+    let caller_supplies_id = operation.is_some_and(|input| input.source == InputSource::Argument);
     let target = dispatch.target_parameter.as_ref();
     let peer = InteractionSource::Branch("peerId".to_owned());
-    let addressed =
+    let targets_peer =
         target.is_some_and(|name| interaction.bindings.subject.get(name) == Some(&peer));
 
     violations(
@@ -250,16 +256,17 @@ fn dispatch(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
                 "Every dispatch mode except none requires a requestOperation, and none does not allow one.",
             ),
             (
-                declared != (dispatch.branch_key == "declared"),
+                caller_lists_branches != (dispatch.branch_key == "declared"),
                 "branchKey must be `declared` for modes branches and none, and `recipient` for all others.",
             ),
             (
-                declared != listed || declared != dispatch.branches_input.is_some(),
+                caller_lists_branches != has_valid_branch_schema
+                    || caller_lists_branches != dispatch.branches_input.is_some(),
                 "branchesInput is required for modes branches and none, and not allowed otherwise. It must be an \
                  array of closed objects with the required strings branchId and peerId.",
             ),
             (
-                mode == DispatchMode::None && !given,
+                mode == DispatchMode::None && !caller_supplies_id,
                 "Mode none collects results for an operation that has already started; take its operationId as an \
                  argument.",
             ),
@@ -272,7 +279,7 @@ fn dispatch(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
                 "Mode direct addresses one peer; set the audience's kind to peer.",
             ),
             (
-                (mode != DispatchMode::None) != addressed,
+                (mode != DispatchMode::None) != targets_peer,
                 "Set targetParameter to the subject parameter that is bound to the peerId. For mode none, remove it.",
             ),
         ],
@@ -285,27 +292,27 @@ fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     } = &parts.interaction.delivery;
 
     if state == "memory" {
-        let wrong = mode != "online-best-effort" || restart != "fail-unknown";
-        let again = *max_attempts != 1 || *retry_backoff_ms != 0;
+        let has_wrong_mode = mode != "online-best-effort" || restart != "fail-unknown";
+        let has_retries = *max_attempts != 1 || *retry_backoff_ms != 0;
         violations(
             "/delivery",
             [
-                (wrong, "In-memory state requires online-best-effort and fail-unknown."),
-                (again, "In-memory state allows only one attempt and no backoff."),
+                (has_wrong_mode, "In-memory state requires online-best-effort and fail-unknown."),
+                (has_retries, "In-memory state allows only one attempt and no backoff."),
             ],
         )
     } else {
-        let wrong = mode != "durable-per-recipient" || restart != "resume";
+        let has_wrong_mode = mode != "durable-per-recipient" || restart != "resume";
         // An interaction that only gathers results delivers nothing.
         let delivers = parts.request.is_some();
-        let adapters = (delivers && adapter.is_none()) || state_store.is_none();
+        let lacks_adapters = (delivers && adapter.is_none()) || state_store.is_none();
 
         violations(
             "/delivery",
             [
-                (wrong, "Durable state requires durable-per-recipient and resume."),
+                (has_wrong_mode, "Durable state requires durable-per-recipient and resume."),
                 (
-                    adapters,
+                    lacks_adapters,
                     "Durable state requires `stateStore`, and also `adapter` if the interaction sends a request.",
                 ),
             ],
@@ -313,10 +320,12 @@ fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     }
 }
 
+/// Ownership is a lease on a branch. It is required if the branch can be attempted again, by a
+/// retry or by another peer.
 fn ownership(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     let delivery = &parts.interaction.delivery;
-    let moves = parts.interaction.dispatch.mode == DispatchMode::OneEligible;
-    let late = delivery
+    let can_switch_peer = parts.interaction.dispatch.mode == DispatchMode::OneEligible;
+    let renews_too_late = delivery
         .ownership
         .as_ref()
         .is_some_and(|ownership| ownership.renew_every_ms.saturating_mul(2) >= ownership.lease_ms);
@@ -325,45 +334,47 @@ fn ownership(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)
         "/delivery",
         [
             (
-                (delivery.max_attempts > 1 || moves) && delivery.ownership.is_none(),
+                (delivery.max_attempts > 1 || can_switch_peer) && delivery.ownership.is_none(),
                 "Retries and one-eligible dispatch require `ownership`.",
             ),
-            (late, "The renewal interval must be less than half the lease."),
+            (renews_too_late, "The renewal interval must be less than half the lease."),
             (
-                moves && delivery.state != "durable",
+                can_switch_peer && delivery.state != "durable",
                 "One-eligible dispatch can switch to another peer; make the state durable or choose another mode.",
             ),
         ],
     )
 }
 
+/// With durable delivery, the streams must keep and deduplicate messages for as long as an
+/// operation can last, and each peer needs its own consumer.
 fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     let delivery = &parts.interaction.delivery;
     if delivery.state != "durable" {
         return Vec::new();
     }
 
-    let milliseconds = [
+    let lifetime_parts_ms = [
         parts.interaction.completion.deadline_ms,
         delivery.recovery_grace_ms,
         delivery.settlement_grace_ms,
     ];
 
-    let longest = milliseconds.into_iter().fold(0, u64::saturating_add);
-    let longest = longest.saturating_mul(1_000_000);
-    let kept = |stream: Option<Stream<'_>>| {
+    let lifetime = lifetime_parts_ms.into_iter().fold(0, u64::saturating_add);
+    let lifetime = lifetime.saturating_mul(NANOS_PER_MILLI);
+    let retains_messages = |stream: Option<Stream<'_>>| {
         stream.is_some_and(|stream| {
             [("storage", "file"), ("retention", "limits"), ("discard", "new")]
                 .iter()
                 .all(|(field, value)| stream.text(field) == *value)
-                && stream.number("max_age") >= longest
-                && stream.number("duplicate_window") >= longest
+                && stream.number("max_age") >= lifetime
+                && stream.number("duplicate_window") >= lifetime
         })
     };
 
-    let stream = format!(
+    let unsafe_stream = format!(
         "Durable delivery requires a stream with `storage: file`, `retention: limits`, `discard: new`, and a max_age \
-         and duplicate_window of at least {longest}."
+         and duplicate_window of at least {lifetime}."
     );
 
     let mut found = Vec::new();
@@ -373,26 +384,29 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
         let target = parts.interaction.dispatch.target_parameter.as_deref().unwrap_or_default();
         let address = request.channel.address.unwrap_or_default().split('.');
         let position = address.into_iter().position(|token| token == format!("{{{target}}}"));
-        let own = position.is_some_and(|position| {
+        let has_own_consumer = position.is_some_and(|position| {
             let filter = native::consumer(model, receiver).map_or("", |consumer| consumer.filter());
             filter.split('.').nth(position).is_some_and(|token| token.starts_with('{'))
         });
 
-        let apart = "Each peer needs its own consumer; put the peer's {parameter} in filter_subject and \
+        let shared_consumer = "Each peer needs its own consumer; put the peer's {parameter} in filter_subject and \
             durable_name.";
         found.extend(violations(
             "/requestOperation",
-            [(!kept(native::published(model, request)), &stream)],
+            [(!retains_messages(native::published(model, request)), &unsafe_stream)],
         ));
-        found.extend(violations("/receiverOperation", [(!own, apart)]));
+        found.extend(violations("/receiverOperation", [(!has_own_consumer, shared_consumer)]));
     }
 
     if let (Some(result), Some(sender)) = (&parts.result, &parts.sender) {
-        let read = native::consumer(model, result).map(|consumer| consumer.stream);
-        found.extend(violations("/resultOperation", [(!kept(read), &stream)]));
+        let result_stream = native::consumer(model, result).map(|consumer| consumer.stream);
+        found.extend(violations(
+            "/resultOperation",
+            [(!retains_messages(result_stream), &unsafe_stream)],
+        ));
         found.extend(violations(
             "/senderOperation",
-            [(!kept(native::published(model, sender)), &stream)],
+            [(!retains_messages(native::published(model, sender)), &unsafe_stream)],
         ));
     }
     found
@@ -403,7 +417,7 @@ fn correlation(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, S
     let payloads: Vec<_> = [&parts.request, &parts.result]
         .into_iter()
         .flatten()
-        .filter_map(|of| payload(of.operation.messages.first()?))
+        .filter_map(|endpoint| payload(endpoint.operation.messages.first()?))
         .collect();
 
     for (field, _, pointer) in parts.interaction.correlation_fields() {

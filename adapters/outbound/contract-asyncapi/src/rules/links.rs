@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for link in model.links() {
         let Link { send, receive, .. } = &link;
-        let same = send.contract.file == receive.contract.file;
-        if !send.operation.sends || receive.operation.sends || same {
+        let is_same_contract = send.contract.file == receive.contract.file;
+        if !send.operation.sends || receive.operation.sends || is_same_contract {
             let reason = "A link must connect a send operation of one contract to a receive operation of \
                 another.";
             findings.add(LINK_DIRECTION, link.place(), reason);
@@ -49,14 +49,14 @@ pub(crate) fn subjects(
     };
 
     if let Some(subject) = ours.example_outside(theirs) {
-        let why = limit(&subject, receive);
+        let why = mismatch_reason(&subject, receive);
         Some(format!(
             "{} can publish to {subject}, but {} {why}. Use the same address and token types on both sides.",
             send.name, receive.name
         ))
     } else {
         let subject = theirs.example_outside(ours)?;
-        let why = limit(&subject, send);
+        let why = mismatch_reason(&subject, send);
         Some(format!(
             "{} subscribes to {subject}, but {} {why}. Use the same address and token types on both sides.",
             receive.name, send.name
@@ -64,27 +64,28 @@ pub(crate) fn subjects(
     }
 }
 
-/// Explains why an operation does not match a subject.
-fn limit(subject: &str, of: &OperationRef<'_, '_>) -> String {
-    let address = of.channel.address.unwrap_or_default();
-    let segments = of.pattern().map_or(&[][..], |pattern| pattern.segments());
+/// Explains why an operation does not match a subject. If a parameter's domain (the values that it
+/// allows) is the cause, names that parameter; otherwise quotes the address.
+fn mismatch_reason(subject: &str, endpoint: &OperationRef<'_, '_>) -> String {
+    let address = endpoint.channel.address.unwrap_or_default();
+    let segments = endpoint.pattern().map_or(&[][..], |pattern| pattern.segments());
     let tokens: Vec<&str> = subject.split('.').collect();
     let mut positions = address.split('.').zip(segments).zip(&tokens);
-    let stopped = positions.find_map(|((name, segment), token)| match segment {
+    let first_rejected = positions.find_map(|((name, segment), token)| match segment {
         Segment::Token(domain) if !domain.contains(token) => Some((name, domain, token)),
         _ => None,
     });
 
-    match stopped {
+    match first_rejected {
         Some((name, domain, token)) if name.starts_with('{') && tokens.len() == segments.len() => {
             let name = name.trim_matches(['{', '}']);
-            format!("accepts `{name}` only {}", bound(domain, token))
+            format!("accepts `{name}` only {}", violated_constraint(domain, token))
         }
         _ => format!("has the address {address}"),
     }
 }
 
-fn bound(domain: &Domain, token: &str) -> String {
+fn violated_constraint(domain: &Domain, token: &str) -> String {
     if token.len() > domain.longest() {
         format!("up to {} bytes", domain.longest())
     } else {
@@ -98,13 +99,13 @@ pub(crate) fn payloads<'a>(
     send: &OperationRef<'_, 'a>,
     receive: &OperationRef<'_, 'a>,
 ) -> Result<Option<String>, crate::schema::Recursive> {
-    let mut known: BTreeMap<_, usize> = BTreeMap::new();
+    let mut received_counts: BTreeMap<_, usize> = BTreeMap::new();
     for message in &receive.operation.messages {
-        *known.entry(model.message(message)?).or_default() += 1;
+        *received_counts.entry(model.message(message)?).or_default() += 1;
     }
 
     for message in &send.operation.messages {
-        let count = known.get(&model.message(message)?).copied().unwrap_or(0);
+        let count = received_counts.get(&model.message(message)?).copied().unwrap_or(0);
         if count != 1 {
             let received = &receive.operation.messages;
             let difference = (count == 0).then(|| difference(model, message, received)).flatten();
@@ -124,20 +125,24 @@ pub(super) fn name<'s>(message: &'s Node<'_>) -> &'s str {
     message.pointer.rsplit('/').next().unwrap_or_default()
 }
 
-/// Compares a sent message with the received one of the same name, or else with the first.
+/// Describes the first difference between a sent message and the received one of the same name, or
+/// else the first received one.
 pub(super) fn difference<'a>(
     model: &Model<'a>,
     sent: &Node<'a>,
     messages: &[Node<'a>],
 ) -> Option<String> {
-    let received = messages.iter().find(|it| name(it) == name(sent)).or(messages.first())?;
+    let namesake = messages.iter().find(|message| name(message) == name(sent));
+    let received = namesake.or(messages.first())?;
     let has_payload = schema::payload(sent).or(schema::payload(received)).is_some();
-    let parts = [sent, received].map(schema::parts);
+    // Each list has the payload's schema, if any, and then those of the headers.
+    let [sent_parts, received_parts] = [sent, received].map(schema::parts);
 
-    (0..parts[0].len().max(parts[1].len())).find_map(|index| {
-        let pair = parts.each_ref().map(|parts| parts.get(index).cloned());
+    (0..sent_parts.len().max(received_parts.len())).find_map(|index| {
+        let pair = [sent_parts.get(index).cloned(), received_parts.get(index).cloned()];
         let (pointer, values) = model.schemas.difference(pair, Role::Schema)?;
-        let [ours, theirs] = values.map(|it| it.map_or("nothing".to_owned(), ToString::to_string));
+        let [ours, theirs] =
+            values.map(|value| value.map_or("nothing".to_owned(), ToString::to_string));
         let part = if index == 0 && has_payload { "payload" } else { "headers" };
         Some(format!(
             " It first differs from `{}` at /{part}{pointer}: the sender has {ours:.200}, \

@@ -15,9 +15,9 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The server's minimum for `duplicate_window` and `max_age`, in nanoseconds.
-const SHORTEST: u64 = 100_000_000;
+const MIN_DURATION_NANOS: u64 = 100_000_000;
 /// The server's limit on a consumer's name, in bytes.
-const LONGEST_NAME: usize = 255;
+const MAX_NAME_BYTES: usize = 255;
 
 /// A stream's native configuration, in the contract or in a locked file.
 #[derive(Clone, Copy)]
@@ -146,40 +146,43 @@ fn check_fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findi
         ("consumers", &profile.consumers, &validate::CONSUMER),
     ];
 
-    for (kind, natives, schema) in kinds {
-        for (name, native) in natives {
+    for (kind, resources, schema) in kinds {
+        for (name, native) in resources {
             let Some(config) = config(model, native) else {
                 continue;
             };
 
-            let place = |pointer: &str| place(contract, (kind, name, native), pointer);
+            let place = |pointer: &str| field_place(contract, (kind, name, native), pointer);
             let mut errors = validate::errors(schema, config);
             if errors.is_empty() {
                 // JSON Schema accepts 1e9 as an integer, but the server does not.
                 let members = config.as_object().into_iter().flatten();
-                let wrong = members.filter(|(_, it)| it.is_number() && it.as_u64().is_none());
-                errors.extend(wrong.map(|(field, _)| {
+                let non_integers =
+                    members.filter(|(_, value)| value.is_number() && value.as_u64().is_none());
+                errors.extend(non_integers.map(|(field, _)| {
                     let reason =
                         "The number must be a plain integer, without a fraction or exponent.";
                     (format!("/{field}"), reason.to_owned())
                 }));
             }
 
-            let sound = errors.is_empty();
+            let matches_schema = errors.is_empty();
             for (pointer, reason) in errors {
                 findings.add(NATIVE_CONFIG, place(&pointer), reason);
             }
 
-            if sound && kind == "streams" {
+            if matches_schema && kind == "streams" {
                 let stream = Stream(config);
                 let window = stream.number("duplicate_window");
                 let age = stream.number("max_age");
-                if window > age || window < SHORTEST {
+                if window > age || window < MIN_DURATION_NANOS {
                     let reason =
                         "duplicate_window must be at least 100000000 (100 ms) and at most max_age.";
                     findings.add(NATIVE_WINDOW, place("/duplicate_window"), reason);
                 }
-            } else if sound && let Some(reason) = durable_name_problem(contract, name, config) {
+            } else if matches_schema
+                && let Some(reason) = durable_name_problem(contract, name, config)
+            {
                 findings.add(NATIVE_CONFIG, place("/durable_name"), reason);
             }
         }
@@ -187,7 +190,7 @@ fn check_fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findi
 }
 
 /// The file and pointer of a field in a stream's or consumer's configuration.
-fn place<'a>(
+fn field_place<'a>(
     contract: &Contract<'a>,
     (kind, name, native): (&str, &str, &'a Native),
     field: &str,
@@ -203,12 +206,12 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
     for contract in &model.contracts {
         for (name, native) in &contract.profile.consumers {
             let wait = config(model, native).and_then(|config| config["ack_wait"].as_u64());
-            if let Some(wait @ ..SHORTEST) = wait {
+            if let Some(wait) = wait.filter(|wait| *wait < MIN_DURATION_NANOS) {
                 let reason = format!(
                     "ack_wait is {wait} nanoseconds, which is under 100 ms, so messages will be redelivered before \
                      they are handled. For 30 seconds, write 30000000000."
                 );
-                let at = place(contract, ("consumers", name, native), "/ack_wait");
+                let at = field_place(contract, ("consumers", name, native), "/ack_wait");
                 warnings.add(NATIVE_CONFIG, at, reason);
             }
         }
@@ -230,6 +233,7 @@ fn durable_name_problem(contract: &Contract<'_>, consumer: &str, config: &Value)
     let mut longest = name.len();
     if let Some(placeholder) = in_name.first() {
         // An unknown placeholder is reported by the check of the filter.
+        // Parsing the placeholder alone yields its allowed values, and so the longest of them.
         let braced = format!("{{{placeholder}}}");
         let pattern = filter(contract, consumer, &braced).ok()?;
         if let Segment::Token(values) = pattern.segments().first()? {
@@ -237,9 +241,9 @@ fn durable_name_problem(contract: &Contract<'_>, consumer: &str, config: &Value)
         }
     }
 
-    (longest > LONGEST_NAME).then(|| {
+    (longest > MAX_NAME_BYTES).then(|| {
         format!(
-            "The name can be {longest} bytes long, but the server's limit is {LONGEST_NAME}; \
+            "The name can be {longest} bytes long, but the server's limit is {MAX_NAME_BYTES}; \
              shorten it."
         )
     })
@@ -386,7 +390,7 @@ impl<'a> Template<'a> {
 /// request, because the stream's acknowledgement would be its first reply.
 fn check_stream_subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings) {
     let mut index = Index::default();
-    let mut seen = HashMap::new();
+    let mut stream_names = HashMap::new();
     for contract in contracts {
         for (name, native) in &contract.profile.streams {
             let Some(stream) = config(model, native).map(Stream) else {
@@ -394,7 +398,7 @@ fn check_stream_subjects(model: &Model<'_>, contracts: &[&Contract<'_>], finding
             };
 
             // Several contracts may describe one stream.
-            if seen.insert(stream.text("name"), ()).is_some() {
+            if stream_names.insert(stream.text("name"), ()).is_some() {
                 continue;
             }
 
@@ -420,12 +424,21 @@ fn check_stream_subjects(model: &Model<'_>, contracts: &[&Contract<'_>], finding
         }
     }
 
+    check_captured_requests(contracts, &index, findings);
+}
+
+/// Reports each request/reply operation with a subject among the streams' subjects in `index`.
+fn check_captured_requests(
+    contracts: &[&Contract<'_>],
+    index: &Index<&str>,
+    findings: &mut Findings,
+) {
     for contract in contracts {
         let operations = contract.operations.keys().filter_map(|name| contract.own(name));
-        for of in operations.filter(OperationRef::has_native_reply) {
-            let taken = of.pattern().map(|pattern| index.meeting(pattern));
-            if let Some(subject) = taken.into_iter().flatten().min() {
-                let at = contract.at(format_args!("/operations/{}", of.name));
+        for request in operations.filter(OperationRef::has_native_reply) {
+            let capturing = request.pattern().map(|pattern| index.meeting(pattern));
+            if let Some(subject) = capturing.into_iter().flatten().min() {
+                let at = contract.at(format_args!("/operations/{}", request.name));
                 let reason = format!(
                     "A stream captures `{subject}` and would reply to the request itself; use another address."
                 );

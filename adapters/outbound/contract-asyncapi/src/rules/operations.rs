@@ -15,37 +15,39 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
 
         for name in standard.chain(profile).collect::<BTreeSet<_>>() {
             let at = contract.at(format_args!("/operations/{name}"));
-            let Some(of) = contract.own(name) else {
+            let Some(endpoint) = contract.own(name) else {
                 let reason = format!(
                     "`{name}` must be declared both in AsyncAPI's `operations` and in x-nats-contract."
                 );
                 findings.add(OPERATION_COVERAGE, at, reason);
                 continue;
             };
-            if of.operation.sends != of.profile.publish.is_some() {
+            if endpoint.operation.sends != endpoint.profile.publish.is_some() {
                 let reason = "A `send` operation requires `publish`, and a `receive` operation requires `subscribe`.";
                 findings.add(OPERATION_COVERAGE, at, reason);
                 continue;
             }
 
-            let listed = of
+            // The model omits a listed message that is not the channel's, so the counts then
+            // differ.
+            let listed = endpoint
                 .operation
                 .node
                 .value
                 .get("messages")
-                .and_then(|some| some.as_array())
+                .and_then(|messages| messages.as_array())
                 .map(Vec::len);
 
-            if listed.is_some_and(|listed| listed != of.operation.messages.len()) {
+            if listed.is_some_and(|listed| listed != endpoint.operation.messages.len()) {
                 let reason = "Each of the operation's messages must be a message of its channel.";
                 findings.add(OPERATION_COVERAGE, at.clone(), reason);
             }
-            if let Some(reason) = reply(&of) {
+            if let Some(reason) = reply_violation(&endpoint) {
                 findings.add(OPERATION_REPLY, at.clone(), reason);
             }
 
-            queue(&of, findings);
-            if let Some(reason) = missed(model, &of) {
+            check_queue_group(&endpoint, findings);
+            if let Some(reason) = uncovered_subject(model, &endpoint) {
                 findings.add(OPERATION_STREAM, at, reason);
             }
         }
@@ -53,34 +55,35 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
 }
 
 /// Checks that `requestReply` and a reply channel without an address occur together.
-fn reply(of: &OperationRef<'_, '_>) -> Option<&'static str> {
-    let unknown = of.has_native_reply();
-    let core = of.profile.publish.as_ref().is_some_and(|publish| publish.stream.is_none());
-    match (&of.profile.request_reply, unknown) {
-        (Some(_), true) if core => None,
+fn reply_violation(endpoint: &OperationRef<'_, '_>) -> Option<&'static str> {
+    let replies_to_inbox = endpoint.has_native_reply();
+    let is_core_publish =
+        endpoint.profile.publish.as_ref().is_some_and(|publish| publish.stream.is_none());
+    match (&endpoint.profile.request_reply, replies_to_inbox) {
+        (Some(_), true) if is_core_publish => None,
         (Some(_), true) => Some("requestReply requires a Core NATS publish; use `api: core`."),
         (Some(_), false) => {
             Some("requestReply requires a reply whose channel has `address: null`.")
         }
         // The responder has the same reply channel, but no `requestReply`.
-        (None, true) if of.operation.sends => Some(
+        (None, true) if endpoint.operation.sends => Some(
             "The reply channel has a null address; add requestReply, or give the channel an address.",
         ),
         (None, _) => None,
     }
 }
 
-fn queue(of: &OperationRef<'_, '_>, findings: &mut Findings) {
-    let Some(binding) = of.operation.nats_binding() else {
+fn check_queue_group(endpoint: &OperationRef<'_, '_>, findings: &mut Findings) {
+    let Some(binding) = endpoint.operation.nats_binding() else {
         return;
     };
 
-    let at = of.contract.at(format_args!("/operations/{}", of.name));
+    let at = endpoint.contract.at(format_args!("/operations/{}", endpoint.name));
     if binding.text("bindingVersion").is_some_and(|version| version != "0.1.0") {
         return findings.add(OPERATION_QUEUE, at, "bindingVersion must be 0.1.0.");
     }
 
-    match (binding.member("queue"), &of.profile.subscribe) {
+    match (binding.member("queue"), &endpoint.profile.subscribe) {
         (Some(queue), None) => {
             let reason = "`queue` applies only to receivers; remove it from this `send` operation.";
             findings.add(OPERATION_QUEUE, queue.place(), reason);
@@ -95,9 +98,9 @@ fn queue(of: &OperationRef<'_, '_>, findings: &mut Findings) {
 }
 
 /// Reports a subject that the operation's stream or consumer does not cover.
-fn missed(model: &Model<'_>, of: &OperationRef<'_, '_>) -> Option<String> {
-    let pattern = of.pattern()?;
-    if let Some(stream) = native::published(model, of) {
+fn uncovered_subject(model: &Model<'_>, endpoint: &OperationRef<'_, '_>) -> Option<String> {
+    let pattern = endpoint.pattern()?;
+    if let Some(stream) = native::published(model, endpoint) {
         let subject = pattern.missed_by(&stream.subjects())?;
         let name = stream.text("name");
         return Some(format!(
@@ -105,9 +108,9 @@ fn missed(model: &Model<'_>, of: &OperationRef<'_, '_>) -> Option<String> {
         ));
     }
 
-    let consumer = native::consumer(model, of)?;
+    let consumer = native::consumer(model, endpoint)?;
     let name = consumer.name();
-    let filter = of.contract.filter(of.operation.channel, consumer.filter());
+    let filter = endpoint.contract.filter(endpoint.operation.channel, consumer.filter());
     match filter.map(|filter| pattern.example_outside(&filter)) {
         Ok(None) => None,
         Ok(Some(subject)) => {

@@ -30,8 +30,10 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-type Add<'f> = dyn FnMut(Code, &str, &str) + 'f;
+/// Reports a finding, given its code, its JSON pointer within the step and its message.
+type Report<'f> = dyn FnMut(Code, &str, &str) + 'f;
 
+/// One step, with the context that its checks need.
 struct Stage<'m, 'a> {
     model: &'m Model<'a>,
     contract: &'m Contract<'a>,
@@ -40,7 +42,8 @@ struct Stage<'m, 'a> {
 }
 
 impl<'a> Stage<'_, 'a> {
-    /// Only an aggregated interaction has an output. An acknowledgement is not one.
+    /// The schema of the step's output. Only an interaction (a request to peers) with an adapter
+    /// that aggregates its results has one.
     fn output(&self) -> Option<Node<'a>> {
         let interaction =
             self.contract.profile.interactions.get(self.step.interaction.as_ref()?)?;
@@ -48,9 +51,9 @@ impl<'a> Stage<'_, 'a> {
         self.contract.schema(adapter.output_schema.as_ref()?)
     }
 
-    fn check(&self, before: Option<Node<'a>>, add: &mut Add<'_>) {
+    fn check(&self, previous_output: Option<Node<'a>>, add: &mut Report<'_>) {
         let step = self.step;
-        let mut input = before;
+        let mut input = previous_output;
         if let Some(adapter) = &step.input_adapter {
             if self.first {
                 let reason = "The first step receives the pipeline's input directly; remove the inputAdapter.";
@@ -63,8 +66,8 @@ impl<'a> Stage<'_, 'a> {
 
             let adapter = self.contract.profile.adapters.get(adapter);
             let schema = |pointer: &Option<String>| self.contract.schema(pointer.as_ref()?);
-            let taken = adapter.and_then(|adapter| schema(&adapter.input_schema));
-            if !taken.is_some_and(|taken| self.same(&taken, &given)) {
+            let expected = adapter.and_then(|adapter| schema(&adapter.input_schema));
+            if !expected.is_some_and(|expected| self.are_equal_schemas(&expected, &given)) {
                 let reason = "The adapter's inputSchema must be the previous step's output schema.";
                 add(PIPELINE_TYPE, "/inputAdapter", reason);
             }
@@ -83,30 +86,38 @@ impl<'a> Stage<'_, 'a> {
             if !self.first
                 && let Some(interaction) = interaction
             {
-                self.arguments(interaction, input, add);
+                self.check_arguments(interaction, input, add);
             }
-        } else if let Some(of) = step.operation.as_ref().and_then(|name| self.contract.own(name)) {
-            if !of.operation.sends {
+        } else if let Some(endpoint) =
+            step.operation.as_ref().and_then(|name| self.contract.own(name))
+        {
+            if !endpoint.operation.sends {
                 return add(
                     PIPELINE_STEP,
                     "/operation",
                     "A step's operation must be a send operation.",
                 );
             }
-            let message = of.operation.messages.first().and_then(payload);
+            let message = endpoint.operation.messages.first().and_then(payload);
+            // If the first step sends a message, the pipeline's input has that message's schema.
             let input = if self.first { message.clone() } else { input };
-            self.bindings(&of, message, input.as_ref(), add);
+            self.check_bindings(&endpoint, message, input.as_ref(), add);
         }
     }
 
-    fn same(&self, one: &Node<'_>, other: &Node<'_>) -> bool {
+    fn are_equal_schemas(&self, one: &Node<'_>, other: &Node<'_>) -> bool {
         let identities = [one, other].map(|schema| self.model.schemas.identity(schema));
         identities[0].is_ok() && identities[0] == identities[1]
     }
 
     /// An interaction's input is the closed object of its arguments. A token argument may be any
     /// string here, and is checked before it is published.
-    fn arguments(&self, interaction: &Interaction, input: Option<Node<'a>>, add: &mut Add<'_>) {
+    fn check_arguments(
+        &self,
+        interaction: &Interaction,
+        input: Option<Node<'a>>,
+        add: &mut Report<'_>,
+    ) {
         let arguments: Vec<_> = interaction
             .inputs
             .iter()
@@ -129,7 +140,7 @@ impl<'a> Stage<'_, 'a> {
                     match &argument.schema {
                         Some(schema) => {
                             let schema = self.contract.schema(schema);
-                            schema.is_some_and(|schema| self.same(&schema, &given))
+                            schema.is_some_and(|schema| self.are_equal_schemas(&schema, &given))
                         }
                         None => given.text("type") == Some("string"),
                     }
@@ -143,16 +154,18 @@ impl<'a> Stage<'_, 'a> {
         }
     }
 
-    fn bindings(
+    /// Checks that each binding's source fits the subject parameter or payload field that it fills.
+    fn check_bindings(
         &self,
-        of: &OperationRef<'_, 'a>,
+        endpoint: &OperationRef<'_, 'a>,
         message: Option<Node<'a>>,
         input: Option<&Node<'a>>,
-        add: &mut Add<'_>,
+        add: &mut Report<'_>,
     ) {
         let bindings = &self.step.bindings;
+        // A subject parameter's destination is a set of allowed tokens, and a field's is a schema.
         let subject = bindings.subject.iter().map(|(name, source)| {
-            (format!("/bindings/subject/{name}"), source, parameter(of, name), None)
+            (format!("/bindings/subject/{name}"), source, parameter(endpoint, name), None)
         });
         let payload = bindings.payload.iter().map(|(pointer, source)| {
             let at = format!("/bindings/payload/{}", escaped(pointer));
@@ -161,7 +174,7 @@ impl<'a> Stage<'_, 'a> {
         });
 
         for (at, source, tokens, schema) in subject.chain(payload) {
-            let taken = match source {
+            let source_values = match source {
                 StageSource::Literal(value) => Source::Literal(value),
                 StageSource::Context(field) => Source::context(field),
                 StageSource::StageInput(pointer) => {
@@ -184,7 +197,7 @@ impl<'a> Stage<'_, 'a> {
             };
 
             let fits = match (tokens, schema) {
-                (Some(tokens), _) => match taken {
+                (Some(tokens), _) => match source_values {
                     Source::Literal(value) => {
                         value.as_str().is_some_and(|text| tokens.contains(text))
                     }
@@ -192,7 +205,8 @@ impl<'a> Stage<'_, 'a> {
                     Source::Text(..) => true,
                     Source::Integer(_) => false,
                 },
-                (None, Some(schema)) => taken.fits(self.model, &schema) == Fit::Yes,
+                (None, Some(schema)) => source_values.fits(self.model, &schema) == Fit::Yes,
+                // The BINDING phase reports a destination that does not exist.
                 (None, None) => true,
             };
 

@@ -1,4 +1,5 @@
-//! Compares the reply that a linked requester expects with the one that its responder declares.
+//! Compares the reply that a NATS requester expects with the one that its responder declares, for
+//! each pair of operations that a contract links. A *finding* is a reported violation.
 //!
 //! Invariant: only `bundle check` and `bundle init` fail on these findings. Bundles were locked and
 //! deployed without this rule, and they must still be provisioned and run.
@@ -60,7 +61,7 @@ impl<'m, 'a> Replies<'m, 'a> {
         requester: &OperationRef<'_, 'a>,
         responder: &OperationRef<'_, 'a>,
     ) -> Result<(), Mismatch> {
-        correlation_ids(
+        check_correlation_ids(
             (requester.name, &requester.operation.messages),
             (responder.name, &responder.operation.messages),
         )?;
@@ -79,27 +80,40 @@ impl<'m, 'a> Replies<'m, 'a> {
             )));
         };
 
-        subjects(&expected, &declared)?;
-        locations(&expected, &declared)?;
-        correlation_ids(
+        check_subjects(&expected, &declared)?;
+        check_address_locations(&expected, &declared)?;
+        check_correlation_ids(
             (declared.operation, &declared.messages),
             (expected.operation, &expected.messages),
         )?;
-        self.messages(&expected, &declared)
+        self.check_messages(&expected, &declared)
     }
 
-    fn messages(&self, expected: &Reply<'_, 'a>, declared: &Reply<'_, 'a>) -> Result<(), Mismatch> {
+    /// Checks that the requester accepts every message that the responder may reply with.
+    fn check_messages(
+        &self,
+        expected: &Reply<'_, 'a>,
+        declared: &Reply<'_, 'a>,
+    ) -> Result<(), Mismatch> {
         if expected.messages.is_empty() {
             return Ok(());
         }
 
+        // By payload schema, the sets of header schemas that the requester accepts with it. The key
+        // `None` stands for any payload. A reply may have more header schemas than are required.
         let mut accepted: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for Shape { payload, headers } in expected.messages.iter().map(|it| self.shape(it)) {
+        for Shape { payload, headers } in
+            expected.messages.iter().map(|message| self.shape(message))
+        {
             accepted.entry(payload).or_default().push(headers);
         }
         let accepts = |shape: &Shape| {
             let candidates = [&None, &shape.payload].map(|payload| accepted.get(payload));
-            candidates.into_iter().flatten().flatten().any(|it| it.is_subset(&shape.headers))
+            candidates
+                .into_iter()
+                .flatten()
+                .flatten()
+                .any(|required| required.is_subset(&shape.headers))
         };
 
         let responder = declared.operation;
@@ -111,7 +125,9 @@ impl<'m, 'a> Replies<'m, 'a> {
             )));
         }
 
-        let Some(rejected) = declared.messages.iter().find(|it| !accepts(&self.shape(it))) else {
+        let Some(rejected) =
+            declared.messages.iter().find(|message| !accepts(&self.shape(message)))
+        else {
             return Ok(());
         };
         if self.model.message(rejected).is_err() {
@@ -131,12 +147,16 @@ impl<'m, 'a> Replies<'m, 'a> {
     fn shape(&self, message: &Node<'a>) -> Shape {
         Shape {
             payload: schema::payload(message).and_then(|payload| self.schema(&payload)),
-            headers: schema::headers(message).iter().filter_map(|it| self.schema(it)).collect(),
+            headers: schema::headers(message)
+                .iter()
+                .filter_map(|header| self.schema(header))
+                .collect(),
         }
     }
 
     /// `None` if the schema allows every value.
     fn schema(&self, node: &Node<'a>) -> Option<Schema> {
+        // The schema `false` has no keywords either, but allows nothing.
         let has_keywords = node.members().any(|(key, _)| !ANNOTATIONS.contains(&key));
         if !has_keywords && *node.value != false {
             return None;
@@ -155,7 +175,7 @@ impl Mismatch {
     }
 }
 
-fn subjects(expected: &Reply<'_, '_>, declared: &Reply<'_, '_>) -> Result<(), Mismatch> {
+fn check_subjects(expected: &Reply<'_, '_>, declared: &Reply<'_, '_>) -> Result<(), Mismatch> {
     let difference = match (expected.pattern, declared.pattern) {
         (Some(ours), Some(theirs)) => {
             let subject = theirs.example_outside(ours).or_else(|| ours.example_outside(theirs));
@@ -167,7 +187,8 @@ fn subjects(expected: &Reply<'_, '_>, declared: &Reply<'_, '_>) -> Result<(), Mi
         return Ok(());
     };
 
-    let [ours, theirs] = [expected, declared].map(|it| it.address.unwrap_or("the request's inbox"));
+    let [ours, theirs] =
+        [expected, declared].map(|reply| reply.address.unwrap_or("the request's inbox"));
     Err(Mismatch::new(format!(
         "{} expects its reply on {ours}, but {} replies on {theirs}.{difference} Give both reply channels the same \
          address and token types.",
@@ -175,7 +196,10 @@ fn subjects(expected: &Reply<'_, '_>, declared: &Reply<'_, '_>) -> Result<(), Mi
     )))
 }
 
-fn locations(expected: &Reply<'_, '_>, declared: &Reply<'_, '_>) -> Result<(), Mismatch> {
+fn check_address_locations(
+    expected: &Reply<'_, '_>,
+    declared: &Reply<'_, '_>,
+) -> Result<(), Mismatch> {
     match (expected.location, declared.location) {
         (Some(ours), Some(theirs)) if ours != theirs => Err(Mismatch::new(format!(
             "{} puts its reply subject in {ours}, but {} reads it from {theirs}; give both replies the same \
@@ -193,12 +217,13 @@ fn locations(expected: &Reply<'_, '_>, declared: &Reply<'_, '_>) -> Result<(), M
 
 /// Compares where two operations, each with its messages, have their correlation ids. One that does
 /// not say so fits any other.
-fn correlation_ids(
+fn check_correlation_ids(
     (sender, sent): (&str, &[Node<'_>]),
     (receiver, received): (&str, &[Node<'_>]),
 ) -> Result<(), Mismatch> {
     let expected: Vec<_> = received.iter().filter_map(correlation_location).collect();
-    let unexpected = sent.iter().filter_map(correlation_location).find(|it| !expected.contains(it));
+    let unexpected =
+        sent.iter().filter_map(correlation_location).find(|location| !expected.contains(location));
 
     match (unexpected, expected.first()) {
         (Some(written), Some(read)) => Err(Mismatch::new(format!(

@@ -1,5 +1,6 @@
 //! The RESOLVE phase of `bundle check`: reports undeclared names, broken `$ref`s, and stale or
-//! cyclic imports.
+//! cyclic imports. Names and imports are declared in a contract's *profile*, its `x-nats-contract`
+//! extension.
 
 use crate::code::{RESOLVE_CYCLE, RESOLVE_IMPORT, RESOLVE_NAME, RESOLVE_REFERENCE};
 use crate::documents::{CYCLE_MESSAGE, Node, reference};
@@ -16,14 +17,14 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     let in_cycles = cycles(model);
     let mut seen = HashSet::new();
     for contract in &model.contracts {
-        imports(model, contract, &in_cycles, findings);
-        references(contract, &mut seen, findings);
-        artifacts(model, contract, findings);
-        names(model, contract, findings);
+        check_imports(model, contract, &in_cycles, findings);
+        check_references(contract, &mut seen, findings);
+        check_artifacts(model, contract, findings);
+        check_names(model, contract, findings);
     }
 }
 
-fn imports(
+fn check_imports(
     model: &Model<'_>,
     contract: &Contract<'_>,
     in_cycles: &HashSet<(&str, &str)>,
@@ -38,14 +39,14 @@ fn imports(
                 format!("Importing {} creates a cycle; remove one of the imports.", import.path);
             findings.add(RESOLVE_CYCLE, at, reason);
         } else if let Some(found) = found {
-            let differs = [
+            let pinned_fields = [
                 ("contract", &import.contract, found.id),
                 ("version", &import.version, found.version),
                 ("sha256", &import.sha256, found.sha256.as_str()),
             ];
 
             for (field, _, actual) in
-                differs.iter().filter(|(_, pinned, actual)| pinned.as_str() != *actual)
+                pinned_fields.iter().filter(|(_, pinned, actual)| pinned.as_str() != *actual)
             {
                 let at = contract.at(format_args!("/imports/{alias}/{field}"));
                 let reason = format!(
@@ -74,29 +75,29 @@ fn cycles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
     let mut found = HashSet::new();
 
     // Whether each visited contract is still on the search path.
-    let mut open = BTreeMap::new();
+    let mut is_on_path = BTreeMap::new();
     for start in &model.contracts {
-        let mut way = vec![(start.file, paths(start.file))];
-        if open.contains_key(start.file) {
+        let mut search_path = vec![(start.file, paths(start.file))];
+        if is_on_path.contains_key(start.file) {
             continue;
         }
 
-        open.insert(start.file, true);
-        while let Some((file, left)) = way.last_mut() {
-            let Some(next) = left.pop() else {
-                open.insert(file, false);
-                way.pop();
+        is_on_path.insert(start.file, true);
+        while let Some((file, unvisited)) = search_path.last_mut() {
+            let Some(next) = unvisited.pop() else {
+                is_on_path.insert(file, false);
+                search_path.pop();
                 continue;
             };
 
-            match open.get(next) {
+            match is_on_path.get(next) {
                 Some(true) => {
                     found.insert((*file, next));
                 }
                 Some(false) => {}
                 None => {
-                    open.insert(next, true);
-                    way.push((next, paths(next)));
+                    is_on_path.insert(next, true);
+                    search_path.push((next, paths(next)));
                 }
             }
         }
@@ -104,16 +105,24 @@ fn cycles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
     found
 }
 
+/// What the keys of an object mean.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keys {
+    Keywords,
+    /// The object is a schema's `properties`, where even `$ref` or `default` is just a name.
+    PropertyNames,
+}
+
 /// Follows every `$ref` below a document once.
-fn references<'a>(
+fn check_references<'a>(
     contract: &Contract<'a>,
     seen: &mut HashSet<(&'a str, String)>,
     findings: &mut Findings,
 ) {
-    let mut left = vec![(contract.root.clone(), false)];
-    while let Some((node, names)) = left.pop() {
-        if let (false, Some(reference)) = (names, reference(node.value)) {
-            siblings(&node, findings);
+    let mut unvisited = vec![(contract.root.clone(), Keys::Keywords)];
+    while let Some((node, keys)) = unvisited.pop() {
+        if let (Keys::Keywords, Some(reference)) = (keys, reference(node.value)) {
+            check_siblings(&node, findings);
 
             // If a chain breaks further on, only the broken reference is reported.
             let cycle = node.resolved().err().filter(|reason| reason == CYCLE_MESSAGE);
@@ -123,7 +132,7 @@ fn references<'a>(
                 }
                 (Ok(target), None) => {
                     if seen.insert((target.file, target.pointer.clone())) {
-                        left.push((target, false));
+                        unvisited.push((target, Keys::Keywords));
                     }
                 }
             }
@@ -131,21 +140,26 @@ fn references<'a>(
         }
 
         for (key, member) in node.members() {
-            // Skip example data, which may look like a reference.
-            // Members of `properties` can have any name.
-            let data = ["const", "default", "enum", "example", "examples"].contains(&key);
-            let is_checked = names || !(data || key.starts_with("x-"));
-            if is_checked && nests(&member) && !contract.ignored.contains(&member) {
-                left.push((member, !names && key == "properties"));
+            // Skip example data, which may look like a reference, and the parts of the document
+            // that belong to other protocols.
+            let is_data = ["const", "default", "enum", "example", "examples"].contains(&key);
+            let is_checked = keys == Keys::PropertyNames || !(is_data || key.starts_with("x-"));
+            if is_checked && may_contain_reference(&member) && !contract.ignored.contains(&member) {
+                let member_keys = match (keys, key) {
+                    (Keys::Keywords, "properties") => Keys::PropertyNames,
+                    _ => Keys::Keywords,
+                };
+                unvisited.push((member, member_keys));
             }
         }
-        left.extend(node.items().filter(nests).map(|item| (item, false)));
+        unvisited
+            .extend(node.items().filter(may_contain_reference).map(|item| (item, Keys::Keywords)));
     }
 }
 
 /// AsyncAPI ignores every key beside a `$ref`. That is harmless for an annotation, but the author
 /// of any other key expects it to have an effect.
-fn siblings(reference: &Node<'_>, findings: &mut Findings) {
+fn check_siblings(reference: &Node<'_>, findings: &mut Findings) {
     let is_annotation = |key: &str| {
         ANNOTATIONS.contains(&key) || ASYNCAPI_ANNOTATIONS.contains(&key) || key.starts_with("x-")
     };
@@ -163,14 +177,14 @@ fn siblings(reference: &Node<'_>, findings: &mut Findings) {
 }
 
 /// Whether a value can contain a reference.
-fn nests(node: &Node<'_>) -> bool {
+fn may_contain_reference(node: &Node<'_>) -> bool {
     let items = node.value.as_array();
     node.value.is_object()
         || items.is_some_and(|items| items.iter().any(|item| item.is_object() || item.is_array()))
 }
 
-/// Checks the locked artifacts that the profile names.
-fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
+/// Checks the artifacts: other files that the profile pins by digest, such as a stream's settings.
+fn check_artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
     let profile = contract.profile;
     let mut check = |at: String, artifact: &Artifact, pointer: &str| {
         let file = &artifact.path;
@@ -205,13 +219,15 @@ fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings
     }
 }
 
-struct Names<'f, 'a> {
+/// Reports the names that one contract uses but does not declare. In each method, `at` is the JSON
+/// pointer of the use, and an absent optional name passes.
+struct NameChecker<'f, 'a> {
     contract: &'f Contract<'a>,
     findings: &'f mut Findings,
 }
 
-impl Names<'_, '_> {
-    fn need<'n, T>(
+impl NameChecker<'_, '_> {
+    fn require_declared<'n, T>(
         &mut self,
         at: &str,
         kind: &str,
@@ -221,11 +237,11 @@ impl Names<'_, '_> {
         if let Some(name) = name.into()
             && !known.contains_key(name)
         {
-            self.unknown(at, kind, name);
+            self.report_unknown(at, kind, name);
         }
     }
 
-    fn unknown(&mut self, at: &str, kind: &str, name: &str) {
+    fn report_unknown(&mut self, at: &str, kind: &str, name: &str) {
         let reason = format!("Unknown {kind} `{name}`; declare it or correct the name.");
         self.findings.add(RESOLVE_NAME, self.contract.at(at), reason);
     }
@@ -234,7 +250,7 @@ impl Names<'_, '_> {
         if let Some(name) = name.into() {
             let adapter = self.contract.profile.adapters.get(name);
             if adapter.is_none_or(|adapter| adapter.kind != kind) {
-                self.unknown(at, &format!("{kind} adapter"), name);
+                self.report_unknown(at, &format!("{kind} adapter"), name);
             }
         }
     }
@@ -243,22 +259,22 @@ impl Names<'_, '_> {
         if let Some(pointer) = pointer.into()
             && self.contract.root.target(pointer).is_err()
         {
-            self.unknown(at, "schema", pointer);
+            self.report_unknown(at, "schema", pointer);
         }
     }
 }
 
-fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
+fn check_names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
     let profile = contract.profile;
-    let mut names = Names { contract, findings };
+    let mut names = NameChecker { contract, findings };
     for (name, channel) in &profile.channels {
         let at = format!("/channels/{name}");
         if !contract.channels.contains_key(name.as_str()) {
-            names.unknown(&at, "channel", name);
+            names.report_unknown(&at, "channel", name);
         }
 
         for (parameter, kind) in &channel.parameters {
-            names.need(
+            names.require_declared(
                 &format!("{at}/parameters/{parameter}"),
                 "token type",
                 kind,
@@ -267,27 +283,32 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
         }
 
         if let Some(identity) = &channel.publisher_identity {
-            names.need(&at, "parameter", &identity.peer_parameter, &channel.parameters);
+            names.require_declared(&at, "parameter", &identity.peer_parameter, &channel.parameters);
         }
     }
 
     for (position, link) in profile.links.iter().enumerate() {
         for end in [&link.send, &link.receive] {
             let at = format!("/links/{position}");
-            operation(model, &mut names, &at, end);
+            require_operation(model, &mut names, &at, end);
         }
     }
 
     for (name, operation) in &profile.operations {
         let at = format!("/operations/{name}");
         for transport in [&operation.publish, &operation.subscribe].into_iter().flatten() {
-            names.need(&at, "stream", &transport.stream, &profile.streams);
-            names.need(&at, "consumer", &transport.consumer, &profile.consumers);
+            names.require_declared(&at, "stream", &transport.stream, &profile.streams);
+            names.require_declared(&at, "consumer", &transport.consumer, &profile.consumers);
         }
     }
 
     for (name, consumer) in &profile.consumers {
-        names.need(&format!("/consumers/{name}"), "stream", &consumer.stream, &profile.streams);
+        names.require_declared(
+            &format!("/consumers/{name}"),
+            "stream",
+            &consumer.stream,
+            &profile.streams,
+        );
     }
 
     for (name, adapter) in &profile.adapters {
@@ -299,8 +320,8 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
     for (name, pipeline) in &profile.pipelines {
         for (position, step) in pipeline.steps.iter().enumerate() {
             let at = format!("/pipelines/{name}/steps/{position}");
-            names.need(&at, "interaction", &step.interaction, &profile.interactions);
-            names.need(&at, "operation", &step.operation, &profile.operations);
+            names.require_declared(&at, "interaction", &step.interaction, &profile.interactions);
+            names.require_declared(&at, "operation", &step.operation, &profile.operations);
             names.adapter(&at, "transform", &step.input_adapter);
         }
     }
@@ -311,10 +332,10 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
         names.schema(&at, &workflow.input_schema);
         names.schema(&at, &workflow.output_schema);
     }
-    interactions(model, &mut names);
+    check_interaction_names(model, &mut names);
 }
 
-fn interactions(model: &Model<'_>, names: &mut Names<'_, '_>) {
+fn check_interaction_names(model: &Model<'_>, names: &mut NameChecker<'_, '_>) {
     let profile = names.contract.profile;
     for (name, interaction) in &profile.interactions {
         let at = format!("/interactions/{name}");
@@ -325,23 +346,28 @@ fn interactions(model: &Model<'_>, names: &mut Names<'_, '_>) {
             &completion.cancel_operation,
             &completion.cancel_result_operation,
         ] {
-            names.need(&at, "operation", local, &profile.operations);
+            names.require_declared(&at, "operation", local, &profile.operations);
         }
 
         for foreign in [&interaction.receiver_operation, &interaction.sender_operation] {
-            foreign.iter().for_each(|foreign| operation(model, names, &at, foreign));
+            foreign.iter().for_each(|foreign| require_operation(model, names, &at, foreign));
         }
 
         for (input, kind) in &interaction.inputs {
             let at = format!("{at}/inputs/{input}");
-            names.need(&at, "token type", &kind.token_type, &profile.token_types);
+            names.require_declared(&at, "token type", &kind.token_type, &profile.token_types);
             names.schema(&at, &kind.schema);
         }
 
         let bindings = &interaction.bindings;
         for source in bindings.subject.values().chain(bindings.payload.values()) {
             if let InteractionSource::Input(input) = source {
-                names.need(&format!("{at}/bindings"), "input", input, &interaction.inputs);
+                names.require_declared(
+                    &format!("{at}/bindings"),
+                    "input",
+                    input,
+                    &interaction.inputs,
+                );
             }
         }
 
@@ -357,13 +383,18 @@ fn interactions(model: &Model<'_>, names: &mut Names<'_, '_>) {
     }
 }
 
-fn operation(model: &Model<'_>, names: &mut Names<'_, '_>, at: &str, reference: &Reference) {
+fn require_operation(
+    model: &Model<'_>,
+    names: &mut NameChecker<'_, '_>,
+    at: &str,
+    reference: &Reference,
+) {
     let known = match reference {
         Reference::Local(name) => names.contract.operations.contains_key(name.as_str()),
         // A wrong import has a finding of its own.
         Reference::Imported { contract: alias, operation } => {
             match names.contract.profile.imports.get(alias) {
-                None => return names.unknown(at, "import", alias),
+                None => return names.report_unknown(at, "import", alias),
                 Some(import) => model
                     .contract(&import.path)
                     .is_none_or(|other| other.operations.contains_key(operation.as_str())),
@@ -373,6 +404,6 @@ fn operation(model: &Model<'_>, names: &mut Names<'_, '_>, at: &str, reference: 
 
     if !known {
         let (Reference::Local(name) | Reference::Imported { operation: name, .. }) = reference;
-        names.unknown(at, "operation", name);
+        names.report_unknown(at, "operation", name);
     }
 }

@@ -1,5 +1,5 @@
 //! Warns about interactions that pass `bundle check`, but that the executor cannot run, or cannot
-//! run reliably.
+//! run reliably. An interaction sends a NATS request to peers, and collects their results.
 
 use super::{interactions, native};
 use crate::code::{BINDING_CORRELATION, BINDING_TYPE, INTERACTION_RETENTION};
@@ -13,11 +13,13 @@ use serde_json::Value;
 
 pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
     for parts in interactions::all(model) {
+        // The adapter that combines the results must be able to produce the declared output.
         if let Some(reason) = aggregation_mismatch(parts.contract, parts.interaction) {
             let reason = format!("The interaction will be rejected: {reason}.");
             warnings.add(BINDING_TYPE, parts.at("/aggregation"), reason);
         }
 
+        // The fields that match a result to its request must not be inside a bound object.
         for (_, _, pointer) in parts.interaction.correlation_fields() {
             if let Some(parent) = parts.interaction.bound_parent(pointer) {
                 let reason = "This binding contains correlation fields, which the executor overwrites; bind each field separately.";
@@ -29,7 +31,8 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
             }
         }
 
-        let requests = parts.request.and_then(|of| native::published(model, &of));
+        // Results need a single consumer and, if delivery is durable, a stream of their own.
+        let request_stream = parts.request.and_then(|endpoint| native::published(model, &endpoint));
         let cancel_result = parts.interaction.completion.cancel_result_operation.as_ref();
 
         for (member, operation) in [
@@ -39,7 +42,8 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
                 cancel_result.and_then(|name| parts.contract.own(name)),
             ),
         ] {
-            let Some(consumer) = operation.and_then(|of| native::consumer(model, &of)) else {
+            let Some(consumer) = operation.and_then(|endpoint| native::consumer(model, &endpoint))
+            else {
                 continue;
             };
 
@@ -53,7 +57,9 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
             }
 
             if parts.interaction.delivery.state == "durable"
-                && requests.as_ref().is_some_and(|it| it.text("name") == stream)
+                && request_stream
+                    .as_ref()
+                    .is_some_and(|request_stream| request_stream.text("name") == stream)
             {
                 let reason = format!(
                     "Requests and results share stream {stream}, so later requests can fill it and make accepted \
@@ -73,6 +79,7 @@ pub(crate) fn aggregation_mismatch(
 ) -> Option<String> {
     let adapter = contract.profile.adapters.get(interaction.aggregation.as_ref()?)?;
     let schema = contract.schema(adapter.output_schema.as_ref()?)?;
+    // If the schema requires exactly one property, the adapter's value goes into that property.
     let field = sole_required(&schema);
     let value = match field {
         Some(field) => schema.member("properties").and_then(|all| all.get(field)),
@@ -82,7 +89,7 @@ pub(crate) fn aggregation_mismatch(
     let (output, fits) = match adapter.version.as_str() {
         "count.v1" => ("an integer", allows(value, "integer") || allows(value, "number")),
         "list.v1" => {
-            let items = value.and_then(|it| it.get("items"));
+            let items = value.and_then(|schema| schema.get("items"));
             ("an array of results", allows(value, "array") && allows(items.as_ref(), "object"))
         }
         _ => return None,
@@ -98,9 +105,10 @@ pub(crate) fn aggregation_mismatch(
     })
 }
 
+/// Whether a schema permits this JSON type. An absent schema or `type` permits all.
 fn allows(schema: Option<&Node<'_>>, kind: &str) -> bool {
-    match schema.and_then(|it| it.value.get("type")) {
-        Some(Value::Array(kinds)) => kinds.iter().any(|it| it == kind),
-        declared => declared.is_none_or(|it| it == kind),
+    match schema.and_then(|schema| schema.value.get("type")) {
+        Some(Value::Array(kinds)) => kinds.iter().any(|declared| declared == kind),
+        declared => declared.is_none_or(|declared| declared == kind),
     }
 }

@@ -25,15 +25,20 @@ pub(crate) fn tokens(model: &Model<'_>, findings: &mut Findings) {
 pub(crate) fn channels(model: &Model<'_>, findings: &mut Findings) {
     for contract in &model.contracts {
         for (name, channel) in &contract.channels {
-            address(contract, name, channel, findings);
-            filters(contract, name, channel, findings);
+            check_address(contract, name, channel, findings);
+            check_filters(contract, name, channel, findings);
         }
-        overlap(contract, findings);
+        check_overlap_within_contract(contract, findings);
     }
-    foreign(model, findings);
+    check_overlap_between_contracts(model, findings);
 }
 
-fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings: &mut Findings) {
+fn check_address(
+    contract: &Contract<'_>,
+    name: &str,
+    channel: &Channel<'_>,
+    findings: &mut Findings,
+) {
     let at = (contract.file, format!("/channels/{name}"));
     let profile = contract.profile.channels.get(name);
     let declared: BTreeSet<&str> =
@@ -43,7 +48,7 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
     let placeholders: Vec<&str> =
         address.split('{').skip(1).filter_map(|rest| rest.split('}').next()).collect();
     let distinct: BTreeSet<&str> = placeholders.iter().copied().collect();
-    let whole = address
+    let whole_tokens = address
         .split('.')
         .filter(|token| token.contains('{'))
         .filter(|token| token.starts_with('{') && token.ends_with('}'));
@@ -56,7 +61,7 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
     } else if distinct != channel.parameters || distinct != declared {
         let reason = "The address, the channel's `parameters` and x-nats-contract must name the same parameters.";
         findings.add(CHANNEL_PARAMETERS, at, reason);
-    } else if distinct.len() != placeholders.len() || whole.count() != placeholders.len() {
+    } else if distinct.len() != placeholders.len() || whole_tokens.count() != placeholders.len() {
         let reason = "Each placeholder must be a whole token and appear only once.";
         findings.add(CHANNEL_PARAMETERS, at, reason);
     } else if let Some(Err(error)) = &channel.pattern {
@@ -64,7 +69,7 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
     } else if address.split('.').any(|token| matches!(token, "*" | ">")) {
         let reason = "An address cannot contain wildcards; move them to `filters`.";
         findings.add(CHANNEL_ADDRESS, at, reason);
-    } else if channel.address.is_none() && !answers(contract, name) {
+    } else if channel.address.is_none() && !is_reply_channel(contract, name) {
         let reason =
             "The channel has no address; add one, or make it the reply channel of a requestReply.";
         findings.add(CHANNEL_ADDRESS, at, reason);
@@ -73,7 +78,7 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
 
 /// Whether this is the reply channel of a request, on either the requester's or the responder's
 /// side.
-fn answers(contract: &Contract<'_>, channel: &str) -> bool {
+fn is_reply_channel(contract: &Contract<'_>, channel: &str) -> bool {
     contract.operations.iter().any(|(name, operation)| {
         let profile = contract.profile.operations.get(*name);
         let requests = profile.is_some_and(|profile| profile.request_reply.is_some());
@@ -81,7 +86,12 @@ fn answers(contract: &Contract<'_>, channel: &str) -> bool {
     })
 }
 
-fn filters(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings: &mut Findings) {
+fn check_filters(
+    contract: &Contract<'_>,
+    name: &str,
+    channel: &Channel<'_>,
+    findings: &mut Findings,
+) {
     let (Some(profile), Some(Ok(pattern))) =
         (contract.profile.channels.get(name), &channel.pattern)
     else {
@@ -112,7 +122,7 @@ impl Contract<'_> {
     }
 }
 
-fn overlap(contract: &Contract<'_>, findings: &mut Findings) {
+fn check_overlap_within_contract(contract: &Contract<'_>, findings: &mut Findings) {
     let mut index = Index::default();
     for (name, channel) in &contract.channels {
         let Some(Ok(pattern)) = &channel.pattern else {
@@ -130,7 +140,7 @@ fn overlap(contract: &Contract<'_>, findings: &mut Findings) {
 
 /// Channels of two contracts may share subjects only if they are linked, directly or transitively.
 /// The LINK phase checks that their subjects are equal.
-fn foreign(model: &Model<'_>, findings: &mut Findings) {
+fn check_overlap_between_contracts(model: &Model<'_>, findings: &mut Findings) {
     let mut groups = Groups::default();
     for Link { send, receive, .. } in model.links() {
         let [one, other] = [send, receive].map(|end| end.contract.file);
@@ -143,7 +153,8 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
         }
     }
 
-    let mut bindings: HashMap<&str, Index<(&str, &str)>> = HashMap::new();
+    // The channels seen so far in each binding, which is a NATS deployment.
+    let mut bindings: HashMap<&str, Index<ChannelId<'_>>> = HashMap::new();
     for contract in &model.contracts {
         let index = bindings.entry(&contract.profile.deployment.binding).or_default();
         for (name, channel) in &contract.channels {
@@ -152,14 +163,16 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
             };
 
             let here = (contract.file, *name);
-            let group = groups.of(here);
-            let mut others = index.meeting(pattern).into_iter().filter(|other| other.0 != here.0);
-            if let Some((file, other)) = others.find(|other| groups.of(*other) != group) {
+            let group = groups.representative(here);
+            let mut others =
+                index.meeting(pattern).into_iter().filter(|(file, _)| *file != contract.file);
+            if let Some((file, other)) = others.find(|other| groups.representative(*other) != group)
+            {
                 let reason = format!(
                     "The channel shares subjects with `{other}` in {file}; link their operations, or change one of \
                      the addresses."
                 );
-                findings.add(CHANNEL_FOREIGN, (here.0, format!("/channels/{name}")), reason);
+                findings.add(CHANNEL_FOREIGN, (contract.file, format!("/channels/{name}")), reason);
             }
         }
 
@@ -171,21 +184,24 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// A union-find structure of linked channels.
+/// A contract's file and a channel's name.
+type ChannelId<'m> = (&'m str, &'m str);
+
+/// A union-find structure of linked channels. It maps a channel to its parent.
 #[derive(Default)]
-struct Groups<'m>(HashMap<(&'m str, &'m str), (&'m str, &'m str)>);
+struct Groups<'m>(HashMap<ChannelId<'m>, ChannelId<'m>>);
 
 impl<'m> Groups<'m> {
-    fn of(&self, mut member: (&'m str, &'m str)) -> (&'m str, &'m str) {
+    fn representative(&self, mut member: ChannelId<'m>) -> ChannelId<'m> {
         while let Some(next) = self.0.get(&member) {
             member = *next;
         }
         member
     }
 
-    fn join(&mut self, one: (&'m str, &'m str), other: (&'m str, &'m str)) {
-        let one = self.of(one);
-        let other = self.of(other);
+    fn join(&mut self, one: ChannelId<'m>, other: ChannelId<'m>) {
+        let one = self.representative(one);
+        let other = self.representative(other);
         if one != other {
             // The smallest member is the representative, so the order of links does not matter.
             self.0.insert(one.max(other), one.min(other));

@@ -1,4 +1,9 @@
-//! Converts a checked bundle into the definitions from which the executor runs NATS operations.
+//! Converts one checked AsyncAPI contract into the definitions from which the executor runs NATS
+//! operations. The input is mostly its *profile*, the `x-nats-contract` extension.
+//!
+//! An *interaction* sends a request to peers and collects their results, and a *pipeline* runs
+//! interactions and sends in sequence. A *binding* gives the source of a subject parameter or
+//! payload field, and an *adapter* is code that the executor calls, for example to count results.
 
 use super::payload::Validators;
 use crate::documents::Node;
@@ -16,6 +21,8 @@ use domain_core::interaction::{CompletionMode, Quorum, Rule, Unit};
 use domain_core::subject::Domain;
 use std::collections::BTreeMap;
 
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
 type Result<T> = std::result::Result<T, String>;
 
 /// Converts one contract, and compiles each schema that it meets.
@@ -30,13 +37,14 @@ impl<'m, 'a> Converter<'m, 'a> {
         Self { model, contract, validators: Validators::default() }
     }
 
+    /// `closure_digest` is the digest of the contract together with all files that it references.
     pub(super) fn contract(&mut self, closure_digest: String) -> Result<definition::Contract> {
         let contract = self.contract;
         let profile = self.contract.profile;
         let mut senders = BTreeMap::new();
         for name in profile.operations.keys() {
-            let of = self.operation(name)?;
-            if of.operation.sends && of.channel.address.is_some() {
+            let endpoint = self.operation(name)?;
+            if endpoint.operation.sends && endpoint.channel.address.is_some() {
                 senders.insert(name.clone(), self.sender(name)?);
             }
         }
@@ -46,10 +54,10 @@ impl<'m, 'a> Converter<'m, 'a> {
             version: contract.version.to_owned(),
             digest: contract.sha256.clone(),
             closure_digest,
-            interactions: named(&profile.interactions, |interaction| {
+            interactions: convert_each(&profile.interactions, |interaction| {
                 self.interaction(interaction)
             })?,
-            pipelines: named(&profile.pipelines, |pipeline| {
+            pipelines: convert_each(&profile.pipelines, |pipeline| {
                 pipeline.steps.iter().map(|step| self.step(step)).collect()
             })?,
             senders,
@@ -59,7 +67,7 @@ impl<'m, 'a> Converter<'m, 'a> {
 
     fn interaction(&mut self, interaction: &'a profile::Interaction) -> Result<Interaction> {
         let profile::Interaction { audience, dispatch, completion, .. } = interaction;
-        let manifest = || required(dispatch.branches_input.clone(), "branchesInput");
+        let branches_input = || required(dispatch.branches_input.clone(), "branchesInput");
 
         Ok(Interaction {
             request: interaction
@@ -73,7 +81,7 @@ impl<'m, 'a> Converter<'m, 'a> {
                 .as_ref()
                 .map(|name| self.results(name, interaction))
                 .transpose()?,
-            inputs: named(&interaction.inputs, |input| self.input(input))?,
+            inputs: convert_each(&interaction.inputs, |input| self.input(input))?,
             bindings: request_bindings(interaction),
             audience: Audience {
                 kind: match audience.kind.as_str() {
@@ -94,11 +102,11 @@ impl<'m, 'a> Converter<'m, 'a> {
                 DispatchMode::OneEligible => Dispatch::OneEligible(
                     self.adapter(required(dispatch.selector.as_ref(), "selector")?)?,
                 ),
-                DispatchMode::Branches => Dispatch::Branches(manifest()?),
-                DispatchMode::None => Dispatch::None(manifest()?),
+                DispatchMode::Branches => Dispatch::Branches(branches_input()?),
+                DispatchMode::None => Dispatch::None(branches_input()?),
             },
             delivery: self.delivery(&interaction.delivery)?,
-            rule: rule(completion)?,
+            rule: completion_rule(completion)?,
             deadline_ms: completion.deadline_ms,
             aggregation: self.optional_adapter(interaction.aggregation.as_ref())?,
         })
@@ -171,6 +179,8 @@ impl<'m, 'a> Converter<'m, 'a> {
             (Some(name), _) => Action::Interaction(name.clone()),
             (None, name) => {
                 let name = required(name.clone(), "operation")?;
+                // Called only to fail if the operation cannot be sent. The step keeps just its
+                // name.
                 self.sender(&name)?;
                 let bindings = bindings(&step.bindings, |source| match source.clone() {
                     StageSource::StageInput(pointer) => Binding::StageInput(pointer),
@@ -184,29 +194,29 @@ impl<'m, 'a> Converter<'m, 'a> {
     }
 
     fn sender(&mut self, name: &str) -> Result<Sender> {
-        let of = self.operation(name)?;
-        let reply = of.profile.request_reply.as_ref().map(|options| {
-            let messages = of.reply().map(|reply| reply.messages).unwrap_or_default();
+        let endpoint = self.operation(name)?;
+        let reply = endpoint.profile.request_reply.as_ref().map(|options| {
+            let messages = endpoint.reply().map(|reply| reply.messages).unwrap_or_default();
             let timeout_ms = options["timeoutMs"].as_u64().unwrap_or_default();
             self.payloads(&messages).map(|payloads| Reply { timeout_ms, payloads })
         });
 
         Ok(Sender {
-            address: address(&of)?,
-            payloads: self.payloads(&of.operation.messages)?,
-            stream: native::published(self.model, &of).map(|stream| Stream {
+            address: address(&endpoint)?,
+            payloads: self.payloads(&endpoint.operation.messages)?,
+            stream: native::published(self.model, &endpoint).map(|stream| Stream {
                 name: stream.text("name").to_owned(),
-                duplicate_window_ms: stream.number("duplicate_window") / 1_000_000,
+                duplicate_window_ms: stream.number("duplicate_window") / NANOS_PER_MILLI,
             }),
             reply: reply.transpose()?,
         })
     }
 
     fn receiver(&mut self, name: &str) -> Result<Receiver> {
-        let of = self.operation(name)?;
+        let endpoint = self.operation(name)?;
         let channel =
-            required(self.contract.profile.channels.get(of.operation.channel), "channel")?;
-        let consumer = native::consumer(self.model, &of);
+            required(self.contract.profile.channels.get(endpoint.operation.channel), "channel")?;
+        let consumer = native::consumer(self.model, &endpoint);
         if let Some(name) =
             consumer.map(|consumer| consumer.name()).filter(|name| name.contains('{'))
         {
@@ -216,11 +226,11 @@ impl<'m, 'a> Converter<'m, 'a> {
         }
 
         Ok(Receiver {
-            channel: of.operation.channel.to_owned(),
-            address: address(&of)?,
+            channel: endpoint.operation.channel.to_owned(),
+            address: address(&endpoint)?,
             peer_parameter: required(peer_parameter(channel), "peerParameter")?.clone(),
             attested: channel.publisher_identity.is_some(),
-            payload: required(self.payloads(&of.operation.messages)?.pop(), "message")?,
+            payload: required(self.payloads(&endpoint.operation.messages)?.pop(), "message")?,
             consumer: consumer.map(|consumer| Consumer {
                 stream: consumer.stream.text("name").to_owned(),
                 name: consumer.name().to_owned(),
@@ -228,7 +238,9 @@ impl<'m, 'a> Converter<'m, 'a> {
         })
     }
 
-    /// The receiver's consumer, with its placeholders numbered by their position in the filter.
+    /// The JetStream consumer through which a peer receives requests. A placeholder in its name is
+    /// replaced by its position in the filter: with `crew.{peer}.ask`, `worker-{peer}` becomes
+    /// `worker-{1}`.
     fn peer_consumer(&self, interaction: &'a profile::Interaction) -> Option<PeerConsumer> {
         let receiver =
             self.model.operation(self.contract, interaction.receiver_operation.as_ref()?)?;
@@ -294,24 +306,28 @@ pub(super) fn peer_parameter(channel: &profile::Channel) -> Option<&String> {
     declared.or_else(|| channel.parameters.keys().next())
 }
 
+/// The values that a subject parameter of this token type may take.
 pub(super) fn domain(contract: &Contract<'_>, token_type: &str) -> Option<Domain> {
     contract.domains.get(token_type)?.clone().ok()
 }
 
-fn address(of: &OperationRef<'_, '_>) -> Result<Address> {
-    let template = required(of.channel.address, &format!("the address of {}", of.name))?;
-    let channel = of.contract.profile.channels.get(of.operation.channel);
+fn address(endpoint: &OperationRef<'_, '_>) -> Result<Address> {
+    let template =
+        required(endpoint.channel.address, &format!("the address of {}", endpoint.name))?;
+    let channel = endpoint.contract.profile.channels.get(endpoint.operation.channel);
     let tokens = template.split('.').map(|token| {
         let Some(name) = token.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) else {
             return Ok(Token::Literal(token.to_owned()));
         };
-        let values = channel.and_then(|channel| domain(of.contract, channel.parameters.get(name)?));
+        let values =
+            channel.and_then(|channel| domain(endpoint.contract, channel.parameters.get(name)?));
         Ok(Token::Parameter(name.to_owned(), required(values, name)?))
     });
     tokens.collect::<Result<_>>().map(Address)
 }
 
-fn rule(completion: &profile::Completion) -> Result<Rule> {
+/// The rule that decides when an interaction has enough results.
+fn completion_rule(completion: &profile::Completion) -> Result<Rule> {
     Ok(Rule {
         mode: match completion.mode.as_str() {
             "none" => CompletionMode::None,
@@ -334,6 +350,8 @@ fn rule(completion: &profile::Completion) -> Result<Rule> {
     })
 }
 
+/// The bindings of an interaction's request. Correlation fields match a result to that request.
+///
 /// A binding of a correlation field's parent would let the caller choose that field. The field then
 /// gets a binding of its own, which sorts after the parent's and so replaces the caller's value.
 fn request_bindings(interaction: &profile::Interaction) -> Bindings {
@@ -360,7 +378,7 @@ fn bindings<S>(bindings: &profile::Bindings<S>, convert: impl Fn(&S) -> Binding)
 }
 
 /// Converts each entry, and names the one that fails.
-fn named<'p, A, B>(
+fn convert_each<'p, A, B>(
     entries: &'p profile::Named<A>,
     mut convert: impl FnMut(&'p A) -> Result<B>,
 ) -> Result<BTreeMap<String, B>> {

@@ -1,5 +1,6 @@
 //! Finds NATS permissions that would let a user forge another peer's result, or answer a request in
-//! its place.
+//! its place. A peer is a worker whose name is a token of the subject on which it publishes
+//! results.
 //!
 //! Invariant: a permission that cannot be shown to be harmless is reported.
 
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// The JetStream API calls that configure a stream or consumer.
 /// They can make the server publish on any subject.
-const CONFIGURING: [&str; 5] = [
+const CONFIGURING_CALLS: [&str; 5] = [
     "STREAM.CREATE.>",
     "STREAM.UPDATE.>",
     "STREAM.RESTORE.>",
@@ -25,7 +26,7 @@ const NOT_DOMAINS: [&str; 2] = ["$JS.ACK.>", "$JS.FC.>"];
 /// The subjects of one contract that only certain users may use.
 #[derive(Debug)]
 pub(super) struct Boundary {
-    /// Channels on which a subject parameter identifies the publisher.
+    /// Channels on which a subject parameter identifies the publisher, each with that parameter.
     identities: Vec<(Address, String)>,
     /// Request/reply operations by name.
     requests: Vec<(String, Address)>,
@@ -96,7 +97,9 @@ impl Boundary {
         self.identities.is_empty() && self.requests.is_empty()
     }
 
-    /// Every way in which someone other than the expected peer or responder can publish.
+    /// Every way in which someone other than the expected peer or responder can publish. `imports`
+    /// are the subjects that the account imports from other accounts, and `inbox` is the prefix of
+    /// the executor's reply subjects.
     pub(super) fn violations(
         &self,
         users: &[User],
@@ -104,86 +107,91 @@ impl Boundary {
         inbox: &str,
     ) -> Vec<String> {
         let inbox = format!("{inbox}.>");
-        let mut found = Vec::new();
+        let mut violations = Vec::new();
         let lists = users.iter().flat_map(|user| [&user.publish, &user.subscribe]);
         let subjects = lists.flat_map(|list| list.allow.iter().chain(&list.deny)).chain(imports);
         for subject in subjects.filter(|subject| !is_plain(subject)) {
-            found.push(format!(
+            violations.push(format!(
                 "`{subject}` is not a plain subject; expand templates and omit queue names"
             ));
         }
 
-        if !found.is_empty() {
-            return found;
+        // The remaining checks can compare only plain subjects.
+        if !violations.is_empty() {
+            return violations;
         }
 
         for user in users {
-            let reasons = self.of_user(user, &inbox).into_iter();
-            found.extend(reasons.map(|reason| format!("user {} {reason}", user.name)));
+            let reasons = self.user_violations(user, &inbox).into_iter();
+            violations.extend(reasons.map(|reason| format!("user {} {reason}", user.name)));
         }
 
         for import in imports {
             let subject = self
                 .identities
                 .iter()
-                .find_map(|(address, _)| address.example(import, &[]))
+                .find_map(|(address, _)| address.permitted_subject(import, &[]))
                 .or_else(|| intersection(import, &inbox).filter(|_| !self.requests.is_empty()));
-            found.extend(subject.map(|subject| {
+            violations.extend(subject.map(|subject| {
                 format!("import {import} lets unlisted users publish to {subject}")
             }));
         }
-        found
+        violations
     }
 
-    fn of_user(&self, user: &User, inbox: &str) -> Vec<String> {
-        let mut found = Vec::new();
+    fn user_violations(&self, user: &User, inbox: &str) -> Vec<String> {
+        let mut violations = Vec::new();
         if user.allow_responses {
-            found.push("has allow_responses, which permits publishing to any reply subject; allow an inbox prefix instead".to_owned());
+            violations.push("has allow_responses, which permits publishing to any reply subject; allow an inbox prefix instead".to_owned());
         }
 
+        // A user may publish results only in the name of its own peer.
         for (address, parameter) in &self.identities {
             let mut exempt = user.publish.deny.clone();
             let peer = user.peer.as_deref().filter(|peer| domain_core::subject::is_token(peer));
             exempt.extend(peer.map(|peer| {
                 wildcards(&address.template.replace(&format!("{{{parameter}}}"), peer))
             }));
-            let subject = user.publish.allowed().find_map(|allow| address.example(allow, &exempt));
-            found.extend(
+            let subject =
+                user.publish.allowed().find_map(|allow| address.permitted_subject(allow, &exempt));
+            violations.extend(
                 subject.map(|subject| format!("may publish to {subject} without being that peer")),
             );
         }
 
+        // `$JS.*.API` is the API of any JetStream domain.
         let mut configuring = ["$JS.API", "$JS.*.API"]
             .into_iter()
-            .flat_map(|api| CONFIGURING.map(|call| format!("{api}.{call}")));
+            .flat_map(|api| CONFIGURING_CALLS.map(|call| format!("{api}.{call}")));
         if let Some(subject) = configuring.find_map(|subject| user.publish.grants(&subject))
             && (!user.administrator || user.peer.is_some())
         {
-            found.push(format!(
+            violations.push(format!(
                 "may publish to {subject}, which only an administrator that is not a peer may do"
             ));
         }
 
+        // Only responders may receive a request, or publish to the inbox that awaits its reply.
         for (operation, address) in
             self.requests.iter().filter(|(name, _)| !user.responds_to.contains(name))
         {
             let subject = user
                 .subscribe
                 .allowed()
-                .find_map(|allow| address.example(allow, &user.subscribe.deny));
-            found.extend(subject.map(|subject| {
+                .find_map(|allow| address.permitted_subject(allow, &user.subscribe.deny));
+            violations.extend(subject.map(|subject| {
                 format!("may subscribe to {subject} without being a responder of {operation}")
             }));
         }
 
         if !self.requests.is_empty() && user.responds_to.is_empty() {
             let subject = user.publish.grants(inbox);
-            found.extend(
+            violations.extend(
                 subject
                     .map(|subject| format!("may publish to {subject} without being a responder")),
             );
         }
-        found
+        violations
     }
 }
 
@@ -199,8 +207,10 @@ impl Address {
     }
 
     /// A subject of the channel that `allow` matches and no `exempt` subject does.
-    fn example(&self, allow: &str, exempt: &[String]) -> Option<String> {
+    fn permitted_subject(&self, allow: &str, exempt: &[String]) -> Option<String> {
         let common = intersection(allow, &wildcards(&self.template))?;
+        // Narrows the template to `allow`: a parameter either stays a placeholder, or becomes the
+        // literal that `allow` has there, provided that its token type permits that value.
         let mut tokens = Vec::new();
         for (token, original) in common.split('.').zip(self.template.split('.')) {
             let domain = self
@@ -215,6 +225,7 @@ impl Address {
 
         match Pattern::parse(&tokens.join("."), |name| self.domains.get(name).cloned()) {
             Ok(pattern) => pattern.missed_by(exempt),
+            // The permission cannot be shown to be harmless, so it is reported.
             Err(_) => Some(common),
         }
     }
@@ -236,6 +247,7 @@ impl Permission {
     }
 }
 
+/// Whether this is a well-formed subject or filter, without a template or a queue name.
 fn is_plain(subject: &str) -> bool {
     let mut tokens = subject.strip_suffix(".>").unwrap_or(subject).split('.');
     subject == ">"

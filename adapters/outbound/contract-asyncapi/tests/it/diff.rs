@@ -1,28 +1,38 @@
-//! `bundle diff` reports a change as breaking if a caller or a peer relies on the old form.
+//! `bundle diff` compares two directories of AsyncAPI contracts. It reports a change as breaking if
+//! a caller or another application relies on the old form.
 //!
-//! An edit `[file, old, new]` changes the till and its pricing service, or a copy of
-//! `examples/plant`. There `P` is the planner's contract, and `C` has the shared schemas.
+//! The tests edit one of two bundles; an edit is `[file, old text, new text]`.
+//! - In the *store*, a till's `askPrice` requests a price from a pricing service's `onQuote`.
+//! - In the *plant* (`examples/plant`), a planner's `inspect` interaction asks workers to approve a
+//!   site and counts their answers. Its `approveSite` pipeline then sends a notice.
 
 use crate::folder::{Edit, Folder, PRICING, TILL};
 use crate::plant::Plant;
 use crate::replies::{A_STRING, ANOTHER_FIELD, ANOTHER_SUBJECT, NO_REPLY};
 use outbound_contract_asyncapi::Bundle;
 
-/// The lines of `bundle diff`, without those about versions.
+/// `Plant`'s abbreviations for the planner's contract, and for the file of shared schemas.
+const PLANNER: &str = "P";
+const SCHEMAS: &str = "C";
+
+/// The lines of `bundle diff`, without those about versions and without the ids' common prefix.
 fn diff(old: &Bundle, new: &Bundle) -> String {
     let changes = old.changes(new).unwrap();
     let lines = changes.iter().map(|change| format!("{change}\n").replace("urn:example:", ""));
     lines.filter(|line| !line.contains(": version changed")).collect()
 }
 
+/// The store with these edits. Its versions are raised, because any edit that keeps a contract's
+/// version is breaking.
 fn next_store(edits: &[Edit<'_>]) -> Bundle {
     let versions = [TILL, PRICING].map(|file| [file, "version: 1.0.0}", "version: 1.1.0}"]);
     Folder::store(&[&versions, edits].concat()).bundle()
 }
 
+/// The plant with these edits, and with the planner's version raised.
 fn next_plant(edits: &[Edit<'_>]) -> Bundle {
     let plant = Plant::new();
-    plant.edit(&["P", "version: 1.0.0}", "version: 1.1.0}"]);
+    plant.edit(&[PLANNER, "version: 1.0.0}", "version: 1.1.0}"]);
     edits.iter().for_each(|edit| plant.edit(edit));
     Bundle::read(plant.folder()).unwrap()
 }
@@ -37,6 +47,8 @@ fn a_changed_request_or_reply_breaks() {
         [TILL, "{market: Market}", "{region: Market}"],
     ];
 
+    // The first four edits change the pricing service's reply: the type of a field, the name of a
+    // field, its presence, and its subject.
     let cases: [(&[Edit<'_>], &str); 8] = [
         (&[A_STRING], "pricing onQuote: reply messages changed"),
         (&[ANOTHER_FIELD], "pricing onQuote: reply messages changed"),
@@ -84,52 +96,59 @@ fn a_responder_may_add_a_reply_or_a_queue_group() {
 
 #[test]
 fn a_changed_interaction_or_pipeline_breaks() {
-    let old = next_plant(&[["P", "version: 1.1.0}", "version: 1.0.0}"]]);
+    // Restores the version, which leaves the unedited plant.
+    let old = next_plant(&[[PLANNER, "version: 1.1.0}", "version: 1.0.0}"]]);
     let cases: [(&[Edit<'_>], &str); 13] = [
         (
-            &[["P", "    inspect:", "    survey:"], ["P", ": inspect,", ": survey,"]],
+            &[[PLANNER, "    inspect:", "    survey:"], [PLANNER, ": inspect,", ": survey,"]],
             "interaction inspect: removed",
         ),
         (
-            &[["P", "site: {source", "hall: {source"], ["P", "{input: site}", "{input: hall}"]],
+            &[
+                [PLANNER, "site: {source", "hall: {source"],
+                [PLANNER, "{input: site}", "{input: hall}"],
+            ],
             "interaction inspect: inputs.site removed",
         ),
         (
-            &[["P", "inputs: {", "inputs: {shift: {source: argument, tokenType: Peer}, "]],
+            &[[PLANNER, "inputs: {", "inputs: {shift: {source: argument, tokenType: Peer}, "]],
             "interaction inspect: inputs.shift added",
         ),
         (
-            &[["C", "Site: {type: string}", "Site: {type: integer}"]],
+            &[[SCHEMAS, "Site: {type: string}", "Site: {type: integer}"]],
             "interaction inspect: inputs.site.schema changed",
         ),
+        // Shortens `Peer`, the type of the input `crew`.
         (
-            &[["P", "maxLength: 20", "maxLength: 9"]],
+            &[[PLANNER, "maxLength: 20", "maxLength: 9"]],
             "interaction inspect: inputs.crew.tokenType changed",
         ),
         (
-            &[["P", "approvals: {type: integer}", "approvals: {type: number}"]],
+            &[[PLANNER, "approvals: {type: integer}", "approvals: {type: number}"]],
             "interaction inspect: aggregation.outputSchema changed",
         ),
-        (&[["P", "count.v1", "list.v1"]], "interaction inspect: aggregation.version changed"),
+        (&[[PLANNER, "count.v1", "list.v1"]], "interaction inspect: aggregation.version changed"),
         (
-            &[["P", "numerator: 2", "numerator: 3"]],
+            &[[PLANNER, "numerator: 2", "numerator: 3"]],
             "interaction inspect: completion.quorum.fraction.numerator changed from 2 to 3",
         ),
         (
-            &[["P", "payload#/fence", "payload#/attempt"]],
+            &[[PLANNER, "payload#/fence", "payload#/attempt"]],
             "interaction inspect: correlation.fence changed",
         ),
-        (&[["P", "approveSite:", "approveHall:"]], "pipeline approveSite: removed"),
+        (&[[PLANNER, "approveSite:", "approveHall:"]], "pipeline approveSite: removed"),
+        // Comments out the pipeline's second step.
         (
-            &[["P", "- {operation: sendNotice", "# {operation: sendNotice"]],
+            &[[PLANNER, "- {operation: sendNotice", "# {operation: sendNotice"]],
             "pipeline approveSite: steps.1 removed",
         ),
         (
-            &[["P", "{api: jetstream, consumer: answers}", "{api: core}"]],
+            &[[PLANNER, "{api: jetstream, consumer: answers}", "{api: core}"]],
             "onAnswer: subscribe.api changed",
         ),
+        // Comments out the rest of the channel's line.
         (
-            &[["P", "}, publisherIdentity:", "}} # publisherIdentity:"]],
+            &[[PLANNER, "}, publisherIdentity:", "}} # publisherIdentity:"]],
             "onAnswer: publisherIdentity removed",
         ),
     ];
@@ -144,24 +163,37 @@ fn a_changed_interaction_or_pipeline_breaks() {
 fn additions_settings_and_local_names_do_not_break() {
     let plant = Plant::new();
     let old = Bundle::read(plant.folder()).unwrap();
-    let text = std::fs::read_to_string(plant.path("P")).unwrap();
+    let text = std::fs::read_to_string(plant.path(PLANNER)).unwrap();
+    // `survey` is a copy of the interaction `inspect`, to be inserted before the pipelines.
     let inspect = &text[text.find("    inspect:").unwrap()..text.find("  pipelines:").unwrap()];
     let survey = inspect.replace("inspect:", "survey:") + "  pipelines:";
 
     let cases: [(&[Edit<'_>], &str); 7] = [
-        (&[["P", "  pipelines:", &survey]], "planner interaction survey: added\n"),
+        (&[[PLANNER, "  pipelines:", &survey]], "planner interaction survey: added\n"),
         (
-            &[["P", "notice: {parameters: {}}", "notice: {parameters: {}, filters: {all: '>'}}"]],
+            &[[
+                PLANNER,
+                "notice: {parameters: {}}",
+                "notice: {parameters: {}, filters: {all: '>'}}",
+            ]],
             "planner sendNotice filter all: added\n",
         ),
         (
-            &[["P", "ServerVersion: 2.11.0", "ServerVersion: 2.12.0"]],
+            &[[PLANNER, "ServerVersion: 2.11.0", "ServerVersion: 2.12.0"]],
             "planner: deployment.minimumServerVersion changed from \"2.11.0\" to \"2.12.0\"\n",
         ),
-        (&[["P", "    count: {", "    tally: {"], ["P", "tion: count", "tion: tally"]], ""),
-        (&[["P", "    Op: {", "    Id: {"], ["P", "tokenType: Op", "tokenType: Id"]], ""),
-        (&[["P", "description: Approvals", "description: Votes"]], ""),
-        (&[["C", "Site: {type: string}", "Site: {title: Hall, type: string}"]], ""),
+        // Renaming an adapter or a token type together with its use is not a change.
+        (
+            &[
+                [PLANNER, "    count: {", "    tally: {"],
+                [PLANNER, "aggregation: count", "aggregation: tally"],
+            ],
+            "",
+        ),
+        (&[[PLANNER, "    Op: {", "    Id: {"], [PLANNER, "tokenType: Op", "tokenType: Id"]], ""),
+        // Nor is editing a description or a title.
+        (&[[PLANNER, "description: Approvals", "description: Votes"]], ""),
+        (&[[SCHEMAS, "Site: {type: string}", "Site: {title: Hall, type: string}"]], ""),
     ];
     for (edits, expected) in cases {
         assert_eq!(diff(&old, &next_plant(edits)), expected);
@@ -170,7 +202,7 @@ fn additions_settings_and_local_names_do_not_break() {
 
 #[test]
 fn a_change_inside_a_recursive_schema_breaks() {
-    let with_site = |schema| next_plant(&[["C", "Site: {type: string}", schema]]);
+    let with_site = |schema| next_plant(&[[SCHEMAS, "Site: {type: string}", schema]]);
     let old = with_site("Site: {maxItems: 3, items: {$ref: '#/Site'}}");
     let described = with_site("Site: {title: Hall, maxItems: 3, items: {$ref: '#/Site'}}");
     let changed = with_site("Site: {maxItems: 2, items: {$ref: '#/Site'}}");

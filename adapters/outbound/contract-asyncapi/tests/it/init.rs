@@ -1,4 +1,8 @@
-//! `bundle init` extends the documents that teams already have, or says what to change in them.
+//! `bundle init` adds a *profile*, the `x-nats-contract` extension that describes the use of NATS,
+//! to an existing AsyncAPI document, or says what to change in the document.
+//!
+//! `Folder::init` also locks and checks the directory, and returns the findings as text. An empty
+//! string therefore means success.
 
 use crate::folder::Folder;
 use crate::plant::Plant;
@@ -6,8 +10,11 @@ use outbound_contract_asyncapi::{Language, Options};
 use serde_json::Value;
 
 const FILE: &str = "asyncapi.yaml";
+/// An AsyncAPI 3.0.0 document without a profile. Its operation `sendLent` sends the message `Lent`,
+/// which uses the schema `Isbn`, on the channel `lent`.
 const LIBRARY: &str = include_str!("../documents/library.yaml");
-const SCHEMA: &str = "profile/contract.schema.json";
+/// The JSON Schema of the profile, which locking copies into the bundle.
+const PROFILE_SCHEMA: &str = "profile/contract.schema.json";
 
 /// Adds a WebSocket channel that breaks the rules for NATS in its id, address, payload and
 /// references.
@@ -33,6 +40,7 @@ const WEBSOCKET: [[&str; 2]; 5] = [
     ],
 ];
 
+/// A directory that holds only `LIBRARY`, with each `[old, new]` replacement applied once.
 fn library(edits: &[[&str; 2]]) -> Folder {
     let folder = Folder::empty();
     folder.write(FILE, LIBRARY);
@@ -40,7 +48,7 @@ fn library(edits: &[[&str; 2]]) -> Folder {
     folder
 }
 
-fn entries(folder: &Folder) -> usize {
+fn entry_count(folder: &Folder) -> usize {
     folder.path().read_dir().unwrap().count()
 }
 
@@ -57,6 +65,7 @@ fn extends_a_json_document_and_keeps_it_json() {
         folder.write(FILE, &text);
         assert_eq!(folder.init(), "", "{text}");
 
+        // The original members keep their layout. Only the AsyncAPI version is raised.
         let written = folder.read(FILE);
         let members = text.trim_start_matches('\u{feff}');
         let members = members.trim_end().strip_suffix('}').unwrap().trim_end();
@@ -75,6 +84,7 @@ fn reads_utf16_and_finds_credentials_in_it() {
         let bytes = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
         std::fs::write(folder.path().join(file), bytes).unwrap();
     };
+    // U+FEFF is the byte order mark, by which UTF-16 is recognized.
     save_as_utf16(FILE, &format!("\u{feff}{LIBRARY}"));
     assert_eq!(folder.init(), "");
 
@@ -87,6 +97,7 @@ fn reads_utf16_and_finds_credentials_in_it() {
     save_as_utf16(FILE, &format!("\u{feff}{extended}\n# nats://desk:hunter2@example.org\n"));
     assert!(folder.check().contains("LOCK_CREDENTIAL"), "{}", folder.check());
 
+    // Without the mark, the file is rejected.
     save_as_utf16(FILE, &extended);
     assert!(folder.check().contains("line 1 has a NUL byte"), "{}", folder.check());
 }
@@ -125,7 +136,7 @@ fn accepts_dots_in_the_ids_of_channels_and_operations() {
     assert!(files.iter().any(|file| file.text.contains("pub struct BookLentSubject")));
 
     // The bundle's own schema accepts its profile.
-    let schema = serde_json::from_str(&folder.read(SCHEMA)).unwrap();
+    let schema = serde_json::from_str(&folder.read(PROFILE_SCHEMA)).unwrap();
     let document: Value = serde_saphyr::from_str(&folder.read(FILE)).unwrap();
     assert!(jsonschema::is_valid(&schema, &document["x-nats-contract"]));
 }
@@ -136,16 +147,19 @@ fn reports_ids_that_differ_only_in_their_dots() {
     assert!(library(&[["channels:\n", channels]]).init().contains("GENERATE_NAME"));
 }
 
-/// The example was locked by an earlier release, and evidence pins the digest of its lock file.
+/// `Plant` is a copy of the example bundle, which an earlier release locked. Deployments pin a lock
+/// file's digest, so locking keeps that release's schema unless it would reject the profile, as it
+/// does for an id with a dot.
 #[test]
 fn lock_replaces_the_released_schema_only_for_an_id_with_a_dot() {
     let plant = Plant::new();
     let read = |file| std::fs::read_to_string(plant.path(file)).unwrap();
-    let released = [SCHEMA, "bundle.lock.json"].map(read);
+    let released = [PROFILE_SCHEMA, "bundle.lock.json"].map(read);
 
     plant.lock().unwrap();
-    assert_eq!([SCHEMA, "bundle.lock.json"].map(read), released);
+    assert_eq!([PROFILE_SCHEMA, "bundle.lock.json"].map(read), released);
 
+    // Puts dots into the operation ids of the planner's (`P`) and the worker's (`W`) contract.
     for file in ["P", "W"] {
         let text = read(file).replace("sendAsk", "ask.send").replace("onAsk", "ask.receive");
         plant.edit(&[file, &text]);
@@ -153,7 +167,8 @@ fn lock_replaces_the_released_schema_only_for_an_id_with_a_dot() {
     plant.sign();
     plant.lock().unwrap();
     plant.check(&Options::default()).unwrap();
-    assert_ne!(read(SCHEMA), released[0]);
+    let [released_schema, _] = released;
+    assert_ne!(read(PROFILE_SCHEMA), released_schema);
 }
 
 #[test]
@@ -174,13 +189,15 @@ fn leaves_out_the_channels_of_other_protocols() {
 
 #[test]
 fn checks_what_a_websocket_channel_shares_with_nats() {
-    let both = ["'#/servers/desk'}]", "'#/servers/desk'}, {$ref: '#/servers/broker'}]"];
+    let also_on_nats = ["'#/servers/desk'}]", "'#/servers/desk'}, {$ref: '#/servers/broker'}]"];
     let unknown_protocol = ["protocol: wss", "protocol: tls"];
     let shared_message = ["    Lent:\n", "    Lent:\n      contentType: text/plain\n"];
     let shared_schema = ["Isbn: {type: string}", "Isbn: {$ref: '#/nowhere'}"];
 
+    // The first two edits make `/covers` a possible NATS channel, so its id is rejected. The others
+    // break components that the NATS channel uses too.
     for (edit, expected) in [
-        (both, "`/covers`"),
+        (also_on_nats, "`/covers`"),
         (unknown_protocol, "`/covers`"),
         (shared_message, "READ_SCHEMA at /components/messages/Lent"),
         (shared_schema, "RESOLVE_REFERENCE at /components/schemas/Isbn"),
@@ -198,6 +215,8 @@ fn checks_a_websocket_channel_that_the_profile_lists() {
     folder.edit([FILE, "books.{branch}.lent", "/books.{branch}"]);
     assert!(folder.init().contains("CHANNEL_ADDRESS"));
 
+    // `{} #` comments out the only entry of a map in the profile. The channel is still checked
+    // while the profile lists its operation, and is ignored once that entry is gone too.
     folder.edit([FILE, "    \"lent\":", "    {} #"]);
     assert!(folder.init().contains("Channel `lent` is missing from x-nats-contract"));
 
@@ -226,7 +245,8 @@ fn names_a_symbolic_link_and_writes_nothing() {
         std::os::unix::fs::symlink(target, folder.path().join(link)).unwrap();
 
         let refused = outbound_contract_asyncapi::init(folder.path());
-        assert_eq!((entries(&folder), elsewhere.read(FILE).as_str()), (1, LIBRARY));
+        assert_eq!(entry_count(&folder), 1, "the directory holds only the link");
+        assert_eq!(elsewhere.read(FILE), LIBRARY);
 
         let found = crate::plant::findings(refused.unwrap_err())[0].to_string();
         assert!(found.starts_with(link) && found.contains("symbolic link"), "{found}");
@@ -236,19 +256,22 @@ fn names_a_symbolic_link_and_writes_nothing() {
 /// The second document is too large only with its profile.
 #[test]
 fn names_an_oversized_document_and_writes_nothing() {
-    for size in [(8 << 20) + 1, 8 << 20] {
+    const MAX_FILE_BYTES: usize = 8 << 20;
+    for size in [MAX_FILE_BYTES + 1, MAX_FILE_BYTES] {
         let folder = Folder::empty();
-        let text = format!("{LIBRARY}#{}\n", "x".repeat(size - LIBRARY.len() - 2));
+        let padding = "x".repeat(size - LIBRARY.len() - "#\n".len());
+        let text = format!("{LIBRARY}#{padding}\n");
         folder.write(FILE, &text);
 
         let found = folder.init();
         assert!(found.starts_with(FILE) && found.contains("8 MiB per file"), "{found}");
-        assert!(entries(&folder) == 1 && folder.read(FILE) == text);
+        assert!(entry_count(&folder) == 1 && folder.read(FILE) == text);
     }
 }
 
 #[test]
 fn names_the_limit_on_channels() {
+    // With the document's own channel, this is one more than the limit.
     let channels: String = (0..1000).map(|n| format!("  c{n}: {{address: c{n}}}\n")).collect();
     let found = library(&[["channels:\n", &format!("channels:\n{channels}")]]).init();
     assert!(found.contains("at /x-nats-contract/channels"), "{found}");

@@ -8,17 +8,21 @@
 use crate::plant::Plant;
 use outbound_contract_asyncapi::Options;
 
-const CREW: &str = "crew: {source: argument, tokenType: Peer}, ";
-const WORK: &str = "crew: {source: argument, tokenType: Peer}, work: {source: argument, schema: '#/components/schemas/Work'}, ";
-const SCHEMA: [&str; 3] = [
+/// The interaction's input `crew`, and a replacement that adds the input `work` after it.
+const CREW_INPUT: &str = "crew: {source: argument, tokenType: Peer}, ";
+const CREW_AND_WORK_INPUTS: &str = "crew: {source: argument, tokenType: Peer}, work: {source: argument, schema: '#/components/schemas/Work'}, ";
+/// Declares the schema of `work`: a list of branches, each with its id, its peer and its input.
+const ADD_WORK_SCHEMA: [&str; 3] = [
     "P",
     "    Verdict: {type",
     "    Work: {type: array, items: {type: object, additionalProperties: false, required: [branchId, peerId, input], properties: {branchId: {type: string}, peerId: {type: string}, input: {$ref: '#/components/schemas/Site'}}}}\n    Verdict: {type",
 ];
+/// The example's own dispatch, which sends a request to every peer.
 const INDEPENDENT: &str =
     "dispatch: {mode: independent, branchKey: recipient, targetParameter: peer}";
 
-fn passes(edits: &[[&str; 3]]) -> Plant {
+/// Edits and locks a copy of the example, and asserts that it passes `bundle check`.
+fn assert_passes(edits: &[[&str; 3]]) -> Plant {
     let plant = Plant::new();
     edits.iter().for_each(|edit| plant.edit(edit));
     plant.lock().unwrap();
@@ -33,7 +37,7 @@ fn passes(edits: &[[&str; 3]]) -> Plant {
 /// ownership lease.
 #[test]
 fn accepts_one_eligible_dispatch() {
-    passes(&[
+    assert_passes(&[
         [
             "P",
             INDEPENDENT,
@@ -57,14 +61,14 @@ fn accepts_one_eligible_dispatch() {
 /// its own branch.
 #[test]
 fn declared_branches_bring_their_own_input() {
-    passes(&[
+    assert_passes(&[
         [
             "P",
             INDEPENDENT,
             "dispatch: {mode: branches, branchKey: declared, targetParameter: peer, branchesInput: work}",
         ],
-        ["P", CREW, WORK],
-        SCHEMA,
+        ["P", CREW_INPUT, CREW_AND_WORK_INPUTS],
+        ADD_WORK_SCHEMA,
         ["P", "/site: {input: site}", "/site: {branch: input}"],
     ]);
 }
@@ -73,10 +77,10 @@ fn declared_branches_bring_their_own_input() {
 /// The caller supplies the operation id, and a delivery adapter is an error.
 #[test]
 fn accepts_gathering_without_a_request() {
-    let plant = passes(&[
+    let plant = assert_passes(&[
         ["P", INDEPENDENT, "dispatch: {mode: none, branchKey: declared, branchesInput: work}"],
-        ["P", CREW, WORK],
-        SCHEMA,
+        ["P", CREW_INPUT, CREW_AND_WORK_INPUTS],
+        ADD_WORK_SCHEMA,
         [
             "P",
             "      requestOperation: sendAsk\n      receiverOperation: {contract: worker, operation: onAsk}\n",
@@ -102,7 +106,7 @@ fn accepts_gathering_without_a_request() {
 /// Completion `none` has no results to verify or aggregate.
 #[test]
 fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
-    passes(&[
+    assert_passes(&[
         [
             "P",
             "mode: durable-per-recipient, state: durable, restart: resume",
@@ -112,7 +116,7 @@ fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
         ["P", "offline: include", "offline: exclude"],
     ]);
 
-    passes(&[
+    assert_passes(&[
         [
             "P",
             "      resultOperation: onAnswer\n      senderOperation: {contract: worker, operation: sendAnswer}\n",
@@ -125,6 +129,7 @@ fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
             "completion: {mode: none, deadlineMs: 1800000}",
         ],
         ["P", "      aggregation: count\n", ""],
+        // Without results, the pipeline's next step needs another source for its number.
         ["P", "{stageInput: /approvals}", "{context: nowMs}"],
     ]);
 }
@@ -134,10 +139,10 @@ fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
 #[test]
 fn operation_messages_must_belong_to_its_channel() {
     const ASK: &str = "sendAsk: {action: send, channel: {$ref: '#/channels/ask'}";
-    let with = |message: &str| format!("{ASK}, messages: [{{$ref: '{message}'}}]");
-    passes(&[["P", ASK, &with("#/channels/ask/messages/ask")]]);
+    let ask_with_message = |message: &str| format!("{ASK}, messages: [{{$ref: '{message}'}}]");
+    assert_passes(&[["P", ASK, &ask_with_message("#/channels/ask/messages/ask")]]);
     let plant = Plant::new();
-    plant.edit(&["P", ASK, &with("#/channels/notice/messages/notice")]);
+    plant.edit(&["P", ASK, &ask_with_message("#/channels/notice/messages/notice")]);
     plant.lock().unwrap();
 
     let findings = plant.check(&Options::default()).unwrap_err();

@@ -1,26 +1,35 @@
 //! `bundle check` compares the reply that a linked requester expects with the one that its
-//! responder declares. The till asks the pricing service, and expects `cents: integer`.
+//! responder declares. A link declares that one contract's operation sends to another's.
+//!
+//! `Folder::store` has two contracts: the till's `askPrice` is linked to the pricing service's
+//! `onQuote`. Both declare the reply `price`, with the integer `cents`, on a channel whose null
+//! address stands for the request's inbox. An edit is `[file, old text, new text]`.
 
 use crate::folder::{Edit, Folder, PRICING, TILL};
 use outbound_contract_asyncapi::{Language, Options};
 use std::collections::BTreeMap;
 
+/// The text of the reply's message, and of the operation's `reply`, in both contracts.
 const PRICE: &str =
     "{payload: {type: object, required: [cents], properties: {cents: {type: integer}}}}";
 const REPLY: &str = "reply: {channel: {$ref: '#/channels/answer'}}";
 
+// Changes to the pricing service's reply.
 pub(crate) const A_STRING: Edit<'_> = [PRICING, "cents: {type: integer}", "cents: {type: string}"];
 pub(crate) const ANOTHER_FIELD: Edit<'_> =
     [PRICING, "[cents], properties: {cents:", "[price], properties: {price:"];
 pub(crate) const ANOTHER_SUBJECT: Edit<'_> = [PRICING, "address: null", "address: prices.quoted"];
+/// The former reply channel gets an address, because only a reply channel may lack one.
 pub(crate) const NO_REPLY: [Edit<'_>; 2] = [[PRICING, REPLY, ""], ANOTHER_SUBJECT];
 
 /// Makes the till expect its reply on a fixed subject.
 const FIXED_SUBJECT: [Edit<'_>; 2] =
     [[TILL, "address: null", "address: prices.quoted"], [TILL, "requestReply:", "# requestReply:"]];
 
+/// Replaces `price:`, to add a second reply message before it.
 const ANOTHER_MESSAGE: &str = "      refusal: {payload: {type: string}}\n      price:";
 
+/// Asserts that both `bundle check` and the list of operation pairs give this reason.
 #[track_caller]
 fn assert_refused(edits: &[Edit<'_>], reason: &str) {
     let folder = Folder::store(edits);
@@ -49,6 +58,7 @@ fn refuses_a_reply_that_the_requester_would_reject() {
     );
     assert_refused(&[ANOTHER_FIELD], "/payload/properties/price");
     assert_refused(&[[PRICING, "      price:", ANOTHER_MESSAGE]], "can reply with `refusal`");
+    // A message without a schema allows any payload, and so does a reply without messages.
     assert_refused(&[[PRICING, PRICE, "{}"]], "can reply with `price`");
     assert_refused(&[[PRICING, &format!("\n      price: {PRICE}"), " {}"]], "any payload");
 
@@ -78,11 +88,14 @@ fn refuses_a_reply_that_would_not_arrive() {
 fn accepts_a_reply_that_the_requester_accepts() {
     assert_accepted(&[]);
     assert_accepted(&[[PRICING, "{type: integer}", "{description: With tax, type: integer}"]]);
+
+    // The requester may accept more than the responder sends.
     assert_accepted(&[[TILL, "      price:", ANOTHER_MESSAGE]]);
     assert_accepted(&[[TILL, PRICE, "{}"]]);
     assert_accepted(&[[TILL, PRICE, "{payload: {description: Anything}}"]]);
     assert_accepted(&[[PRICING, "price: {", "price: {headers: {type: object}, "]]);
 
+    // The responder's channel has a second message, but its reply lists only `price`.
     let listed = "reply: {messages: [{$ref: '#/channels/answer/messages/price'}], ";
     assert_accepted(&[[PRICING, "      price:", ANOTHER_MESSAGE], [PRICING, "reply: {", listed]]);
 
@@ -109,10 +122,13 @@ fn a_receiver_need_not_reply_if_another_one_does() {
          links:\n    - {send: askPrice, receive: {contract: auditor, operation: onQuote}}\n",
     ]);
 
-    folder.edit([auditor, A_STRING[1], A_STRING[2]]);
+    // The auditor, a linked copy of the pricing service, may not send a wrong reply.
+    let [_, integer_cents, string_cents] = A_STRING;
+    folder.edit([auditor, integer_cents, string_cents]);
     folder.lock();
     assert!(folder.check().contains("LINK_REPLY"));
 
+    // It may send none.
     for [_, old, new] in NO_REPLY {
         folder.edit([auditor, old, new]);
     }
@@ -133,6 +149,7 @@ fn a_recursive_reply_passes_only_if_both_sides_refer_to_one_schema() {
     folder.edit([PRICING, "#/Oak", "#/Elm"]);
     folder.lock();
     assert!(folder.check().contains("LINK_UNPROVED"));
+    // A finding about a reply does not prevent the bundle from running.
     folder.bundle().runtime(None, &Options::default()).unwrap();
 }
 
@@ -157,15 +174,18 @@ fn refuses_a_reply_address_that_the_requester_does_not_send() {
 
 #[test]
 fn refuses_correlation_ids_in_different_places() {
-    let at = |field: &str| format!("correlationId: {{location: '$message.header#/{field}'}}");
-    let (ours, theirs) =
-        (format!("price: {{{}, ", at("ours")), format!("price: {{{}, ", at("theirs")));
-    let in_trait = format!("price: {{traits: [{{{}}}], ", at("theirs"));
+    let in_header =
+        |field: &str| format!("correlationId: {{location: '$message.header#/{field}'}}");
+    // Each replaces `price: {`, the start of the reply's message.
+    let ours = format!("price: {{{}, ", in_header("ours"));
+    let theirs = format!("price: {{{}, ", in_header("theirs"));
+    let in_trait = format!("price: {{traits: [{{{}}}], ", in_header("theirs"));
 
     for other in [&theirs, &in_trait] {
         assert_refused(&[[TILL, "price: {", &ours], [PRICING, "price: {", other]], "#/theirs");
     }
     assert_accepted(&[[TILL, "price: {", &ours], [PRICING, "price: {", &ours]]);
+    // A side that declares no location fits any.
     assert_accepted(&[[PRICING, "price: {", &theirs]]);
 }
 

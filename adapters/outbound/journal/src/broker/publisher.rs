@@ -31,7 +31,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 pub struct JournalBroker {
     journal: Arc<Journal>,
     /// The ID of the last batch, if all its events were appended.
-    whole: Mutex<Option<[u8; 16]>>,
+    last_complete_batch: Mutex<Option<[u8; 16]>>,
 }
 
 impl JournalBroker {
@@ -47,7 +47,7 @@ impl JournalBroker {
     }
 
     fn new(journal: Journal) -> Self {
-        Self { journal: Arc::new(journal), whole: Mutex::default() }
+        Self { journal: Arc::new(journal), last_complete_batch: Mutex::default() }
     }
 
     /// The journal, for consumers to read.
@@ -56,23 +56,29 @@ impl JournalBroker {
     }
 
     fn failure(&self) -> Option<Failure> {
-        self.journal.failure().map(|failure| closed(Certainty::NotAccepted, &failure.to_string()))
+        self.journal
+            .failure()
+            .map(|failure| must_reopen(Certainty::NotAccepted, &failure.to_string()))
     }
 }
 
 #[async_trait::async_trait]
 impl RelayBroker for JournalBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
+        // `records` holds only the events that have another wire format than the envelope.
         if !batch.records.is_empty() {
             return Box::pin(std::future::ready(unsupported_format(&batch)));
         }
 
         let since = Instant::now();
         // Held until the whole batch is appended, so that records are in call order.
-        let mut whole = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_complete_batch =
+            self.last_complete_batch.lock().unwrap_or_else(PoisonError::into_inner);
         let mut appends = Vec::new();
         let mut end = BatchOutcome::Complete;
-        if batch.follows.is_some() && batch.follows != *whole {
+        // A batch that follows one still in flight must not be stored behind a gap. `Short` makes
+        // the relay send its events again.
+        if batch.follows.is_some() && batch.follows != *last_complete_batch {
             end = BatchOutcome::Short;
         } else {
             for event in batch.events.iter() {
@@ -86,7 +92,7 @@ impl RelayBroker for JournalBroker {
             }
         }
 
-        *whole = (end == BatchOutcome::Complete).then_some(batch.batch_id);
+        *last_complete_batch = (end == BatchOutcome::Complete).then_some(batch.batch_id);
         let send = since.elapsed();
 
         Box::pin(async move {
@@ -99,13 +105,13 @@ impl RelayBroker for JournalBroker {
                         continue;
                     }
                     Ok(AppendOutcome::Uncertain(failure)) => {
-                        closed(Certainty::Indeterminate, &failure.to_string())
+                        must_reopen(Certainty::Indeterminate, &failure.to_string())
                     }
                     Ok(AppendOutcome::Latched(failure)) => {
-                        closed(Certainty::NotAccepted, &failure.to_string())
+                        must_reopen(Certainty::NotAccepted, &failure.to_string())
                     }
                     Ok(AppendOutcome::Refused(refusal)) => {
-                        closed(Certainty::NotAccepted, &refusal.to_string())
+                        must_reopen(Certainty::NotAccepted, &refusal.to_string())
                     }
                     Err(_) => {
                         let reason = "the journal write timed out; check the disk";
@@ -179,7 +185,7 @@ fn record(event: &OutboxEvent) -> Result<EnvelopePublished, Failure> {
 }
 
 /// A journal that failed stays closed until a process opens it again.
-fn closed(certainty: Certainty, reason: &str) -> Failure {
+fn must_reopen(certainty: Certainty, reason: &str) -> Failure {
     Failure::new(
         certainty,
         FailureClass::BrokerUnavailable,
@@ -202,20 +208,27 @@ mod tests {
     use std::io;
 
     /// A disk that fails the second batch.
-    struct Failing(FileStorage, u32);
+    struct Failing {
+        file: FileStorage,
+        syncs: u32,
+    }
 
     impl Storage for Failing {
         fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-            self.0.write_at(bytes, offset)
+            self.file.write_at(bytes, offset)
         }
 
         fn sync_data(&mut self) -> io::Result<()> {
-            self.1 += 1;
-            if self.1 == 2 { Err(io::ErrorKind::StorageFull.into()) } else { self.0.sync_data() }
+            self.syncs += 1;
+            if self.syncs == 2 {
+                Err(io::ErrorKind::StorageFull.into())
+            } else {
+                self.file.sync_data()
+            }
         }
 
         fn sync_all(&mut self) -> io::Result<()> {
-            self.0.sync_all()
+            self.file.sync_all()
         }
     }
 
@@ -224,7 +237,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let (file, limits) = (folder.path().join("j"), Limits::default());
         let journal = Journal::open_with_storage(&file, registry(), limits, |file| {
-            Box::new(Failing(file, 0))
+            Box::new(Failing { file, syncs: 0 })
         });
         let broker = JournalBroker::new(journal.expect("opened"));
         let destination = "all".parse().expect("a name");
@@ -264,6 +277,7 @@ mod tests {
                 (vec![1], Ok(()))
             );
 
+            // The batch whose sync fails may be in the file. The one after it is never written.
             for certainty in [Certainty::Indeterminate, Certainty::NotAccepted] {
                 let failed = send(2).await;
                 assert!(failed.offsets.is_empty());

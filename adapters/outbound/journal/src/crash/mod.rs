@@ -36,9 +36,13 @@ impl Source for Image<'_> {
 #[derive(Debug, Default)]
 struct OutcomeCounts {
     opened: usize,
+    /// Rejected because the file ends inside a record.
     torn: usize,
+    /// Rejected for a damaged record header.
     framing: usize,
-    inside: usize,
+    /// Rejected for a record's encoding (PDE) or checksum.
+    contents: usize,
+    /// Rejected because the disk differs from the page cache.
     durability: usize,
 }
 
@@ -78,39 +82,46 @@ fn exported(cache: &[u8]) -> (Vec<u8>, u64) {
 }
 
 /// Checks a disk image after a power loss, when the page cache is reloaded from the disk.
-fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], seen: &mut OutcomeCounts) {
-    let truth = &written.bytes[..batch.end];
-    let same = history::common_prefix(truth, image);
-    let whole = written.ends.iter().take_while(|end| **end <= same).count();
-    let valid = whole.checked_sub(1).map_or(0, |last| written.ends[last]);
-    assert!(whole as u64 >= batch.acknowledged, "the simulation's own");
+fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], counts: &mut OutcomeCounts) {
+    let written_bytes = &written.bytes[..batch.end];
+    let matching_bytes = history::common_prefix(written_bytes, image);
+    // The number of undamaged records at the start of the image, and their length.
+    let intact_records = written.ends.iter().take_while(|end| **end <= matching_bytes).count();
+    let intact_bytes = intact_records.checked_sub(1).map_or(0, |last| written.ends[last]);
+    assert!(intact_records as u64 >= batch.acknowledged, "the simulation's own");
 
     match open(image, Some(image)) {
         Ok((records, read_back)) => {
-            assert_eq!((records, valid), (whole as u64, image.len()));
+            assert_eq!((records, intact_bytes), (intact_records as u64, image.len()));
             assert!(matches!(read_back, ReadBack::Compared { .. }));
-            seen.opened += 1;
+            counts.opened += 1;
         }
         Err(rejection) => {
-            assert_ne!(valid, image.len(), "a valid image is refused: {rejection}");
-            assert_eq!(rejection.sequence, whole as u64 + 1);
-            assert_eq!(rejection.offset, valid as u64);
+            assert_ne!(intact_bytes, image.len(), "a valid image is refused: {rejection}");
+            assert_eq!(rejection.sequence, intact_records as u64 + 1);
+            assert_eq!(rejection.offset, intact_bytes as u64);
 
-            match expected_layer(&image[valid..]) {
+            match expected_layer(&image[intact_bytes..]) {
                 Some(Layer::Framing) => {
                     assert_eq!(rejection.layer(), Layer::Framing, "{rejection:?}");
-                    seen.torn += usize::from(rejection.is_truncated_tail());
-                    seen.framing += usize::from(!rejection.is_truncated_tail());
+                    if rejection.is_truncated_tail() {
+                        counts.torn += 1;
+                    } else {
+                        counts.framing += 1;
+                    }
                 }
                 _ => {
                     let layer = rejection.layer();
                     assert!(matches!(layer, Layer::Pde | Layer::Integrity), "{layer}");
-                    seen.inside += 1;
+                    counts.contents += 1;
                 }
             }
 
             let (copy, records) = exported(image);
-            assert_eq!((records, &copy[..]), (whole as u64, &truth[..valid]));
+            assert_eq!(
+                (records, &copy[..]),
+                (intact_records as u64, &written_bytes[..intact_bytes])
+            );
         }
     }
 }
@@ -118,6 +129,7 @@ fn after_power_loss(written: &Recording, batch: &Batch, image: &[u8], seen: &mut
 /// The layer that must reject this damaged record, judging by its header.
 /// `None` if the frame is intact.
 fn expected_layer(record: &[u8]) -> Option<Layer> {
+    // A record starts with the type code 0x91 and the length of its body in two bytes.
     let framed = match *record {
         [0x91, low, high, ..] => 3 + usize::from(u16::from_le_bytes([low, high])),
         _ => return Some(Layer::Framing),
@@ -127,7 +139,7 @@ fn expected_layer(record: &[u8]) -> Option<Layer> {
 
 /// Checks a disk image after a failed sync without a reboot. The page cache holds the whole batch
 /// and marks it clean, so the next sync succeeds without writing.
-fn after_failed_sync(written: &Recording, batch: &Batch, disk: &[u8], seen: &mut OutcomeCounts) {
+fn after_failed_sync(written: &Recording, batch: &Batch, disk: &[u8], counts: &mut OutcomeCounts) {
     let cache = &written.bytes[..batch.end];
     let length = cache.len() as u64;
     match history::compare(&Image(cache), &Image(disk), length) {
@@ -138,7 +150,7 @@ fn after_failed_sync(written: &Recording, batch: &Batch, disk: &[u8], seen: &mut
             assert!(rejection.sequence > batch.acknowledged, "{rejection:?}");
             assert!(rejection.position() >= batch.durable as u64);
             assert!(rejection.offset <= rejection.position());
-            seen.durability += 1;
+            counts.durability += 1;
         }
         Err(error) => panic!("{error:?}"),
     }
@@ -146,7 +158,7 @@ fn after_failed_sync(written: &Recording, batch: &Batch, disk: &[u8], seen: &mut
 
 /// Every image of every batch of one writer whose last sync fails.
 fn every_image(written: &Recording) -> OutcomeCounts {
-    let mut seen = OutcomeCounts::default();
+    let mut counts = OutcomeCounts::default();
     for batch in &written.batches {
         if !batch.synced {
             // Every disk image below has this page cache, which is valid and holds every
@@ -157,13 +169,13 @@ fn every_image(written: &Recording) -> OutcomeCounts {
 
         images::each(&written.bytes, batch, |name, image| {
             let _context = Context(name);
-            after_power_loss(written, batch, image, &mut seen);
+            after_power_loss(written, batch, image, &mut counts);
             if !batch.synced {
-                after_failed_sync(written, batch, image, &mut seen);
+                after_failed_sync(written, batch, image, &mut counts);
             }
         });
     }
-    seen
+    counts
 }
 
 /// Names the image when an assertion fails.
@@ -177,14 +189,16 @@ impl Drop for Context<'_> {
     }
 }
 
-fn assert_every_outcome_occurred(seen: &OutcomeCounts) {
-    assert!(seen.opened > 0 && seen.torn > 0, "{seen:?}");
-    assert!(seen.framing > 0 && seen.inside > 0, "{seen:?}");
-    assert!(seen.durability > 0, "{seen:?}");
+fn assert_every_outcome_occurred(counts: &OutcomeCounts) {
+    assert!(counts.opened > 0 && counts.torn > 0, "{counts:?}");
+    assert!(counts.framing > 0 && counts.contents > 0, "{counts:?}");
+    assert!(counts.durability > 0, "{counts:?}");
 }
 
 #[test]
 fn recovers_or_rejects_every_subset_of_twelve_unsynced_sectors() {
+    // Each pair is one batch: its number of records, and the padding bytes of each. Twelve sectors
+    // are the most for which every subset is tried.
     let written = record_writer(&[(2, 20), (3, 300), (13, 340)]);
     assert_eq!(images::sectors(&written.batches[2]), 12);
     assert_every_outcome_occurred(&every_image(&written));

@@ -10,6 +10,11 @@ use super::{Ascii, Float, Integer, Object, Utc, Value, code};
 /// input from costing more than its length.
 pub const MAX_DEPTH: usize = 32;
 
+/// The last type codes of their ranges: a UTC body of ten bytes, and an object with eight length
+/// bytes.
+const LAST_UTC_CODE: u8 = 107;
+const LAST_OBJECT_CODE: u8 = 151;
+
 /// Bytes that are not canonical PDE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} at byte {at}")]
@@ -51,6 +56,7 @@ pub enum ErrorKind {
 pub struct Reader<'a> {
     input: &'a [u8],
     position: usize,
+    /// The offset of `input` in the outermost reader's slice, for errors.
     base: usize,
 }
 
@@ -102,6 +108,8 @@ impl<'a> Reader<'a> {
     #[inline]
     fn read(&mut self) -> Result<Value<'a>, ErrorKind> {
         let tag = self.take(1)?[0];
+        // Each type has a range of codes. The offset within the range gives the width of the number
+        // or length that follows, or the length of a short body.
         Ok(match tag {
             code::BOOL_NULL => Value::Bool(None),
             code::BOOL_TRUE => Value::Bool(Some(true)),
@@ -136,12 +144,12 @@ impl<'a> Reader<'a> {
                 })
             }
             code::UTC_NULL => Value::Utc(None),
-            code::UTC_2..=107 => {
+            code::UTC_2..=LAST_UTC_CODE => {
                 let body = self.take(2 + usize::from(tag - code::UTC_2))?;
                 Value::Utc(Utc::new(body))
             }
             code::OBJECT_NULL => Value::Object(None),
-            code::OBJECT..=151 => {
+            code::OBJECT..=LAST_OBJECT_CODE => {
                 let length = self.number(tag - code::OBJECT)?;
                 let at = self.base + self.position;
                 let body = self.take_long(length)?;

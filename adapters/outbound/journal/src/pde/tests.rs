@@ -1,5 +1,17 @@
 //! Tests the journal's binary encoding (PDE) against its specification's examples, its limits, and
 //! random values.
+//!
+//! A value is a type code, a little-endian length if it needs one, and a body. Only the shortest,
+//! *canonical* form is accepted. These codes recur below:
+//!
+//! | Code | Value |
+//! |---|---|
+//! | `0x01` | `true` |
+//! | `0x04..=0x0b` | a non-negative integer in 1 to 8 bytes |
+//! | `0x0c..=0x13` | a negative integer n, stored as -1 - n in 1 to 8 bytes |
+//! | `0x18..=0x27` | 0 to 15 bytes, without a length (ASCII from `0x31`, UTF-8 from `0x4a`) |
+//! | `0x28..=0x2f` | bytes with 1 to 8 length bytes (ASCII from `0x41`, UTF-8 from `0x5a`) |
+//! | `0x90..=0x97` | an object, a list of values, with 1 to 8 length bytes |
 
 use proptest::prelude::*;
 
@@ -100,6 +112,7 @@ fn an_object_takes_the_fewest_length_bytes() {
     let empty = encoded(|e| _ = e.object(|_| ()));
     assert_eq!(empty, [0x90, 0x00]);
     let large = encoded(|e| _ = e.object(|inner| _ = inner.bytes(Some(&[0; 300]))));
+    // The body has 0x012f = 303 bytes: a code, two length bytes and the 300.
     assert_eq!(&large[..3], [0x91, 0x2f, 0x01]);
 }
 
@@ -128,6 +141,7 @@ fn codes_outside_the_subset_are_refused_and_all_others_are_known() {
     for tag in 0..=255_u8 {
         let mut bytes = [0_u8; 64];
         bytes[0] = tag;
+        // These codes are unassigned, or stand for types that a journal does not use.
         let forbidden = matches!(tag, 108..=142 | 152..=255);
         let refused = matches!(
             Reader::new(&bytes).value(),
@@ -145,30 +159,37 @@ fn a_value_that_runs_past_its_end_is_refused_where_it_starts() {
         });
     });
     check(&whole).expect("the whole is canonical");
+    // Every cut falls inside the object, which starts at byte 1.
     for length in 2..whole.len() {
         assert_eq!(refusal(&whole[..length]), Error { at: 1, kind: ErrorKind::PastEnd });
     }
 
+    // Bytes with a declared length of 2^64-1.
     let huge = [0x2f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
     assert_eq!(refusal(&huge).kind, ErrorKind::PastEnd);
 }
 
 #[test]
 fn errors_inside_objects_count_from_the_outermost_byte() {
+    // `true`, and an object of `true` and another object, which holds the unsupported code 0x6c.
     let bytes = [0x01, 0x90, 0x04, 0x01, 0x90, 0x01, 0x6c];
     assert_eq!(refusal(&bytes), Error { at: 6, kind: ErrorKind::Code(0x6c) });
 }
 
 #[test]
 fn text_is_checked() {
+    const EMPTY_UTF8: u8 = 0x4a;
+
+    // ASCII text of one byte, which is above 127.
     assert_eq!(refusal(&[0x32, 0x80]).kind, ErrorKind::NotAscii);
     // Overlong slash, lone surrogate, cut sequence.
     for body in [&[0xc0_u8, 0xaf][..], &[0xed, 0xa0, 0x80], &[0xe2, 0x82]] {
-        let mut bytes = vec![74 + body.len() as u8];
+        let mut bytes = vec![EMPTY_UTF8 + body.len() as u8];
         bytes.extend_from_slice(body);
         assert_eq!(refusal(&bytes).kind, ErrorKind::NotUtf8, "{body:02x?}");
     }
     assert_eq!(Ascii::new("ä"), None);
+    // A UTC body has 2 to 10 bytes.
     assert_eq!(Utc::new(&[0]), None);
     assert_eq!(Utc::new(&[0; 11]), None);
 }
@@ -192,6 +213,7 @@ enum Tree {
     Bool(Option<bool>),
     Signed(Option<i64>),
     Unsigned(u64),
+    /// The bits of a four-byte float, and below those of an eight-byte one.
     Four(u32),
     Eight(Option<u64>),
     Bytes(Option<Vec<u8>>),
@@ -265,6 +287,7 @@ fn read(mut reader: Reader<'_>) -> Result<Vec<Tree>, Error> {
     Ok(values)
 }
 
+/// The tree as text, with non-negative integers as `Unsigned`, which is how they are read back.
 fn comparable(tree: Tree) -> String {
     fn normal(tree: Tree) -> Tree {
         match tree {
@@ -278,6 +301,7 @@ fn comparable(tree: Tree) -> String {
     format!("{:?}", normal(tree))
 }
 
+/// Decodes every value, including those inside objects, and encodes it again.
 fn rewrite(mut reader: Reader<'_>, encoder: &mut Encoder) {
     while !reader.is_at_end() {
         match reader.value().expect("checked before") {
@@ -307,6 +331,7 @@ proptest! {
         prop_assert_eq!(again.into_bytes(), bytes);
     }
 
+    // The bytes are drawn from ranges of valid type codes, so that some inputs are accepted.
     #[test]
     fn accepted_input_reencodes_byte_for_byte(
         bytes in proptest::collection::vec(prop_oneof![0..=24_u8, 48..=52_u8, 90..=107_u8, 143..=146_u8], 0..40)

@@ -1,4 +1,8 @@
-//! Tests the record encoding against the documented format, and its size limit.
+//! Tests a journal record's encoding against the documented format, and its size limit.
+//!
+//! A record is a header (the type code `0x91` and the body's length in two little-endian bytes) and
+//! six fields in the journal's binary encoding, PDE: its checksum, the previous record's checksum,
+//! the sequence, the event type, the event version and the payload.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::journal::{ChainHead, Sequence};
@@ -31,14 +35,17 @@ fn layout_matches_the_documented_format() {
         .expect("canonical");
     let record = record_after(&ChainHead::EMPTY, &name("Seven"), &payload);
 
+    // The fields that the checksum covers. `0x28, 0x20` announces 32 bytes.
     let mut covered = vec![0x28, 0x20];
-    covered.extend_from_slice(Sha256Digest::OF_NOTHING.as_bytes());
-    covered.extend_from_slice(&[0x04, 0x01]);
-    covered.extend_from_slice(&[0x36, b'S', b'e', b'v', b'e', b'n']);
-    covered.extend_from_slice(&[0x04, 0x01]);
-    covered.extend_from_slice(&[0x90, 0x02, 0x04, 0x07]);
+    covered.extend_from_slice(Sha256Digest::OF_NOTHING.as_bytes()); // no previous record
+    covered.extend_from_slice(&[0x04, 0x01]); // sequence 1
+    covered.extend_from_slice(&[0x36, b'S', b'e', b'v', b'e', b'n']); // five ASCII characters
+    covered.extend_from_slice(&[0x04, 0x01]); // version 1
+    covered.extend_from_slice(&[0x90, 0x02, 0x04, 0x07]); // an object that holds the integer 7
 
-    let mut expected = vec![0x91, (34 + covered.len()) as u8, 0x00, 0x28, 0x20];
+    let checksum_field_len = 2 + 32;
+    let body_len = checksum_field_len + covered.len();
+    let mut expected = vec![0x91, body_len as u8, 0x00, 0x28, 0x20];
     expected.extend_from_slice(Sha256Digest::of(&covered).as_bytes());
     expected.extend_from_slice(&covered);
     assert_eq!(record, expected);
@@ -61,18 +68,20 @@ fn round_trips_a_record() {
 #[test]
 fn a_record_of_1024_bytes_fits_and_one_of_1025_does_not() {
     let event_type = name("Event");
-    let around = |payload: &Payload| {
+    let fit_as_first_record = |payload: &Payload| {
         let len = payload.as_bytes().len();
         fit(&ChainHead::EMPTY, &event_type, EventVersion::ONE, len)
     };
     let largest = (0..1_100)
         .map(payload_of)
-        .rfind(|payload| around(payload).is_ok())
+        .rfind(|payload| fit_as_first_record(payload).is_ok())
         .expect("some payload fits");
     let record = record_after(&ChainHead::EMPTY, &event_type, &largest);
     assert_eq!(record.len(), MAX_RECORD_BYTES);
 
-    let refused = around(&payload_of(largest.as_bytes().len() - 5));
+    // The object and the bytes inside it each have a type code and two length bytes.
+    let largest_content = largest.as_bytes().len() - 6;
+    let refused = fit_as_first_record(&payload_of(largest_content + 1));
     assert_eq!(
         refused,
         Err(NotWritten::Oversize { sequence: Sequence::FIRST, size: MAX_RECORD_BYTES + 1 })
@@ -81,7 +90,10 @@ fn a_record_of_1024_bytes_fits_and_one_of_1025_does_not() {
 
 #[test]
 fn the_worst_case_is_that_of_the_last_sequence() {
-    assert_eq!(worst_encoded_len(5, 1, 100), 3 + 34 + 34 + 9 + 6 + 2 + 100);
+    let (event_type_len, version, payload_len) = (5, 1, 100);
+    // Header, two checksums, the widest sequence, event type, version and payload.
+    let expected = 3 + 34 + 34 + 9 + 6 + 2 + 100;
+    assert_eq!(worst_encoded_len(event_type_len, version, payload_len), expected);
 }
 
 #[test]
@@ -93,6 +105,7 @@ fn framing_needs_more_bytes_until_eof_then_reports_truncation() {
         Err(FramingError::TruncatedTail { needed: 3, present: 2 })
     );
 
+    // The header declares a body of 16 bytes, which makes 19 in all.
     let mut record = vec![0x91, 0x10, 0x00];
     record.resize(18, 0);
     assert_eq!(framed_len(&record, Input::Continues), Ok(None));
@@ -138,16 +151,18 @@ fn framed(fill: impl FnOnce(&mut pde::Encoder)) -> Vec<u8> {
 fn each_of_the_six_fields_must_have_its_shape() {
     let hash = [0_u8; 32];
     let one = Some(Integer::from(1_u64));
-    let minus = Some(Integer::from(-1_i64));
-    let wide = Some(Integer::from(u64::from(u32::MAX) + 1));
+    let negative = Some(Integer::from(-1_i64));
+    let above_u32 = Some(Integer::from(u64::from(u32::MAX) + 1));
 
     let ascii = |text| pde::Ascii::new(text);
+    // Each record is valid up to the named field, which is missing, null, out of range or of the
+    // wrong type.
     let cases: [(&str, Vec<u8>); 12] = [
         ("checksum", framed(|_| ())),
         ("checksum", framed(|e| _ = e.bytes(Some(&hash[..31])))),
         ("checksum", framed(|e| _ = e.bytes(None))),
         ("previousChecksum", framed(|e| _ = e.bytes(Some(&hash)))),
-        ("sequence", framed(|e| _ = e.bytes(Some(&hash)).bytes(Some(&hash)).integer(minus))),
+        ("sequence", framed(|e| _ = e.bytes(Some(&hash)).bytes(Some(&hash)).integer(negative))),
         ("sequence", framed(|e| _ = e.bytes(Some(&hash)).bytes(Some(&hash)).integer(None))),
         (
             "eventType",
@@ -179,7 +194,7 @@ fn each_of_the_six_fields_must_have_its_shape() {
             "eventVersion",
             framed(|e| {
                 e.bytes(Some(&hash)).bytes(Some(&hash)).integer(one);
-                e.ascii(ascii("Event")).integer(wide);
+                e.ascii(ascii("Event")).integer(above_u32);
             }),
         ),
         (
@@ -215,6 +230,7 @@ fn a_seventh_field_is_refused() {
 #[test]
 fn reports_invalid_pde_with_its_offset() {
     let mut record = record_after(&ChainHead::EMPTY, &name("Event"), &payload_of(3));
+    // Drops the last byte and shortens the header's length to match, so only the payload is cut.
     let last = record.len() - 1;
     record.truncate(last);
     record[1] -= 1;
@@ -233,5 +249,6 @@ fn event_types_and_versions_are_checked_and_print_escaped() {
     assert_eq!(odd.to_string(), "A\\x1b[31m");
     assert_eq!(EventVersion::new(0), None);
     assert_eq!(EventVersion::new(7).map(EventVersion::value), Some(7));
+    // Two type codes and two length bytes precede the content.
     assert_eq!(format!("{:?}", payload_of(40)), "Payload(44 bytes)");
 }

@@ -47,30 +47,32 @@ fn owner(
     })
 }
 
-fn change(occurrence: Occurrence) -> Box<dyn Event> {
+fn format_change(occurrence: Occurrence) -> Box<dyn Event> {
     Box::new(JournalFormatVersionChanged { occurrence, target: facts::SUPPORTED_FORMAT })
 }
 
+/// The facts of the golden file, in order. An integer needs another byte at each power of 256, and
+/// a text needs a length byte from 16 bytes on, and two from 256.
 fn golden() -> Vec<Box<dyn Event>> {
     use AssetOwnerType::{LegalPerson, NaturalPerson};
     let (nil, full) = (Uuid::nil(), Uuid::max());
-    let (n, o) = (|count| "n".repeat(count), |count| "o".repeat(count));
+    let (note_of_length, name_of_length) = (|count| "n".repeat(count), |count| "o".repeat(count));
 
     vec![
         owner(occurrence(0, 0, None, None), nil, NaturalPerson, ""),
         owner(occurrence(MIN_SECONDS, 0, Some(""), Some(nil)), full, LegalPerson, "A"),
         owner(
-            occurrence(MAX_SECONDS, 999_999_999, Some(&n(15)), Some(full)),
+            occurrence(MAX_SECONDS, 999_999_999, Some(&note_of_length(15)), Some(full)),
             ASCENDING_UUID,
             NaturalPerson,
-            &o(15),
+            &name_of_length(15),
         ),
-        change(occurrence(0, 0, None, None)),
+        format_change(occurrence(0, 0, None, None)),
         owner(
-            occurrence(-1, 999_999_999, Some(&n(16)), Some(ASCENDING_UUID)),
+            occurrence(-1, 999_999_999, Some(&note_of_length(16)), Some(ASCENDING_UUID)),
             nil,
             LegalPerson,
-            &o(16),
+            &name_of_length(16),
         ),
         owner(
             occurrence(-256, 255, None, Some(ASCENDING_UUID)),
@@ -84,23 +86,35 @@ fn golden() -> Vec<Box<dyn Event>> {
             LegalPerson,
             &"ß".repeat(127),
         ),
-        change(occurrence(MIN_SECONDS, 999_999_999, Some("from 1 to 1"), Some(ASCENDING_UUID))),
+        format_change(occurrence(
+            MIN_SECONDS,
+            999_999_999,
+            Some("from 1 to 1"),
+            Some(ASCENDING_UUID),
+        )),
         owner(
             occurrence(255, 65_535, Some("\0\n\x7f"), None),
             ASCENDING_UUID,
             NaturalPerson,
-            &o(255),
+            &name_of_length(255),
         ),
-        owner(occurrence(256, 65_536, None, None), ASCENDING_UUID, NaturalPerson, &o(256)),
         owner(
-            occurrence(MIN_SECONDS, 999_999_999, Some(&n(400)), Some(full)),
+            occurrence(256, 65_536, None, None),
+            ASCENDING_UUID,
+            NaturalPerson,
+            &name_of_length(256),
+        ),
+        // A record of exactly 1,024 bytes, the limit.
+        owner(
+            occurrence(MIN_SECONDS, 999_999_999, Some(&note_of_length(400)), Some(full)),
             full,
             NaturalPerson,
-            &o(454),
+            &name_of_length(454),
         ),
-        change(occurrence(MAX_SECONDS, 0, Some(&n(256)), Some(full))),
-        owner(occurrence(0, 0, None, None), ASCENDING_UUID, LegalPerson, &o(216)),
-        owner(occurrence(0, 0, None, None), ASCENDING_UUID, LegalPerson, &o(217)),
+        format_change(occurrence(MAX_SECONDS, 0, Some(&note_of_length(256)), Some(full))),
+        // The longest payload that needs one length byte, and the shortest that needs two.
+        owner(occurrence(0, 0, None, None), ASCENDING_UUID, LegalPerson, &name_of_length(216)),
+        owner(occurrence(0, 0, None, None), ASCENDING_UUID, LegalPerson, &name_of_length(217)),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! The acceptance scenarios of the journal's requirements, under their original names. A
 //! subscription replays the file, gets one `Online` call when it has caught up, and then follows
-//! new records.
+//! new records. `Call::Event` holds a record's sequence number and then the number in its payload.
 
 use std::fs;
 use std::io;
@@ -34,6 +34,7 @@ use crate::recorder::{
 fn failed_force() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
+    // The gate stops the writer in each sync, until the test lets that sync pass or fail.
     let (gate, journal) = hooked::gated(&path, Limits::default());
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
@@ -75,7 +76,7 @@ fn corrupt_history() {
     let path = dir.path().join("j");
     write(&path, 1..=3);
     let intact = fs::read(&path).expect("readable");
-    let each = intact.len() / 3;
+    let record_len = intact.len() / 3;
 
     struct Damage {
         at: usize,
@@ -83,24 +84,27 @@ fn corrupt_history() {
         layer: Layer,
     }
 
-    // Damages the second record: its first byte, a checksum's length, its sequence, and bytes of
-    // its name and payload that only the checksum covers.
+    // Each case overwrites one byte of the second record.
     let damages = [
+        // The header's type code, which must be 0x91.
         Damage { at: 0, value: 0x92, layer: Layer::Framing },
+        // The checksum's type code, so that its bytes are misread as values.
         Damage { at: 3, value: 0x00, layer: Layer::Pde },
+        // The sequence number.
         Damage { at: 72, value: 0x07, layer: Layer::Integrity },
+        // A letter of the event type and a byte of the payload, which only the checksum protects.
         Damage { at: 76, value: 0x41, layer: Layer::Integrity },
-        Damage { at: each - 1, value: 0xff, layer: Layer::Integrity },
+        Damage { at: record_len - 1, value: 0xff, layer: Layer::Integrity },
     ];
 
     for Damage { at, value, layer } in damages {
         let mut damaged = intact.clone();
-        assert_ne!(damaged[each + at], value, "byte {at} changes");
-        damaged[each + at] = value;
+        assert_ne!(damaged[record_len + at], value, "byte {at} changes");
+        damaged[record_len + at] = value;
         fs::write(&path, damaged).expect("writable");
         let refused = rejection(open(&path));
         assert_eq!(refused.layer(), layer, "byte {at}: {refused:?}");
-        assert_eq!((refused.sequence, refused.offset), (2, each as u64));
+        assert_eq!((refused.sequence, refused.offset), (2, record_len as u64));
     }
 
     fs::write(&path, &intact).expect("writable");
@@ -116,6 +120,7 @@ fn corrupt_history() {
 fn historical_codec() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
+    // Version 1 stores the number in hundreds, and version 2 in units.
     let historical = Registry::of(Counted::HUNDREDS_V1);
     let old = Journal::open(&path, Arc::new(historical), Limits::default()).expect("it opens");
     let seven_hundred = Numbered { number: 700, filler: 0 };
@@ -169,6 +174,7 @@ fn extra_payload_value() {
     );
     drop(journal);
 
+    // The lenient registry accepts any payload, and so lets the record into the file.
     let careless = Journal::open(&path, lenient::registry(), Limits::default()).expect("it opens");
     assert_eq!(committed(careless.append(with_eight()).wait()), 1);
     drop(careless);
@@ -182,23 +188,23 @@ fn extra_payload_value() {
 fn chained_format_event() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
-    let to = |target| JournalFormatVersionChanged {
+    let change_to_format = |target| JournalFormatVersionChanged {
         occurrence: occurrence(),
         target: NonZeroU64::new(target).expect("positive"),
     };
     let journal = Journal::open(&path, facts::registry(), Limits::default()).expect("it opens");
-    assert_eq!(committed(journal.append_event(&to(1)).wait()), 1);
+    assert_eq!(committed(journal.append_event(&change_to_format(1)).wait()), 1);
 
     let end = journal.head().end_offset();
     for unsupported in [2, u64::MAX] {
-        let refused = journal.append_event(&to(unsupported)).wait();
+        let refused = journal.append_event(&change_to_format(unsupported)).wait();
         let AppendOutcome::Refused(Refusal::Schema(Error::UnsupportedFormat { target })) = refused
         else {
             panic!("{refused:?}");
         };
         assert_eq!(target, unsupported);
     }
-    assert_eq!(committed(journal.append_event(&to(1)).wait()), 2);
+    assert_eq!(committed(journal.append_event(&change_to_format(1)).wait()), 2);
 
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
@@ -211,7 +217,7 @@ fn chained_format_event() {
     let path = dir.path().join("newer");
     let newer = Journal::open(&path, lenient::registry(), Limits::default()).expect("it opens");
     for (target, sequence) in [(1, 1), (2, 2)] {
-        let outcome = newer.append_event(&to(target)).wait();
+        let outcome = newer.append_event(&change_to_format(target)).wait();
         assert_eq!(committed(outcome), sequence);
     }
     drop(newer);
@@ -228,14 +234,15 @@ fn late_subscriber() {
         committed(journal.append(numbered(number)).wait());
     }
 
-    let (hold, held) = Hold::new();
+    let (hold, block) = Hold::new();
     let early = Recorder::reacting(move |call| {
         if call == Call::Event(4, 4) {
-            held();
+            block();
         }
         Ok(())
     });
     let early_subscription = subscribe(&journal, &early);
+    // Three replayed events and `Online`. The subscriber then blocks in record 4.
     early.await_calls(4);
     committed(journal.append(numbered(4)).wait());
     hold.await_entry();
@@ -273,6 +280,7 @@ fn filtered_progress() {
     };
 
     let append = |event: &dyn Event| committed(journal.append_event(event).wait());
+    // Of 1,100 records, only the thousandth passes the filter. The last 50 follow the subscription.
     for _ in 1..1_000 {
         append(&owner);
     }
@@ -304,10 +312,10 @@ fn append_during_readiness_callback() {
     let journal = open(&dir.path().join("j")).expect("it opens");
     committed(journal.append(numbered(1)).wait());
 
-    let (hold, held) = Hold::new();
+    let (hold, block) = Hold::new();
     let recorder = Recorder::reacting(move |call| {
         if call == Call::Online {
-            held();
+            block();
         }
         Ok(())
     });

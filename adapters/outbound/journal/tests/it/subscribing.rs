@@ -1,6 +1,7 @@
 //! A blocked, slow or failing consumer of a journal must not affect the writer or other consumers.
 //! A subscription replays the file, gets one `Online` call when it has caught up, and stops as
 //! `Degraded` if it fails. A `Hold` blocks a callback until the test releases it.
+//! `Call::Event` holds a record's sequence number and then the number in its payload.
 
 use std::fs::File;
 use std::io;
@@ -40,10 +41,10 @@ fn blocked_callbacks_do_not_stall_the_writer_or_other_subscriptions() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     let blocked = [(); 2].map(|()| {
-        let (hold, held) = Hold::new();
+        let (hold, block) = Hold::new();
         let recorder = Recorder::reacting(move |call| {
             if call == Call::Event(2, 2) {
-                held();
+                block();
             }
             Ok(())
         });
@@ -79,10 +80,10 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
     let path = dir.path().join("j");
     let journal =
         hooked::open_with(&path, crate::numbered::registry(), Hooks::unsynced()).expect("it opens");
-    let (hold, held) = Hold::new();
+    let (hold, block) = Hold::new();
     let recorder = Recorder::reacting(move |call| {
         if matches!(call, Call::Event(1 | 500, _)) {
-            held();
+            block();
         }
         Ok(())
     });
@@ -94,18 +95,20 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
     let subscription = journal.subscribe(recorder.clone(), options).expect("subscribed");
     recorder.await_calls(1);
 
-    // The first two rounds overflow the queue, and the third fits.
-    for through in [500, 1_000, 1_005] {
-        append(&journal, journal.head().records() as i64 + 1..=through);
-        if through < 1_005 {
-            hold.await_entry();
-            if through == 1_000 {
-                assert_eq!(subscription.state(), SubscriptionState::Online);
-                assert_eq!(subscription.processed_through(), 499);
-            }
-            hold.release();
-        }
-    }
+    // The queue of ten overflows while the consumer is blocked in record 1.
+    append(&journal, 1..=500);
+    hold.await_entry();
+    hold.release();
+
+    // It overflows again while the consumer is on its way to record 500, or blocked there.
+    append(&journal, 501..=1_000);
+    hold.await_entry();
+    assert_eq!(subscription.state(), SubscriptionState::Online);
+    assert_eq!(subscription.processed_through(), 499);
+    hold.release();
+
+    // These few fit into the queue.
+    append(&journal, 1_001..=1_005);
     assert_eq!(wait_until_processed(&subscription, 1_005), Ok(()));
     assert_eq!(recorder.calls(), online_before(1, 1_005));
 }
@@ -153,17 +156,20 @@ fn replay_starts_at_the_requested_record_without_a_gap() {
         let subscribed = journal.subscribe(recorder.clone(), options);
         subscribed.map(|subscription| (recorder, subscription))
     };
+    // The next record is number 4, so starting at 5 would skip it.
     let gap = from(5).map(|_| ());
     assert!(matches!(&gap, Err(SubscribeError::Range(range)) if range.next == 4), "{gap:?}");
 
-    let begun = [2, 4].map(|first| (first, from(first).expect("without a gap")));
-    for (first, (recorder, subscription)) in &begun {
+    let started = [2, 4].map(|first| (first, from(first).expect("without a gap")));
+    for (first, (recorder, subscription)) in &started {
         assert!(subscription.processed_through() >= first - 1);
-        recorder.await_calls(5 - *first as usize);
+        // The records from `first` through 3, and `Online`.
+        let replayed = 4 - *first as usize;
+        recorder.await_calls(replayed + 1);
     }
 
     append(&journal, 4..=5);
-    for (first, (recorder, subscription)) in &begun {
+    for (first, (recorder, subscription)) in &started {
         assert_eq!(wait_until_processed(subscription, 5), Ok(()));
         let expected = &online_before(4, 5)[*first as usize - 1..];
         assert_eq!(recorder.calls(), expected);
@@ -172,23 +178,25 @@ fn replay_starts_at_the_requested_record_without_a_gap() {
 
 #[test]
 fn a_callback_may_append_and_wait_but_not_for_itself() {
+    /// For each record, waits on its own subscription for the previous record and for this one, and
+    /// stores the results. It appends another record until there are three.
     struct Echo {
         journal: Arc<Journal>,
         own: OnceLock<Subscription>,
-        seen: Mutex<Vec<Result<(), BarrierError>>>,
+        barrier_results: Mutex<Vec<Result<(), BarrierError>>>,
     }
 
     impl Consumer for Echo {
         fn apply(&self, sequence: Sequence, _event: &dyn Event) -> Result<(), ConsumerError> {
             let own = self.own.wait();
-            let mut seen = self.seen.lock().map_err(|_| "poisoned")?;
+            let mut barrier_results = self.barrier_results.lock().map_err(|_| "poisoned")?;
             if let Some(before) =
                 sequence.value().checked_sub(1).and_then(|n| Sequence::new(n).ok())
             {
-                seen.push(own.barrier(before));
+                barrier_results.push(own.barrier(before));
             }
 
-            seen.push(own.barrier(sequence));
+            barrier_results.push(own.barrier(sequence));
             if sequence.value() < 3 {
                 committed(self.journal.append(numbered(0)).wait());
             }
@@ -203,15 +211,20 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
     let echo = Arc::new(Echo {
         journal: Arc::clone(&journal),
         own: OnceLock::new(),
-        seen: Mutex::default(),
+        barrier_results: Mutex::default(),
     });
     let subscription =
         journal.subscribe(echo.clone(), SubscribeOptions::default()).expect("subscribed");
     assert!(echo.own.set(subscription.clone()).is_ok());
     assert_eq!(wait_until_processed(&subscription, 3), Ok(()));
 
-    let (reached, own) = (Ok(()), Err(BarrierError::OwnCallback));
-    assert_eq!(*echo.seen.lock().expect("unpoisoned"), [own, reached, own, reached, own]);
+    // Record 1 has no predecessor, so it contributes only the first result.
+    let previous = Ok(());
+    let current = Err(BarrierError::OwnCallback);
+    assert_eq!(
+        *echo.barrier_results.lock().expect("unpoisoned"),
+        [current, previous, current, previous, current]
+    );
     // The consumer holds the journal, so that dropping would not end it.
     journal.close();
 }
@@ -220,10 +233,10 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
 fn closing_ends_delivery_and_wakes_waiters() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
-    let (hold, held) = Hold::new();
+    let (hold, block) = Hold::new();
     let recorder = Recorder::reacting(move |call| {
         if call == Call::Event(2, 2) {
-            held();
+            block();
         }
         Ok(())
     });
@@ -251,12 +264,12 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     let dir = tempdir().expect("a directory");
     let journal = Arc::new(open(&dir.path().join("j")).expect("it opens"));
 
-    let (hold, held) = Hold::new();
+    let (hold, block) = Hold::new();
     let recorder = Recorder::reacting({
         let journal = Arc::downgrade(&journal);
         move |call| {
             if call == Call::Event(1, 1) {
-                held();
+                block();
                 let journal = journal.upgrade().ok_or("it is gone")?;
                 return match journal.append(numbered(3)).wait() {
                     AppendOutcome::Refused(refusal) => Err(refusal.into()),
@@ -321,11 +334,11 @@ fn a_file_that_changed_under_a_subscription_degrades_it_alone() {
     let path = dir.path().join("j");
     let journal = open(&path).expect("it opens");
     append(&journal, 1..=3);
-    let second = journal.head().end_offset() / 3;
+    let record_len = journal.head().end_offset() / 3;
     let file = File::options().write(true).open(&path).expect("it opens");
 
     // Damages the last byte of the second record.
-    file.write_all_at(&[0xff], 2 * second - 1).expect("written");
+    file.write_all_at(&[0xff], 2 * record_len - 1).expect("written");
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
     assert_eq!(
@@ -388,6 +401,7 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
     let journal = open(&dir.path().join("j")).expect("it opens");
     append(&journal, 1..=1);
 
+    // The consumer's name, its state and last processed record when it fails, and the logged cause.
     let failures = [
         ("refusing", "Online", 1, "no room in the model"),
         ("panicking", "Online", 1, "an index went wrong"),
@@ -396,14 +410,14 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
     ];
 
     let online = Recorder::new();
-    let witness = subscribe(&journal, &online);
+    let healthy = subscribe(&journal, &online);
     let subscribed = failures.map(|(name, state, ..)| {
         let consumer = Arc::new(Failing(name));
         let address = format!("{:p}", Arc::as_ptr(&consumer));
         let subscription =
             journal.subscribe(consumer, SubscribeOptions::default()).expect("subscribed");
 
-        // The cut-over uses the current head, so wait for it before appending more.
+        // Record 2 must come after the `online` call, so wait for that before appending it.
         let settled = match state {
             "Online" => SubscriptionState::Online,
             _ => SubscriptionState::Degraded,
@@ -431,12 +445,12 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
             assert!(line.contains(&field), "{field} is missing: {line}");
         }
     }
-    assert_eq!(wait_until_processed(&witness, 2), Ok(()));
+    assert_eq!(wait_until_processed(&healthy, 2), Ok(()));
 }
 
 /// Waits for the one log line that names this consumer, which is written after it degrades.
 fn logged(consumer: &str) -> String {
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     loop {
         let log = LOG.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let log = String::from_utf8(log).expect("text");
@@ -446,7 +460,7 @@ fn logged(consumer: &str) -> String {
             assert!(lines.next().is_none(), "logged once: {log}");
             return line.to_owned();
         }
-        assert!(begun.elapsed() < hooked::TIMEOUT, "{consumer} is not in {log}");
+        assert!(started.elapsed() < hooked::TIMEOUT, "{consumer} is not in {log}");
         thread::yield_now();
     }
 }

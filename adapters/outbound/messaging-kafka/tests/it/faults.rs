@@ -1,5 +1,9 @@
 //! The relay under broker and topic faults. Every valid event must be published in order without
 //! operator action, and lane readiness must reflect the fault while it lasts.
+//!
+//! A lane is the part of the outbox that goes to one partition. The brokers have the ids 1 to 3.
+//! `freeze` suspends one with its connections open, and `resume` also restarts a killed one.
+//! `event(number, payload_bytes)` builds an event, and `batch(partition, events)` a batch.
 
 use crate::brokers::{BROKER_TIMEOUT, Brokers, ClusterLock, Listener};
 use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration, plain};
@@ -35,6 +39,7 @@ async fn survives_leader_changes_and_cut_connections() {
     let mut harness = RelayHarness::start(brokers, Listener::Cut, &topic);
     harness.append(3_000);
 
+    // One broker crashes, and then another hangs.
     for broker in [2, 3] {
         if broker == 2 {
             brokers.kill(broker);
@@ -60,9 +65,11 @@ async fn names_the_advertised_address_of_an_unreachable_leader() {
     let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(1, |_| vec![2]).await;
     let addresses = brokers.addresses(Listener::Plain);
+    // Proxies stand before all three brokers. That of broker 2, the leader, is advertised at a port
+    // on which nothing listens.
     let listed = Gateway::to(&addresses[0]).await;
-    let [closed] = testkit::ports::reserve();
-    listed.sibling(&addresses[1]).await.advertise(([127, 0, 0, 1], closed).into());
+    let [closed_port] = testkit::ports::reserve();
+    listed.sibling(&addresses[1]).await.advertise(([127, 0, 0, 1], closed_port).into());
     listed.sibling(&addresses[2]).await;
 
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
@@ -71,7 +78,8 @@ async fn names_the_advertised_address_of_an_unreachable_leader() {
     probe_until(&kafka, None).await;
 
     let end = kafka.publish(batch(0, vec![event(1, 10)])).await.end;
-    let diagnosis = format!("failed (address 127.0.0.1:{closed}, advertised and not configured");
+    let diagnosis =
+        format!("failed (address 127.0.0.1:{closed_port}, advertised and not configured");
     assert!(
         matches!(&end, BatchOutcome::Failed(failed) if failed.failure.reason.contains(&diagnosis)),
         "{end:?}"
@@ -207,6 +215,7 @@ async fn probing_dead_brokers_does_not_spin() {
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
     let (_, fields) = stat.rsplit_once(") ").expect("the end of the process name");
+    // The 12th and 13th fields after the name are the user time and the system time.
     let ticks =
         fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number"));
     Duration::from_millis(ticks.sum::<u64>() * 10)
@@ -266,6 +275,7 @@ async fn an_oversized_record_fails_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_temporarily_lowered_size_limit_fails_no_event() {
     let (brokers, _lock, mut harness) = running_relay(on_all_brokers).await;
+    // Every event exceeds this limit. The lane must stall, because the topic is at fault.
     brokers.set(&harness.topic, &[("max.message.bytes", "400")]).await;
     harness.append(2_000);
     harness.becomes_unready(0, FailureClass::DestinationChanged).await;
@@ -278,7 +288,7 @@ async fn a_temporarily_lowered_size_limit_fails_no_event() {
 async fn continues_after_a_topic_is_expanded_or_recreated() {
     let (brokers, _lock, mut harness) = running_relay(on_all_brokers).await;
     let topic = harness.topic.clone();
-    brokers.grow(&topic, 15).await;
+    brokers.grow(&topic, 15).await; // from 12 partitions
     harness.append(500);
     harness.settled().await;
     brokers.delete(&topic).await;
@@ -313,11 +323,11 @@ async fn checks_provisioning_evidence_against_the_brokers() {
     let probe_until_class = async |class: Option<FailureClass>| {
         let deadline = Instant::now() + BROKER_TIMEOUT;
         loop {
-            let seen = kafka.probe().await.err();
-            if seen.as_ref().map(|failure| failure.class) == class {
-                return seen.map_or_else(String::new, |failure| failure.reason);
+            let failure = kafka.probe().await.err();
+            if failure.as_ref().map(|failure| failure.class) == class {
+                return failure.map_or_else(String::new, |failure| failure.reason);
             }
-            assert!(Instant::now() < deadline, "{seen:?} and not {class:?}");
+            assert!(Instant::now() < deadline, "{failure:?} and not {class:?}");
         }
     };
     probe_until_class(None).await;

@@ -1,7 +1,8 @@
 //! Runs the production relay between an in-memory store and real brokers.
 //!
 //! Each test injects its own broker faults. This harness checks the delivered events as a
-//! deduplicating consumer would see them.
+//! deduplicating consumer would see them. A *lane* is the part of the outbox that goes to one
+//! partition, and an *aggregate* is an entity whose events must stay in order.
 
 use crate::brokers::{BROKER_TIMEOUT, Brokers, Listener};
 use application_core::clock::{Clock, Timer};
@@ -27,7 +28,11 @@ use tokio::task::JoinHandle;
 /// The broker request timeout. A batch may take three times as long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Partitions of the destination that these cases send to.
+/// The fixture lists two destinations as (name, partitions). The tests send to the second,
+/// `shop-events`, whose lanes are numbered after those of the first.
+const FIRST_LANE: i32 = DESTINATIONS[0].1;
+
+/// The number of partitions of `shop-events`.
 pub(crate) const PARTITIONS: i32 = DESTINATIONS[1].1;
 
 struct RealTime(Instant);
@@ -64,6 +69,7 @@ pub(crate) struct RelayHarness {
     observations: Arc<Observations>,
     /// Each aggregate's sequence numbers, in append order.
     appended: BTreeMap<String, Vec<i64>>,
+    /// The number of events appended so far. Event N has the id `e-N` and the sequence N.
     events: i64,
     /// The lane of each position.
     lanes: BTreeMap<i64, i32>,
@@ -158,11 +164,13 @@ impl RelayHarness {
         }
     }
 
-    /// Appends events round-robin over 97 aggregates.
+    /// Appends events round-robin over enough aggregates to spread them across the partitions.
     pub(crate) fn append(&mut self, events: i64) {
+        const AGGREGATES: i64 = 97;
+        const PAYLOAD_BYTES: usize = 300;
         for _ in 0..events {
-            let aggregate = format!("a-{}", self.events % 97);
-            self.append_one(&aggregate, 300);
+            let aggregate = format!("a-{}", self.events % AGGREGATES);
+            self.append_one(&aggregate, PAYLOAD_BYTES);
         }
     }
 
@@ -229,7 +237,7 @@ impl RelayHarness {
 
     pub(crate) fn lane(&self, partition: i32) -> Lane {
         Lane {
-            number: DESTINATIONS[0].1 + partition,
+            number: FIRST_LANE + partition,
             destination: LogicalDestinationId::parse("shop-events").expect("valid"),
             partition,
         }
@@ -280,7 +288,7 @@ impl RelayHarness {
 
         let (servers, topic) = (brokers.addresses(Listener::Plain), self.topic.clone());
         let read = move || {
-            let mut seen: BTreeMap<String, Vec<i64>> = BTreeMap::new();
+            let mut delivered: BTreeMap<String, Vec<i64>> = BTreeMap::new();
             let (mut ids, mut records) = (BTreeSet::new(), 0);
             let read = read_back_topic(&servers, &topic, BROKER_TIMEOUT, |record| {
                 let document = std::str::from_utf8(record.value).expect("UTF-8");
@@ -293,20 +301,20 @@ impl RelayHarness {
                 records += 1;
                 if ids.insert(envelope.event_id.to_owned()) {
                     let aggregate = envelope.aggregate_id.into_owned();
-                    seen.entry(aggregate).or_default().push(envelope.sequence);
+                    delivered.entry(aggregate).or_default().push(envelope.sequence);
                 }
             });
             read.expect("read to the end");
-            (seen, records - ids.len())
+            (delivered, records - ids.len())
         };
-        let (mut seen, repeated) = tokio::task::spawn_blocking(read).await.expect("read");
+        let (mut delivered, repeated) = tokio::task::spawn_blocking(read).await.expect("read");
 
         for (aggregate, mut sequences) in std::mem::take(&mut self.appended) {
             sequences.retain(|sequence| !missing.contains(&format!("e-{sequence}")));
-            let found = seen.remove(&aggregate).unwrap_or_default();
+            let found = delivered.remove(&aggregate).unwrap_or_default();
             assert_eq!(found, sequences, "aggregate {aggregate}");
         }
-        assert!(seen.is_empty(), "unexpected events: {seen:?}");
+        assert!(delivered.is_empty(), "unexpected events: {delivered:?}");
 
         println!("{} events, {repeated} records repeated", self.events);
         repeated

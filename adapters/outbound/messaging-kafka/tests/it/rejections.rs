@@ -1,6 +1,10 @@
 //! A rejection that the record caused ends its batch as `Refused`, which can fail the event. One
 //! with another cause, such as the relay's clock, ends it as `Failed`, which is retried. Sending
 //! continues after a fatal producer error.
+//!
+//! `event(number, payload_bytes)` builds an event, and `batch(partition, events)` a batch. A
+//! batch's `records` replace the Kafka records of the events with those numbers, and `alone` sends
+//! each record in its own request.
 
 use crate::harness::configuration;
 use crate::sending::event;
@@ -57,6 +61,7 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
          message.timestamp.before.max.ms or message.timestamp.after.max.ms; correct the clock or raise the limit",
     );
 
+    // librdkafka replaces both with the host's current time.
     for timestamp in [None, Some(0)] {
         let record = WireRecord { timestamp, ..WireRecord::default() };
         let isolated =
@@ -81,6 +86,7 @@ async fn an_invalid_record_within_a_batch_is_a_refusal() {
     assert_eq!(first.end, BatchOutcome::Complete);
 
     let events = (1..=100).map(|number| event(number, 10)).collect();
+    // A compacted topic rejects a record without a key.
     let without_key = [(90, WireRecord::default())].into();
     let published = kafka.publish(Batch { records: without_key, ..batch(0, events) }).await;
     let BatchOutcome::Refused(failure) = published.end else {
@@ -102,6 +108,7 @@ async fn replaces_the_producer_after_a_fatal_error() {
     let (topic, kafka) = SharedTopic::with_low_limit().await;
     let send = |number, bytes| kafka.publish(batch(0, vec![event(number, bytes)]));
     let first = send(1, 10).await;
+    // Above the client's own size limit.
     let rejected_locally = send(2, 1_100_000).await;
     let second = send(3, 10).await;
     let rejected_by_broker = send(4, LOW_LIMIT as usize).await;

@@ -18,6 +18,7 @@ fn now() -> DatabaseInstant {
     DatabaseInstant::from_epoch_micros(i64::try_from(micros).expect("fits in i64"))
 }
 
+/// An adapter configuration with TLS and SCRAM. `authorities` is the PEM text of the trusted CAs.
 fn secure(
     brokers: &Brokers,
     topic: &str,
@@ -52,9 +53,10 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
         .await;
     let [(user, password), (other_user, other_password)] = USERS;
     let trusted = brokers.authority.pem.as_str();
-    let other = Authority::create("another authority");
+    let other_ca = Authority::create("another authority");
     acls::grant(brokers.controller(), user, &topic, &PRODUCER);
 
+    // Each wrong setting has its own failure class. The certificates do not name the IP address.
     let mut by_address = secure(brokers, &topic, user, password, trusted);
     for broker in &mut by_address.connection.brokers {
         *broker = broker.replace("localhost", "127.0.0.1");
@@ -66,7 +68,11 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
             secure(brokers, &topic, user, "guessed", trusted),
             FailureClass::AuthenticationFailed,
         ),
-        ("authority", secure(brokers, &topic, user, password, &other.pem), FailureClass::TlsFailed),
+        (
+            "authority",
+            secure(brokers, &topic, user, password, &other_ca.pem),
+            FailureClass::TlsFailed,
+        ),
         ("host name", by_address, FailureClass::TlsFailed),
         (
             "rights",
@@ -91,8 +97,8 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     harness.settled().await;
 
     // Rotate the password and the CA while events are appended.
-    const CHANGED: &str = "pa55-of-the-next-month-c0de";
-    let both = format!("{trusted}{}", other.pem);
+    const NEW_PASSWORD: &str = "pa55-of-the-next-month-c0de";
+    let old_and_new_ca = format!("{trusted}{}", other_ca.pem);
     let guessed = secure(brokers, &topic, user, "guessed", trusted);
 
     // A reload accepts the wrong password if validation times out.
@@ -110,14 +116,14 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
 
     harness
         .append_during(async {
-            brokers.set_password(user, CHANGED).await;
-            brokers.reissue("other.pem", &other).await;
+            brokers.set_password(user, NEW_PASSWORD).await;
+            brokers.reissue("other.pem", &other_ca).await;
         })
         .await;
 
     let renewed = harness
         .kafka
-        .renew(secure(brokers, &topic, user, CHANGED, &both), Options::default())
+        .renew(secure(brokers, &topic, user, NEW_PASSWORD, &old_and_new_ca), Options::default())
         .await;
     renewed.expect("the new password and CA are accepted");
     // Restarting a broker forces new connections, which need the new password and the new CA.
@@ -130,7 +136,8 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     restore_certificates(brokers, &topic).await;
 
     assert!(log::count("kafka client") > 0, "the Kafka client's messages are logged");
-    for secret in [password, other_password, CHANGED, "guessed", "xxxxxxxx"] {
+    // Neither passwords nor payloads, which consist of the letter x, may be logged.
+    for secret in [password, other_password, NEW_PASSWORD, "guessed", "xxxxxxxx"] {
         assert_eq!(log::count(secret), 0, "{secret} was logged");
     }
 }

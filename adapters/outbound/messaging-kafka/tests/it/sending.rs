@@ -25,8 +25,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
+/// The event `e-{number}`, with a payload of about `bytes`.
 pub(crate) fn event(number: i64, bytes: usize) -> OutboxEvent {
     let event_id = format!("e-{number}");
     let envelope = Envelope {
@@ -54,7 +55,7 @@ pub(crate) fn event(number: i64, bytes: usize) -> OutboxEvent {
         key: "b".repeat(64),
         envelope,
         envelope_sha256: [0; 32],
-        traceparent: Some(PARENT.to_owned()),
+        traceparent: Some(TRACEPARENT.to_owned()),
         tracestate: None,
     }
 }
@@ -64,12 +65,28 @@ struct Sender {
     partition: i32,
 }
 
+/// A batch's id, the id of the batch that it follows, and whether it uses the isolated producer.
+#[derive(Clone, Copy)]
+struct Sending {
+    id: u8,
+    follows: Option<u8>,
+    alone: bool,
+}
+
+fn batch_id(id: u8) -> Sending {
+    Sending { id, follows: None, alone: false }
+}
+
+impl Sending {
+    fn following(self, previous_id: u8) -> Self {
+        Self { follows: Some(previous_id), ..self }
+    }
+}
+
 impl Sender {
     fn send(
         &self,
-        id: u8,
-        follows: Option<u8>,
-        alone: bool,
+        Sending { id, follows, alone }: Sending,
         events: Vec<OutboxEvent>,
     ) -> BoxFuture<'static, PublishResult> {
         self.kafka.publish(Batch {
@@ -89,6 +106,7 @@ impl Sender {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
+    // A lane sends to one partition, and a producer serves 16 lanes, so these need two producers.
     const LANES: i32 = 17;
     let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(17, |_| vec![1, 2]).await;
@@ -102,7 +120,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
         let mut names = Vec::new();
         for partition in 0..LANES {
             sender.partition = partition;
-            let sent = sender.send(1, None, false, vec![event(1, 10)]).await;
+            let sent = sender.send(batch_id(1), vec![event(1, 10)]).await;
             assert_eq!(sent.end, BatchOutcome::Complete);
             names.push(sent.producer);
         }
@@ -139,32 +157,33 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     };
 
     // A batch is not sent if its predecessor is unknown or was only partly sent.
-    let stray = sender.send(1, Some(9), false, events(0..3, 10)).await;
+    let stray = sender.send(batch_id(1).following(9), events(0..3, 10)).await;
     assert_eq!((stray.offsets, stray.end), (vec![], BatchOutcome::Short));
 
     let (first, follower) = tokio::join!(
-        sender.send(2, None, false, events(0..3, 10)),
-        sender.send(3, Some(2), false, events(3..6, 10))
+        sender.send(batch_id(2), events(0..3, 10)),
+        sender.send(batch_id(3).following(2), events(3..6, 10))
     );
     assert_eq!((first.offsets, first.end), (vec![0], BatchOutcome::Short));
     assert_eq!((follower.offsets, follower.end), (vec![], BatchOutcome::Short));
 
+    // Now that a record is acknowledged, whole batches are sent.
     let called = Instant::now();
-    let whole = sender.send(4, None, false, events(1..4, 10));
-    let follower = sender.send(5, Some(4), false, events(4..6, 10));
-    let calls = called.elapsed();
+    let whole = sender.send(batch_id(4), events(1..4, 10));
+    let follower = sender.send(batch_id(5).following(4), events(4..6, 10));
+    let time_to_call = called.elapsed();
     let (whole, follower) = tokio::join!(whole, follower);
 
     // A batch reaches the client only after its predecessor ends.
     // That wait counts as send time, not broker time.
-    assert!(calls + follower.send >= whole.took);
+    assert!(time_to_call + follower.send >= whole.took);
     assert!(follower.took > follower.send);
     assert_eq!((whole.offsets, whole.end), (vec![1, 2, 3], BatchOutcome::Complete));
     assert_eq!((follower.offsets, follower.end), (vec![4, 5], BatchOutcome::Complete));
     assert_eq!(whole.producer, follower.producer);
 
     // A batch that exceeds the buffer is cut to the prefix that fits.
-    let large = sender.send(6, None, false, events(6..16, 500_000)).await;
+    let large = sender.send(batch_id(6), events(6..16, 500_000)).await;
     assert_eq!(large.end, BatchOutcome::Short);
     assert!((1..10).contains(&large.offsets.len()), "{:?}", large.offsets);
     let next = 6 + i64::try_from(large.offsets.len()).expect("few");
@@ -175,7 +194,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     with_giant[1] = event(next + 1, 1_100_000);
 
     for alone in [false, true] {
-        let refused = sender.send(7, None, alone, with_giant.clone()).await;
+        let refused = sender.send(Sending { alone, ..batch_id(7) }, with_giant.clone()).await;
         assert_eq!(refused.offsets.len(), 1, "{refused:?}");
         let BatchOutcome::Refused(failure) = refused.end else {
             panic!("{:?}", refused.end);
@@ -190,17 +209,25 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     };
     assert_eq!(sender.kafka.check_topic(&lane).await, TopicCheck::AsBound);
 
-    let hint = WireRecord {
+    // A best-effort record, which bypasses the outbox, is acknowledged with its offset.
+    let best_effort_record = WireRecord {
         key: Some(b"k".into()),
         value: Some(b"hint".into()),
         headers: vec![("id".to_owned(), Some("h-1".to_owned()))],
         timestamp: None,
     };
-    let best = sender.kafka.send_once(&destination, &hint).await;
-    assert!(best.expect("sent") >= 0);
+    let best_effort_offset = sender.kafka.send_once(&destination, &best_effort_record).await;
+    assert!(best_effort_offset.expect("sent") >= 0);
 
+    // Event 2 was stored at offset 2.
+    let (servers, offset) = (brokers.addresses(Listener::Plain), 2);
     let record =
-        tokio::task::block_in_place(|| read_one(&brokers.addresses(Listener::Plain), &topic, 1, 2));
+        tokio::task::block_in_place(|| read_one(&servers, &topic, sender.partition, offset));
+    assert_is_recent_record_of_event_2(&record);
+}
+
+/// Checks the record's value, key and headers, and that its timestamp is under two minutes old.
+fn assert_is_recent_record_of_event_2(record: &rdkafka::message::OwnedMessage) {
     let sent = event(2, 10);
     assert_eq!(record.payload(), Some(sent.envelope.as_slice()));
     assert_eq!(record.key(), Some(sent.key.as_bytes()));
@@ -218,7 +245,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
             ("id", "e-2"),
             ("contract-id", "shop.order.placed"),
             ("payload-version", "3"),
-            ("traceparent", PARENT),
+            ("traceparent", TRACEPARENT),
         ]
     );
 

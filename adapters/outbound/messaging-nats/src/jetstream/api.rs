@@ -79,7 +79,9 @@ impl StreamInfo {
     /// A size limit does so only while the stream is near it.
     pub(super) fn cleanup(&self) -> Cleanup {
         let Self { config, state, .. } = self;
-        // Discarding one large message can free more than a tenth of a small stream.
+        // "Near" means within a tenth of the limit. Discarding one large message can free more than
+        // that in a small stream, so the slack in bytes is at least 1 MiB or half the limit,
+        // whichever is less.
         let slack = (config.max_bytes / 10).max((config.max_bytes / 2).min(1 << 20));
         let is_full = config.max_bytes > 0 && state.bytes >= config.max_bytes - slack
             || config.max_msgs > 0 && state.messages >= config.max_msgs - config.max_msgs / 10;
@@ -211,7 +213,7 @@ pub(super) async fn stream_info(
     let response = call::<StreamInfo>(connection, "STREAM.INFO", stream, json!({})).await?;
     let info = response.map_err(|error| error.failure(stream))?;
     // Without a leader, a replica responds with its own state.
-    if info.cluster.as_ref().is_some_and(|partition| partition.leader.is_none()) {
+    if info.cluster.as_ref().is_some_and(|cluster| cluster.leader.is_none()) {
         let reason = format!("stream {stream} has no leader");
         return Err(rejected(FailureClass::BrokerUnavailable, reason));
     }

@@ -1,4 +1,5 @@
-//! Publishes one batch, with many ordering keys in parallel.
+//! Publishes one batch of outbox events to JetStream. Events with the same ordering key are sent in
+//! turn, and those with different keys in parallel.
 //!
 //! Invariant: an event is sent only after the previous event of its key was acknowledged, because
 //! JetStream can store a message after an earlier one has failed. Only the acknowledged prefix is
@@ -45,11 +46,11 @@ pub(super) async fn publish(
     }
 
     let mut end = headers.len();
-    let (mut ready, successors) = chains(&events[..end]);
+    let (mut ready, successors) = link_by_key(&events[..end]);
     let mut sequences = vec![None; end];
 
     // One past the last event that the stream may have stored.
-    let mut reached = 0;
+    let mut possibly_stored_end = 0;
     let started = Instant::now();
 
     let mut in_flight = FuturesOrdered::new();
@@ -68,12 +69,12 @@ pub(super) async fn publish(
             None => break,
             Some((index, Ok(sequence))) => {
                 sequences[index] = Some(sequence);
-                reached = reached.max(index + 1);
+                possibly_stored_end = possibly_stored_end.max(index + 1);
                 ready.extend(successors[index]);
             }
             Some((index, Err(error))) => {
                 if error.certainty != Certainty::NotAccepted {
-                    reached = reached.max(index + 1);
+                    possibly_stored_end = possibly_stored_end.max(index + 1);
                 }
                 if index < end {
                     (end, failure) = (index, Some(error));
@@ -85,13 +86,13 @@ pub(super) async fn publish(
     let offsets: Vec<_> = sequences.into_iter().map_while(|sequence| sequence).collect();
     let outcome = match failure {
         None if offsets.len() == events.len() => BatchOutcome::Complete,
-        failure => incomplete(failure, reached > offsets.len()),
+        failure => incomplete(failure, possibly_stored_end > offsets.len()),
     };
     (offsets, outcome)
 }
 
 /// The index of each key's first event, and for each event that of the next one with its key.
-fn chains(events: &[OutboxEvent]) -> (BTreeSet<usize>, Vec<Option<usize>>) {
+fn link_by_key(events: &[OutboxEvent]) -> (BTreeSet<usize>, Vec<Option<usize>>) {
     let mut firsts = BTreeSet::new();
     let mut successors = vec![None; events.len()];
     let mut latest = HashMap::new();
@@ -127,7 +128,8 @@ fn incomplete(failure: Option<Failure>, may_be_stored: bool) -> BatchOutcome {
     }
 }
 
-/// No lane needs isolation, because every publish has its own response.
+/// A failure after which the relay retries normally. It need not send this batch's events one at a
+/// time to find the cause (`lane_only`), because every publish has its own response.
 pub(super) fn failed(failure: Failure) -> BatchOutcome {
     BatchOutcome::Failed(SendFailure { failure, lane_only: false })
 }

@@ -1,5 +1,6 @@
-//! Implements the relay's `RelayBroker` port on JetStream: publishes batches, and reports whether each
-//! stream is usable.
+//! Implements the relay's `RelayBroker` port on JetStream: publishes batches, and reports whether
+//! each stream is usable. A *destination* is the logical name of a stream and subject, and a *lane*
+//! is an ordered part of the outbox for one destination.
 //!
 //! Invariant: a lane's batches run one after another, each in its own task, so a batch ends even if
 //! its future is never polled.
@@ -31,10 +32,11 @@ use tokio::task::JoinHandle;
 /// Publishes the outbox's events to JetStream streams. It needs a tokio runtime.
 pub struct JetStream {
     monitor: Arc<Monitor>,
+    /// Looks up each event's delivery generation, which rises when an operator sends it again.
     generations: Arc<dyn DeliveryGenerations>,
     /// Each lane's latest batch, by lane number. The lane's next batch waits for it to end.
     latest_batches: Mutex<HashMap<i32, LatestBatch>>,
-    shared: Mutex<Vec<String>>,
+    shared_destinations: Mutex<Vec<String>>,
     probing: JoinHandle<()>,
 }
 
@@ -57,7 +59,7 @@ impl JetStream {
             monitor,
             generations,
             latest_batches: Mutex::default(),
-            shared: Mutex::default(),
+            shared_destinations: Mutex::default(),
         }
     }
 
@@ -91,7 +93,7 @@ impl JetStream {
 
     /// Sets the destinations to whose subjects other outboxes publish under the same name.
     pub fn set_shared(&self, destinations: Vec<String>) {
-        *self.shared.lock().unwrap_or_else(PoisonError::into_inner) = destinations;
+        *self.shared_destinations.lock().unwrap_or_else(PoisonError::into_inner) = destinations;
     }
 
     /// By destination, the stream settings that risk losing delivered messages, as of the last
@@ -200,6 +202,7 @@ async fn send(
         Some(LatestBatch { id, is_complete }) => (is_complete.await == Ok(true)).then_some(id),
         None => None,
     };
+    // Sending behind an incomplete batch would leave a gap. After `Short`, the relay sends again.
     if batch.follows.is_some() && batch.follows != completed {
         return Ok(PublishResult::nothing(BatchOutcome::Short));
     }
@@ -256,8 +259,9 @@ impl TopicInspector for JetStream {
     }
 
     fn is_shared(&self, destination: &str) -> bool {
-        let shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.iter().any(|candidate| candidate == destination)
+        let shared_destinations =
+            self.shared_destinations.lock().unwrap_or_else(PoisonError::into_inner);
+        shared_destinations.iter().any(|candidate| candidate == destination)
     }
 
     async fn group_offsets(

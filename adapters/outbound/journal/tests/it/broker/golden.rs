@@ -19,7 +19,8 @@ const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-
 const MIN_SECONDS: i64 = -31_557_014_167_219_200;
 const MAX_SECONDS: i64 = 31_556_889_864_403_199;
 
-/// Boundary values of the encoding.
+/// Boundary values of the encoding. An integer needs another byte at each power of 256, and an
+/// envelope needs a length byte from 16 bytes on, and two from 256.
 /// Each row has seconds, nanoseconds, the key, whether it is traced, and the envelope.
 fn published() -> Vec<EnvelopePublished> {
     let key = |number: u8| *Sha256Digest::of(format!("golden-key-{number}").as_bytes()).as_bytes();
@@ -39,9 +40,11 @@ fn published() -> Vec<EnvelopePublished> {
         (-256, 65_535, key(8), false, vec![]),
         (-257, 65_536, key(9), true, patterned(9, 100)),
         (1_700_000_000, 123_000_000, key(10), true, greeting),
+        // A record of exactly 1,024 bytes, the limit.
         (MIN_SECONDS, 999_999_999, key(11), true, patterned(11, 818)),
         (4_294_967_295, 16_777_215, key(12), false, patterned(12, 300)),
         (4_294_967_296, 16_777_216, key(13), false, patterned(13, 14)),
+        // The shortest payload that needs two length bytes, and the longest that needs one.
         (0, 0, key(14), false, patterned(14, 213)),
         (0, 0, key(15), false, patterned(15, 212)),
     ]

@@ -1,4 +1,5 @@
-//! Core subscriptions and pull consumers as the executor's [`Subscription`] port.
+//! Implements [`Subscription`] for Core NATS subscriptions and JetStream pull consumers. The
+//! executor, which runs NATS operations, receives the workers' results through it in batches.
 
 use crate::Connection;
 use crate::publish::TIMEOUT;
@@ -26,6 +27,7 @@ pub(crate) struct PullSubscription {
     connection: Connection,
     /// The subject for pull requests.
     next: String,
+    /// The prefix of the reply subjects. Each pull request appends its number, from `pulls`.
     inbox: String,
     /// Outlives each pull request, so that late messages go into the next batch instead of waiting
     /// for `ack_wait`.
@@ -111,8 +113,11 @@ impl Subscription for PullSubscription {
                         self.receipts.push(receipt.clone());
                     }
                 }
+                // A status for an earlier pull request.
                 Some(_) if message.subject.as_str() != reply => {}
+                // The server has no more messages for now.
                 Some(StatusCode::TIMEOUT | StatusCode::NOT_FOUND) => break,
+                // An error must not discard the messages that have arrived.
                 Some(_) if !batch.is_empty() => break,
                 Some(status) => {
                     let reason =
@@ -129,13 +134,13 @@ impl Subscription for PullSubscription {
         let receipts = std::mem::take(&mut self.receipts);
         let settled = async {
             for (receipt, disposition) in receipts.into_iter().zip(dispositions) {
-                let word = match disposition {
+                let acknowledgement = match disposition {
                     Disposition::Acknowledge => "+ACK".to_owned(),
                     Disposition::Redeliver(delay) => {
                         format!("-NAK {}", json!({"delay": delay.as_nanos()}))
                     }
                 };
-                client.publish(receipt, word.into()).await?;
+                client.publish(receipt, acknowledgement.into()).await?;
             }
             Ok(client.flush().await?)
         };

@@ -1,4 +1,5 @@
-//! Runs a peer of a NATS operation: pulls requests from its JetStream consumer, handles them and
+//! Runs a *peer*: a service that does one step of a NATS operation for the *executor*, which
+//! coordinates the operation. It pulls requests from its JetStream consumer, handles them and
 //! publishes the results.
 //!
 //! Invariant: a request is acknowledged only after the stream has stored its result, and a pull
@@ -23,6 +24,7 @@ use tokio::time::{MissedTickBehavior, interval};
 const PULL_INTERVAL: Duration = Duration::from_secs(1);
 /// The consumer's `max_ack_pending` is the effective limit.
 const PULL_BATCH: usize = 10_000;
+/// How often a running handler's request is reported as in progress, which delays its redelivery.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Handles requests at least once each, up to the consumer's `max_ack_pending` at a time.
@@ -68,13 +70,16 @@ impl Worker {
         let mut pulling = pin!(self.keep_pulling(inbox));
         let mut in_flight = FuturesUnordered::new();
 
+        // A pull request without responders means that the consumer is missing. Warn once per
+        // outage.
         let mut missing = false;
         loop {
             tokio::select! {
                 closed = &mut pulling => return closed,
                 message = messages.next() => {
                     let message = message.ok_or(Closed)?;
-                    let was_missing = std::mem::replace(&mut missing, message.status == Some(StatusCode::NO_RESPONDERS));
+                    let was_missing = missing;
+                    missing = message.status == Some(StatusCode::NO_RESPONDERS);
                     if missing && !was_missing {
                         tracing::warn!(
                             stream = self.stream,
@@ -147,6 +152,7 @@ impl Worker {
         let progress = async {
             let mut ticks = interval(PROGRESS_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            // The first tick is immediate.
             ticks.tick().await;
             loop {
                 ticks.tick().await;

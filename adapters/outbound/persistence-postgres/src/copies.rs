@@ -1,7 +1,10 @@
-//! Asks whether the database may be a copy. `R__05_inbox_copies_signs.sql` has the rules.
+//! Asks whether the database may be a copy, such as a restored backup, which must not send or
+//! consume events. A *sign* of that is other object ids, or another server at an unknown address.
+//! To *enter service* is to pass this check, and be recorded as a process that uses the database.
+//! `R__05_inbox_copies_signs.sql` has the rules.
 //!
-//! Invariant: a store enters service in the transaction that takes or renews a lease, so it is
-//! judged by whichever database that transaction meets.
+//! Invariant: a store enters service in the transaction that takes or renews a lease, so the
+//! check applies to the database that grants the lease, even after a failover.
 
 use crate::PostgresStore;
 use crate::errors::{Fault, Result};

@@ -2,12 +2,33 @@
 //!
 //! Invariant: errors are classified by SQLSTATE or kind, never by message text. A message is kept
 //! only if it cannot quote a value.
+//!
+//! Countersign's SQL functions raise SQLSTATEs of class `CS`.
 
 use application_core::Cause;
 use application_core::debezium::cutover::Conflict;
 use application_core::operator::ports::InvalidData;
 use application_core::store::{LockWait, StoreError};
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
+
+const FEATURE_NOT_SUPPORTED: &str = "0A000";
+const FOREIGN_KEY_VIOLATION: &str = "23503";
+const UNIQUE_VIOLATION: &str = "23505";
+const INVALID_SCHEMA_NAME: &str = "3F000";
+const SERIALIZATION_FAILURE: &str = "40001";
+const DEADLOCK_DETECTED: &str = "40P01";
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+const UNDEFINED_COLUMN: &str = "42703";
+const UNDEFINED_FUNCTION: &str = "42883";
+const UNDEFINED_TABLE: &str = "42P01";
+const LOCK_NOT_AVAILABLE: &str = "55P03";
+const QUERY_CANCELED: &str = "57014";
+/// A wait for the open transactions that have appended events has timed out.
+const APPENDS_STILL_OPEN: &str = "CS003";
+/// The outbox's tables or sequences are inconsistent, as after a partial restore.
+const INCONSISTENT_OUTBOX: &str = "CS004";
+/// The change conflicts with a cutover, which is a change of the system that publishes events.
+const CUTOVER_CONFLICT: &str = "CS010";
 
 pub(crate) type Result<T, E = Fault> = std::result::Result<T, E>;
 
@@ -37,14 +58,16 @@ pub(crate) enum Fault {
     /// The database user lacks a privilege.
     /// The text has no remedy yet, because that depends on the command.
     Denied(String),
-    /// The change would corrupt a cutover or bypass one.
+    /// The change would corrupt or bypass a cutover (a change of the system that publishes).
     Cutover(String),
 }
 
 /// The source of the advice for a missing privilege.
 #[derive(Clone, Copy)]
 pub(crate) enum PrivilegeAdvice {
+    /// The advice itself.
     Text(&'static str),
+    /// The role that is needed, from which a `GRANT` statement is built.
     Role(&'static str),
 }
 
@@ -60,11 +83,11 @@ impl Fault {
     /// Classifies an error from `COMMIT`. Only a non-fatal error from the server proves a rollback.
     /// SQLSTATE class 08 does not, because a pooler sends it on the server's behalf.
     pub(crate) fn of_commit(error: sqlx::Error) -> Self {
-        let answered = database_error(&error).is_some_and(|error| {
+        let proves_rollback = database_error(&error).is_some_and(|error| {
             let alive = !matches!(error.severity(), PgSeverity::Fatal | PgSeverity::Panic);
             alive && !error.code().starts_with("08")
         });
-        if answered { Self::from(error) } else { Self::Unknown(advise(&error)) }
+        if proves_rollback { Self::from(error) } else { Self::Unknown(advise(&error)) }
     }
 
     /// Classifies an error from before any work was done. A dead connection causes a retry on a new
@@ -72,6 +95,7 @@ impl Fault {
     pub(crate) fn of_begin(error: sqlx::Error) -> Self {
         let dead = match &error {
             sqlx::Error::Io(error) => error.kind() != std::io::ErrorKind::TimedOut,
+            // The 57P codes report a shutdown or a terminated session.
             error => database_error(error).is_some_and(|error| error.code().starts_with("57P")),
         };
         if dead { Self::Again(advise(&error)) } else { Self::from(error) }
@@ -79,7 +103,8 @@ impl Fault {
 
     /// Whether the error is a serialization failure or deadlock, which can be retried immediately.
     pub(crate) fn is_again(error: &sqlx::Error) -> bool {
-        database_error(error).is_some_and(|error| matches!(error.code(), "40001" | "40P01"))
+        database_error(error)
+            .is_some_and(|error| matches!(error.code(), SERIALIZATION_FAILURE | DEADLOCK_DETECTED))
     }
 
     /// Whether DDL lost a race for a lock or a catalog row, and may succeed when repeated.
@@ -87,22 +112,23 @@ impl Fault {
         Self::is_again(error)
             || database_error(error).is_some_and(|error| {
                 // "Tuple concurrently updated" has no SQLSTATE of its own.
-                matches!(error.code(), "55P03" | "CS003")
+                matches!(error.code(), LOCK_NOT_AVAILABLE | APPENDS_STILL_OPEN)
                     || error.routine() == Some("simple_heap_update")
             })
     }
 
     /// Whether a lock wait or statement timed out.
     pub(crate) fn is_timeout(error: &sqlx::Error) -> bool {
-        database_error(error)
-            .is_some_and(|error| matches!(error.code(), "55P03" | "57014" | "CS003"))
+        database_error(error).is_some_and(|error| {
+            matches!(error.code(), LOCK_NOT_AVAILABLE | QUERY_CANCELED | APPENDS_STILL_OPEN)
+        })
     }
 }
 
 impl From<sqlx::Error> for Fault {
     fn from(error: sqlx::Error) -> Self {
         let what = advise(&error);
-        let Some(answer) = database_error(&error) else {
+        let Some(server_error) = database_error(&error) else {
             return match error {
                 sqlx::Error::ColumnDecode { .. }
                 | sqlx::Error::ColumnNotFound(_)
@@ -112,31 +138,43 @@ impl From<sqlx::Error> for Fault {
             };
         };
 
-        match (answer.code(), &answer.code()[..2]) {
-            ("40001" | "40P01", _) => Self::Again(what),
+        let class = &server_error.code()[..2];
+        match (server_error.code(), class) {
+            (SERIALIZATION_FAILURE | DEADLOCK_DETECTED, _) => Self::Again(what),
             // A migration changed the result type of a prepared statement.
             // A new connection prepares it again.
-            ("0A000", _) => Self::Again(what),
+            (FEATURE_NOT_SUPPORTED, _) => Self::Again(what),
             // A concurrent duplicate of the command committed first. The retry will find it.
-            ("23505", _) if answer.schema() == Some("countersign") => Self::Again(what),
+            (UNIQUE_VIOLATION, _) if server_error.schema() == Some("countersign") => {
+                Self::Again(what)
+            }
             // Retention raced with a legal hold or a resend of the same event.
-            ("23503", _)
-                if matches!(answer.table(), Some("outbox_legal_hold" | "outbox_placement")) =>
+            (FOREIGN_KEY_VIOLATION, _)
+                if matches!(
+                    server_error.table(),
+                    Some("outbox_legal_hold" | "outbox_placement")
+                ) =>
             {
                 Self::Again(what)
             }
             // The prepared statement is missing, already exists, or is another client's with
             // different parameters.
             ("26000" | "42P05" | "08P01" | "22P03", _) => Self::Pooled(what),
-            ("3F000" | "42P01" | "42703" | "42883" | "CS004", _) => Self::Unready(what),
-            ("55P03", _) => Self::Locked,
-            ("42501", _) => Self::Denied(describe(&error)),
-            ("CS010", _) => Self::Cutover(answer.message().to_owned()),
+            (
+                INVALID_SCHEMA_NAME | UNDEFINED_TABLE | UNDEFINED_COLUMN | UNDEFINED_FUNCTION
+                | INCONSISTENT_OUTBOX,
+                _,
+            ) => Self::Unready(what),
+            (LOCK_NOT_AVAILABLE, _) => Self::Locked,
+            (INSUFFICIENT_PRIVILEGE, _) => Self::Denied(describe(&error)),
+            (CUTOVER_CONFLICT, _) => Self::Cutover(server_error.message().to_owned()),
             // The server rejected a setting of the login, such as a time zone that it lacks.
             // No request is at fault.
-            (_, "22") if answer.severity() == PgSeverity::Fatal => Self::Unavailable(format!(
-                "{what}; the server rejected a connection setting, so check `options` in the database URL and the server log"
-            )),
+            (_, "22") if server_error.severity() == PgSeverity::Fatal => {
+                Self::Unavailable(format!(
+                    "{what}; the server rejected a connection setting, so check `options` in the database URL and the server log"
+                ))
+            }
             // Invalid data, a bug, or an error raised by Countersign's SQL functions.
             (_, "22" | "23" | "3F" | "42" | "CS") => Self::Refused(what),
             _ => Self::Unavailable(what),
@@ -173,7 +211,7 @@ fn database_error(error: &sqlx::Error) -> Option<&PgDatabaseError> {
 /// Describes an error with object names but no values.
 /// Omits the messages of classes 22, 23 and XX, which may quote values.
 pub(crate) fn describe(error: &sqlx::Error) -> String {
-    let Some(answer) = database_error(error) else {
+    let Some(server_error) = database_error(error) else {
         return match error {
             sqlx::Error::PoolTimedOut => {
                 "timed out waiting for a free database connection; look for slow transactions, \
@@ -201,30 +239,31 @@ pub(crate) fn describe(error: &sqlx::Error) -> String {
             }
         };
     };
-    describe_answer(answer)
+    describe_answer(server_error)
 }
 
 /// Like [`describe`], for an error from the server.
-pub(crate) fn describe_answer(answer: &PgDatabaseError) -> String {
-    let mut what = format!("SQLSTATE {}", answer.code());
-    match &answer.code()[..2] {
+pub(crate) fn describe_answer(server_error: &PgDatabaseError) -> String {
+    let mut what = format!("SQLSTATE {}", server_error.code());
+    match &server_error.code()[..2] {
         "22" | "23" | "XX" => {}
-        _ => what = format!("{what}: {}", answer.message()),
+        _ => what = format!("{what}: {}", server_error.message()),
     }
 
-    if answer.code().starts_with("CS")
-        && let Some(detail) = answer.detail()
+    if server_error.code().starts_with("CS")
+        && let Some(detail) = server_error.detail()
     {
         what = format!("{what}: {detail}");
     }
 
     // Full disks, exceeded limits and missing prerequisites such as a replica identity: the server
     // knows the remedy.
-    if let ("53" | "54" | "55", Some(hint)) = (&answer.code()[..2], answer.hint()) {
+    if let ("53" | "54" | "55", Some(hint)) = (&server_error.code()[..2], server_error.hint()) {
         what = format!("{what} ({hint})");
     }
 
-    for (kind, name) in [("table", answer.table()), ("constraint", answer.constraint())] {
+    for (kind, name) in [("table", server_error.table()), ("constraint", server_error.constraint())]
+    {
         if let Some(name) = name {
             what = format!("{what}, {kind} {name}");
         }
@@ -235,8 +274,8 @@ pub(crate) fn describe_answer(answer: &PgDatabaseError) -> String {
 /// Like [`describe`], with a remedy. Only for the store's own statements.
 pub(crate) fn advise(error: &sqlx::Error) -> String {
     let what = describe(error);
-    let answer = database_error(error);
-    match answer.and_then(|answer| remedy(answer.code())) {
+    let server_error = database_error(error);
+    match server_error.and_then(|server_error| remedy(server_error.code())) {
         Some(remedy) => format!("{what}; {remedy}"),
         None => what,
     }
@@ -247,11 +286,11 @@ fn remedy(code: &str) -> Option<&'static str> {
     match code {
         "28000" | "28P01" => Some("check the user and password in the database URL"),
         "3D000" => Some("check the database name in the database URL"),
-        "3F000" | "42P01" | "42703" | "42883" => {
+        INVALID_SCHEMA_NAME | UNDEFINED_TABLE | UNDEFINED_COLUMN | UNDEFINED_FUNCTION => {
             Some("the schema is missing or out of date; run `countersign migrate`")
         }
-        "42501" => Some(ANY_ROLE),
-        "CS004" => Some("run `countersign migrate` to repair it"),
+        INSUFFICIENT_PRIVILEGE => Some(ANY_ROLE),
+        INCONSISTENT_OUTBOX => Some("run `countersign migrate` to repair it"),
         _ => None,
     }
 }

@@ -1,4 +1,7 @@
-//! Detects a handler that ends the transaction that it was given.
+//! Detects an application's handler that ends the transaction that it was given.
+//!
+//! If the handler may not commit, the guard is a cursor that makes COMMIT fail, and whose absence
+//! reveals a rollback. If it may, the guard is the transaction's id, whose status is read later.
 //!
 //! Invariant: nothing is acknowledged unless [`Guard::release`] has found the original transaction
 //! open or committed. The guard needs no privilege, survives savepoints and works through a pooler

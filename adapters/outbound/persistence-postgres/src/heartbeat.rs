@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 /// An older result is not used.
 const MAX_AGE: Duration = Duration::from_secs(3);
 /// A consumer that has not called `digest` for this long is dropped from the query.
-const INTEREST: Duration = Duration::from_secs(5);
+const FORGET_CONSUMER_AFTER: Duration = Duration::from_secs(5);
 /// How many partitions of one consumer read at once. All of them read when the result is late, and
 /// without a limit they would fill the pool's queue and keep every further result late.
 const CONCURRENT_READS: usize = 2;
@@ -23,11 +23,16 @@ const CONCURRENT_READS: usize = 2;
 /// A row of `inbox_heartbeat()`.
 pub(crate) struct Beat {
     consumer: String,
+    /// Changes with each restart, failover or restore of the database.
     epoch: String,
+    /// A hash of all the state that the consumer polls for.
     digest: String,
     has_replays: bool,
+    /// The partitions that have had stored records.
     partitions: Vec<String>,
+    /// For each of `partitions`, a value that changes whenever a record may have been unblocked.
     versions: Vec<String>,
+    /// The partitions with a retry that is due before the next heartbeat.
     due: Vec<String>,
 }
 from_row!(Beat: consumer, epoch, digest, has_replays, partitions, versions, due);
@@ -39,8 +44,9 @@ pub(crate) struct Heartbeat {
 }
 
 struct Consumer {
+    /// When the consumer last called `digest`.
     asked_at: Option<Instant>,
-    /// With the time at which its query began.
+    /// The latest heartbeat, with the time at which its query began.
     beat: Option<(Beat, Instant)>,
     /// When this process last scheduled a retry in each partition.
     written_at: BTreeMap<String, Instant>,
@@ -66,10 +72,11 @@ impl Consumer {
 
     /// `None` if the partition must be read in any case.
     fn version(&self, partition: &String) -> Option<String> {
-        let (beat, at) = self.beat()?;
+        let (beat, began_at) = self.beat()?;
         let index = beat.partitions.iter().position(|name| name == partition);
         let version = index.map_or("", |index| &beat.versions[index]);
-        (self.written_at.get(partition) < Some(at) && !beat.due.contains(partition))
+        let covers_own_writes = self.written_at.get(partition).is_none_or(|at| at < began_at);
+        (covers_own_writes && !beat.due.contains(partition))
             .then(|| format!("{}/{version}", beat.epoch))
     }
 }
@@ -81,9 +88,9 @@ impl Heartbeat {
         consumer: &str,
         start: impl FnOnce() -> JoinHandle<()>,
     ) -> Option<String> {
-        let digest = self.with(consumer, |entry| {
+        let digest = self.with_consumer(consumer, |entry| {
             entry.asked_at = Some(Instant::now());
-            Some(entry.beat()?.0.digest.clone())
+            entry.beat().map(|(beat, _)| beat.digest.clone())
         });
         let mut task = lock(&self.task);
         if task.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -95,21 +102,23 @@ impl Heartbeat {
     /// The consumers to query for.
     pub(crate) fn consumers(&self) -> Vec<String> {
         let mut consumers = lock(&self.consumers);
-        consumers.retain(|_, entry| entry.asked_at.is_some_and(|at| at.elapsed() < INTEREST));
+        consumers.retain(|_, entry| {
+            entry.asked_at.is_some_and(|at| at.elapsed() < FORGET_CONSUMER_AFTER)
+        });
         consumers.keys().cloned().collect()
     }
 
     pub(crate) fn record(&self, beat: Beat, began_at: Instant) {
-        self.with(&beat.consumer.clone(), |entry| entry.beat = Some((beat, began_at)));
+        self.with_consumer(&beat.consumer.clone(), |entry| entry.beat = Some((beat, began_at)));
     }
 
     pub(crate) fn may_have_replays(&self, consumer: &str) -> bool {
-        self.with(consumer, |entry| entry.beat().is_none_or(|(beat, _)| beat.has_replays))
+        self.with_consumer(consumer, |entry| entry.beat().is_none_or(|(beat, _)| beat.has_replays))
     }
 
     /// Makes the next polls of a partition run, because a retry may be due before the next query.
     pub(crate) fn written(&self, consumer: &str, partition: String) {
-        self.with(consumer, |entry| entry.written_at.insert(partition, Instant::now()));
+        self.with_consumer(consumer, |entry| entry.written_at.insert(partition, Instant::now()));
     }
 
     /// Reads a partition's deliverable records, unless it had none and nothing has changed since.
@@ -119,22 +128,23 @@ impl Heartbeat {
         partition: String,
         read: impl Future<Output = Result<Vec<T>, E>>,
     ) -> Result<Vec<T>, E> {
-        let reads = self.with(consumer, |entry| Arc::clone(&entry.reads));
+        let reads = self.with_consumer(consumer, |entry| Arc::clone(&entry.reads));
         // The version is read after the wait, because a result that arrives meanwhile can make the
         // read unnecessary.
         let _permit = reads.acquire().await;
 
-        let (version, drained) = self
-            .with(consumer, |entry| (entry.version(&partition), entry.drained.remove(&partition)));
+        let (version, drained) = self.with_consumer(consumer, |entry| {
+            (entry.version(&partition), entry.drained.remove(&partition))
+        });
         let records =
             if version.is_some() && version == drained { Vec::new() } else { read.await? };
         if let Some(version) = version.filter(|_| records.is_empty()) {
-            self.with(consumer, |entry| entry.drained.insert(partition, version));
+            self.with_consumer(consumer, |entry| entry.drained.insert(partition, version));
         }
         Ok(records)
     }
 
-    fn with<T>(&self, consumer: &str, work: impl FnOnce(&mut Consumer) -> T) -> T {
+    fn with_consumer<T>(&self, consumer: &str, work: impl FnOnce(&mut Consumer) -> T) -> T {
         work(lock(&self.consumers).entry(consumer.to_owned()).or_insert_with(Consumer::new))
     }
 }

@@ -1,4 +1,6 @@
-//! The cached state of the servers and streams, which decides whether a lane can send.
+//! The cached state of the servers and streams, which decides whether the relay can send to a
+//! destination. A *binding* maps a destination to its stream and subject, and states what it needs
+//! of them.
 //!
 //! Invariant: a query only reads memory, and a probe's result is used only with the connection and
 //! bindings that it was made for.
@@ -76,21 +78,15 @@ impl Probe {
             })
         };
 
-        // A server that is cut off from its cluster stays connected.
-        // Another relay may reach a better one.
-        let outages: Option<Vec<&Failure>> = infos
-            .values()
-            .map(|info| info.as_ref().err())
-            .map(|failure| {
-                failure.filter(|failure| {
-                    !matches!(
-                        failure.class,
-                        FailureClass::DestinationMissing | FailureClass::Unauthorized
-                    )
-                })
-            })
-            .collect();
-        let outage = outages.and_then(|all| all.into_iter().next());
+        // A server that is cut off from its cluster stays connected. If every request fails, and
+        // not because of its stream, that counts as an outage. Another relay may reach a better
+        // one.
+        let is_outage = |failure: &Failure| {
+            !matches!(failure.class, FailureClass::DestinationMissing | FailureClass::Unauthorized)
+        };
+        let is_cut_off = infos.values().all(|info| info.as_ref().is_err_and(is_outage));
+        let first_failure = infos.values().find_map(|info| info.as_ref().err());
+        let outage = first_failure.filter(|_| is_cut_off);
 
         Self {
             servers: outage.map_or(Ok(()), |failure| {
@@ -171,6 +167,7 @@ impl Monitor {
         let mut state = State::clone(&self.state());
         state.probe = Probe::run(&state.connection, &state.bindings).await;
         let mut current = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        // The result is outdated if the state was replaced during the probe.
         if Arc::ptr_eq(&current.bindings, &state.bindings) {
             *current = Arc::new(state);
         }

@@ -1,4 +1,6 @@
-//! Reads a destination's messages from its stream, for verification.
+//! Reads a destination's messages from its stream, for verification, which checks that delivered
+//! events are still there. The stream is presented as a topic with one partition, whose offsets are
+//! the stream's sequences.
 //!
 //! Invariant: only the stream's leader answers, and no consumer is created, so a read sees every
 //! acknowledged message and leaves nothing behind.
@@ -22,6 +24,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::OnceCell;
 
+const ONLY_PARTITION: i32 = 0;
 const MAX_BATCH_RECORDS: usize = 1_000;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// The most requests in flight.
@@ -40,6 +43,7 @@ struct Cursor {
     topic: String,
     stream: String,
     subject: String,
+    /// The next sequence to read.
     next: i64,
     end: Offsets,
     /// How many sequences to request at once. It shrinks where other subjects fill the stream.
@@ -94,7 +98,7 @@ impl StreamReader {
             stream: stream.to_owned(),
             subject: subject.to_owned(),
             next: info.state.first_seq.max(1),
-            end: [(0, info.state.last_seq + 1)].into(),
+            end: [(ONLY_PARTITION, info.state.last_seq + 1)].into(),
             requests: 1,
         };
         Ok((info, cursor))
@@ -104,7 +108,8 @@ impl StreamReader {
 #[async_trait]
 impl TopicReader for StreamReader {
     async fn end_offsets(&self, topic: &str) -> Result<Offsets, TopicReadError> {
-        Ok(self.open(topic).await?.1.end)
+        let (_, cursor) = self.open(topic).await?;
+        Ok(cursor.end)
     }
 
     async fn read(
@@ -115,10 +120,10 @@ impl TopicReader for StreamReader {
         let (_, mut cursor) = self.open(topic).await?;
         let first = cursor.next;
 
-        let end = cursor.end[&0];
+        let end = cursor.end[&ONLY_PARTITION];
         cursor.next = match from {
             ReadFrom::Beginning => first,
-            ReadFrom::Offsets(offsets) => (offsets.get(&0).copied())
+            ReadFrom::Offsets(offsets) => (offsets.get(&ONLY_PARTITION).copied())
                 .filter(|offset| (first..=end).contains(offset))
                 .unwrap_or(first),
             ReadFrom::Time(millis) => {
@@ -143,7 +148,7 @@ impl TopicDescriber for StreamReader {
         Ok(TopicFacts {
             identity: info.identity(),
             cleanup: info.cleanup(),
-            start_offsets: [(0, info.start_offset())].into(),
+            start_offsets: [(ONLY_PARTITION, info.start_offset())].into(),
         })
     }
 
@@ -161,7 +166,7 @@ impl TopicCursor for Cursor {
     async fn next_batch(&mut self) -> Result<Option<Vec<TopicRecord>>, TopicReadError> {
         let mut records = Vec::new();
         let mut bytes = 0;
-        let end = self.end[&0];
+        let end = self.end[&ONLY_PARTITION];
 
         let max_payload = self.connection.client.max_payload().max(1);
         let max_requests = (MAX_RESPONSE_BYTES / max_payload).clamp(1, MAX_REQUESTS);
@@ -184,6 +189,7 @@ impl TopicCursor for Cursor {
                     None => self.next = end,
                 }
             }
+            // Next time, ask for twice as many as were useful.
             self.requests = ((records.len() - before) * 2).clamp(1, max_requests);
         }
         Ok((!records.is_empty()).then_some(records))
@@ -213,6 +219,7 @@ impl StoredMessage {
     fn record(self) -> Option<TopicRecord> {
         let block = STANDARD.decode(self.hdrs).ok()?;
         let block = String::from_utf8_lossy(&block);
+        // The first line is the protocol's version.
         let headers = block.lines().skip(1).filter_map(|line| {
             let (name, value) = line.split_once(':')?;
             Some((name.to_owned(), Some(value.trim().as_bytes().to_vec())))
@@ -220,7 +227,7 @@ impl StoredMessage {
 
         let time = OffsetDateTime::parse(&self.time, &Rfc3339).ok()?;
         let mut record = TopicRecord {
-            partition: 0,
+            partition: ONLY_PARTITION,
             offset: self.seq,
             timestamp: i64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok(),
             key: None,

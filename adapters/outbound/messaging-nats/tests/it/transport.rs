@@ -4,6 +4,9 @@
 //!
 //! JetStream's error codes: 10077 is a message that was not stored, here by a full stream; 10060
 //! another stream than the expected one; 10158 a message id that is still in progress.
+//!
+//! `prepare(nats, replicas, limit)` creates stream `S` for `s.*` with room for `limit` messages,
+//! and the consumers `ask` and `answer`. A `message` has its payload as its id.
 
 use crate::server::{Message, Nats, VERSIONS};
 use crate::{TIMEOUT, consumer, eventually, message, prepare, receive_one};
@@ -16,6 +19,10 @@ use std::io::{BufReader, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+/// The oldest supported server and the newest tested one, each as its version and its checksums.
+const OLDEST: (&str, &str) = VERSIONS[0];
+const NEWEST: (&str, &str) = VERSIONS[1];
+
 async fn publish(connection: &Connection, message: Outgoing) -> Published {
     connection.publish(&[message]).await.remove(0)
 }
@@ -27,13 +34,13 @@ fn assert_refused(outcome: &Published, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_each_id_once_and_reports_refusals() {
-    for (version, nodes) in [(VERSIONS[0], 1), (VERSIONS[1], 1), (VERSIONS[0], 3), (VERSIONS[1], 3)]
-    {
+    for (version, nodes) in [(OLDEST, 1), (NEWEST, 1), (OLDEST, 3), (NEWEST, 3)] {
         let nats = Nats::start(version, nodes);
         let connection = prepare(&nats, nodes, 1).await;
         let stored = async |payload| {
             publish(&connection, message("s.ask", payload)).await == Published::Acknowledged
         };
+        // The first message fills the stream.
         eventually("the message is stored", async || stored("1").await).await;
         assert_refused(&publish(&connection, message("s.ask", "2")).await, "10077");
         assert!(stored("1").await, "a full stream recognizes a stored id");
@@ -42,11 +49,13 @@ async fn stores_each_id_once_and_reports_refusals() {
 
         let elsewhere = Outgoing { stream: Some("T".to_owned()), ..message("s.ask", "4") };
         assert_refused(&publish(&connection, elsewhere).await, "10060");
+        // Twice the server's default `max_payload`.
         let large = Outgoing { payload: "5".repeat(2 << 20), ..message("s.ask", "5") };
         assert_refused(&publish(&connection, large).await, "max payload");
 
+        // Once there is room again, the refused id must not count as a duplicate.
         nats.answer("STREAM.PURGE.S", &json!({}));
-        if (version, nodes) == (VERSIONS[0], 3) {
+        if (version, nodes) == (OLDEST, 3) {
             // This version blocks a refused id for the whole duplicate window.
             let blocked = publish(&connection, message("s.ask", "2")).await;
             assert!(
@@ -93,7 +102,7 @@ async fn is_drained_only_when_earlier_messages_are_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_core_messages_and_refuses_while_disconnected() {
-    let nats = Nats::start(VERSIONS[0], 1);
+    let nats = Nats::start(OLDEST, 1);
     let connection = prepare(&nats, 1, 100).await;
     let mut subscription = connection.subscribe(&Source::Core("core.*".to_owned())).await.unwrap();
     let core = Outgoing { stream: None, ..message("core.a", "1") };
@@ -113,6 +122,7 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
         let nats = Nats::start(version, 1);
         let connection = prepare(&nats, 1, 100).await;
         let ask = async |subject, limit| connection.request(subject, b"1", limit).await;
+        // Nothing subscribes to the subject yet.
         assert!(matches!(ask("rpc", TIMEOUT).await, Response::Refused(_)));
 
         let captured = ask("s.rpc", TIMEOUT).await;
@@ -124,6 +134,7 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
         let _silent = connection.subscribe(&Source::Core("silent".to_owned())).await.unwrap();
         assert!(matches!(ask("silent", Duration::from_millis(100)).await, Response::Unknown(_)));
 
+        // A real responder, whose reply resembles a stream's acknowledgement but has another field.
         let mut responder = BufReader::new(TcpStream::connect(("127.0.0.1", nats.port())).unwrap());
         responder.get_mut().write_all(b"CONNECT {\"verbose\":false}\r\nSUB rpc 1\r\n").unwrap();
         let reply = r#"{"stream":"video","seq":1,"codec":"av1"}"#;
@@ -142,7 +153,7 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connects_in_the_background_and_hides_credentials() {
-    let nats = Nats::configured(VERSIONS[1], "authorization { user: ops, password: hunter2 }");
+    let nats = Nats::configured(NEWEST, "authorization { user: ops, password: hunter2 }");
     let settings = Settings {
         servers: vec![nats.url().replace("//", "//ops:hunter2@")],
         ..Settings::default()
@@ -157,7 +168,7 @@ async fn connects_in_the_background_and_hides_credentials() {
 /// The user may not even use an inbox, as a publisher with the least privileges may not.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_denied_core_publication_is_refused() {
-    for (version, subscribe) in [(VERSIONS[0], json!({"deny": [">"]})), (VERSIONS[1], json!({}))] {
+    for (version, subscribe) in [(OLDEST, json!({"deny": [">"]})), (NEWEST, json!({}))] {
         let permissions = json!({"publish": {"allow": ["open"]}, "subscribe": subscribe});
         let users = json!([{"user": "ada", "password": "ada", "permissions": permissions}]);
         let nats = Nats::configured(version, &format!("authorization {{ users: {users} }}"));
@@ -166,6 +177,7 @@ async fn a_denied_core_publication_is_refused() {
             Connection::open(&Settings { servers, ..Settings::default() }).await.unwrap();
 
         let core = |subject| Outgoing { stream: None, ..message(subject, "1") };
+        // A denial arrives asynchronously, so repetition exposes a race with its neighbours.
         for _ in 0..50 {
             let outcomes = connection.publish(&[core("open"), core("closed"), core("open")]).await;
             assert_refused(&outcomes[1], "may not publish to closed");

@@ -1,9 +1,10 @@
 //! Keeps a silent server from shrinking a pool.
 //!
-//! sqlx pings each returned connection without a timeout, and the connection keeps its place in the
-//! pool meanwhile. A [`Checkout`] gives that ping a deadline. A handler's `sqlx::Transaction`
-//! cannot be wrapped, so [`Places`] detects the places that it has lost, and the pool is then
-//! replaced.
+//! sqlx pings each returned connection without a timeout, and the connection keeps its *place*,
+//! one of the pool's limited slots, meanwhile.
+//!
+//! A [`Checkout`] gives that ping a deadline. A handler's `sqlx::Transaction` cannot be wrapped, so
+//! [`Places`] detects the places that it has lost, and the pool is then replaced.
 
 use sqlx::pool::PoolConnection;
 use sqlx::{PgConnection, PgPool, Postgres};
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 /// A ping that takes longer counts as lost. A mistake only costs new connections.
 const LONGEST_PING: Duration = Duration::from_secs(1);
 
-const PRESENT: &str = "only a method that consumes the checkout takes its connection";
+const CONNECTION_IS_PRESENT: &str = "only a method that consumes the checkout takes its connection";
 
 /// A connection from a pool. Dropping it returns the connection, or closes it after the deadline.
 pub(crate) struct Checkout {
@@ -49,7 +50,7 @@ impl Checkout {
 
     /// Hands the connection over to a `sqlx::Transaction`, which returns it without a deadline.
     pub(crate) fn into_inner(mut self) -> PoolConnection<Postgres> {
-        self.connection.take().expect(PRESENT)
+        self.connection.take().expect(CONNECTION_IS_PRESENT)
     }
 
     /// Closes the connection in the background, with a message to the server.
@@ -75,13 +76,13 @@ impl Deref for Checkout {
     type Target = PgConnection;
 
     fn deref(&self) -> &PgConnection {
-        self.connection.as_ref().expect(PRESENT)
+        self.connection.as_ref().expect(CONNECTION_IS_PRESENT)
     }
 }
 
 impl DerefMut for Checkout {
     fn deref_mut(&mut self) -> &mut PgConnection {
-        self.connection.as_mut().expect(PRESENT)
+        self.connection.as_mut().expect(CONNECTION_IS_PRESENT)
     }
 }
 
@@ -110,8 +111,9 @@ impl Places {
         usage.last_vacated = Some(Instant::now());
     }
 
-    /// Whether a place of `pool` is neither idle, in use nor taken by one of at most `logins`
-    /// logins. That shows only when no ping has begun recently.
+    /// Whether `pool` has more connections than are idle, in use or logging in, of which there are
+    /// at most `logins`. The others are in a ping, so they count as lost only if no ping has begun
+    /// recently.
     pub(super) fn any_lost(&self, pool: &PgPool, logins: usize) -> bool {
         let usage = self.usage();
         let pings_are_overdue = usage.last_vacated.is_some_and(|at| at.elapsed() > LONGEST_PING);

@@ -82,6 +82,7 @@ impl Hosts {
             )));
         };
 
+        // A search that ended while this caller waited for the lock is recent enough to share.
         if let Some((ended, result)) = &*last
             && *ended > started
         {
@@ -137,7 +138,8 @@ impl Hosts {
         let role =
             "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')::boolean";
         let role = connection.fetch_one(role).await?;
-        let unsuitable = match <(bool, bool)>::from_row(&role)? {
+        let (is_standby, is_read_only) = <(bool, bool)>::from_row(&role)?;
+        let unsuitable = match (is_standby, is_read_only) {
             (true, _) => STANDBY,
             (_, true) if self.rejects_read_only => READ_ONLY,
             _ => return Ok(Ok(connection)),

@@ -29,7 +29,7 @@ struct Address {
 
 /// Parses a URL.
 pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
-    let protected = policy != TlsPolicy::Optional;
+    let requires_tls = policy != TlsPolicy::Optional;
     let (mut url, host_list) = split_host_list(text).ok_or(UrlError::Malformed)?;
     let mut parameters = Parameters::new(&url);
     let addresses = addresses(host_list, &mut parameters).ok_or(UrlError::Malformed)?;
@@ -65,7 +65,7 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
         let mut tls = Tls::from_options(&options);
         tls.crl.clone_from(&crl);
         tls.mode = effective_mode(mode, policy, &address, &tls, &mut parameters);
-        if protected && !tls.is_required() && !address.is_local() {
+        if requires_tls && !tls.is_required() && !address.is_local() {
             return Err(UrlError::Unprotected);
         }
 
@@ -88,10 +88,10 @@ fn effective_mode(
     tls: &Tls,
     parameters: &mut Parameters,
 ) -> PgSslMode {
-    let protected = policy != TlsPolicy::Optional;
+    let requires_tls = policy != TlsPolicy::Optional;
     match mode {
         _ if address.is_socket() => PgSslMode::Disable,
-        None if protected || tls.system_roots => PgSslMode::VerifyFull,
+        None if requires_tls || tls.system_roots => PgSslMode::VerifyFull,
         None => tls.mode,
         Some(PgSslMode::Require | PgSslMode::VerifyCa) if tls.system_roots => {
             parameters
@@ -99,7 +99,7 @@ fn effective_mode(
             PgSslMode::VerifyFull
         }
         // `require` would accept any certificate if the file is missing.
-        Some(PgSslMode::Require) if protected && tls.root.is_some() => PgSslMode::VerifyCa,
+        Some(PgSslMode::Require) if requires_tls && tls.root.is_some() => PgSslMode::VerifyCa,
         // A public CA signs for anyone, so only the host name identifies the server.
         Some(PgSslMode::Require | PgSslMode::VerifyCa)
             if policy == TlsPolicy::Verified && tls.root.is_none() =>
@@ -184,11 +184,14 @@ fn take_ssl_mode(text: &str, parameters: &mut Parameters) -> Option<String> {
 /// Combines the host list with `host`, `hostaddr` and `port`, which override it.
 fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address>> {
     let split = |list: String| list.split(',').map(str::to_owned).collect::<Vec<_>>();
+
+    // Each entry is `HOST[:PORT]`, where the host may be an IPv6 address in brackets.
     let mut hosts = Vec::new();
     let mut ports = Vec::new();
     for entry in host_list.split(',') {
         let with_port = entry.rsplit_once(':').filter(|_| !entry.ends_with(']'));
         let (host, port) = with_port.unwrap_or((entry, ""));
+        // This only validates the host.
         url::Host::parse_opaque(host).ok()?;
         let host = percent_decode_str(host.trim_matches(['[', ']']));
         hosts.push(host.decode_utf8().ok()?.into_owned());
@@ -200,10 +203,13 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
     let hostaddrs = parameters.take("hostaddr").map(split);
     let defaults = PgConnectOptions::new_without_pgpass();
     let default_host = std::env::var("PGHOSTADDR").unwrap_or_else(|_| defaults.get_host().into());
+
+    // A URL without a host uses its addresses, or else the environment's default.
     if hosts == [""] {
         hosts = hostaddrs.clone().unwrap_or_else(|| split(default_host.clone()));
     }
 
+    // The three lists must have equal lengths, but a single port applies to every host.
     let hostaddrs = hostaddrs.unwrap_or_else(|| vec![String::new(); hosts.len()]);
     if let [port] = &ports[..] {
         ports = vec![port.clone(); hosts.len()];

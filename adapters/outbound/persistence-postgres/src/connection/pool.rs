@@ -62,6 +62,7 @@ pub(crate) struct Pool {
     turns: Option<Turns>,
     /// The embedding application's own sqlx pool, if any. Handlers may borrow its connections.
     application: Option<Arc<Application>>,
+    /// Whether its transactions are handed to the application's event or command handlers.
     for_handlers: bool,
 }
 
@@ -77,6 +78,18 @@ enum Purpose {
     Transaction,
     /// One message that also commits.
     Poll,
+}
+
+/// What [`begin`] sends, and how it treats the connection.
+struct BeginRequest<'a> {
+    purpose: Purpose,
+    /// False for a connection borrowed from the application, which keeps its isolation level and
+    /// skips the backend check.
+    is_own: bool,
+    /// Whether to evaluate [`READ_ONLY_IN_CATALOG`] too.
+    check_catalog: bool,
+    settings: &'a str,
+    first: &'a str,
 }
 
 enum State {
@@ -135,13 +148,14 @@ impl Pool {
         }
     }
 
-    fn handlers_of(&self) -> Option<&Application> {
+    /// The application, if this pool serves its handlers.
+    fn handlers_application(&self) -> Option<&Application> {
         self.application.as_deref().filter(|_| self.for_handlers)
     }
 
     /// The application's pool, if the connections come from it.
     pub(crate) fn borrowed(&self) -> Option<&PgPool> {
-        self.handlers_of()?.shared.as_ref()
+        self.handlers_application()?.shared.as_ref()
     }
 
     /// Whether each transaction reads from one snapshot. Our own connections use READ COMMITTED.
@@ -154,7 +168,9 @@ impl Pool {
     }
 
     pub(crate) fn hosts(&self) -> Arc<Hosts> {
-        if let Some(hosts) = self.application.as_ref().and_then(|it| it.changed_hosts()) {
+        if let Some(hosts) =
+            self.application.as_ref().and_then(|application| application.changed_hosts())
+        {
             self.set_hosts(hosts);
         }
         Arc::clone(&self.hosts.lock().unwrap_or_else(PoisonError::into_inner))
@@ -198,7 +214,9 @@ impl Pool {
         let (tx, rows) = self.start(Purpose::Poll, self.deadline, settings, &all).await?;
         tx.release();
         if let Some(turns) = &self.turns {
-            turns.count(u8::from(!rows.is_empty()), Instant::now());
+            // A poll counts as load only if it has found work.
+            let transactions = u8::from(!rows.is_empty());
+            turns.count(transactions, Instant::now());
         }
         Ok(rows)
     }
@@ -234,11 +252,9 @@ impl Pool {
         let limit = deadline.min(self.deadline);
         let begun = timeout(limit, async {
             let is_own = self.borrowed().is_none();
-            let prepares = purpose == Purpose::Transaction;
-            let begun =
-                begin(&mut tx, is_own, prepares, (&hosts, index), settings, first, check_catalog)
-                    .await?;
-            if let Some(application) = self.handlers_of() {
+            let request = BeginRequest { purpose, is_own, check_catalog, settings, first };
+            let begun = begin(&mut tx, &hosts, index, request).await?;
+            if let Some(application) = self.handlers_application() {
                 application.compare_once(tx.connection()).await?;
             }
             Ok(begun)
@@ -260,7 +276,9 @@ impl Pool {
         self.read_only.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Once per interval, drops the connections if the server was read-only, and returns true.
+    /// Returns whether [`READ_ONLY_INTERVAL`] has passed, so that the caller must check the
+    /// catalog. If so, it also drops the connections of a server that was found read-only
+    /// meanwhile.
     fn renew_if_read_only(&self) -> bool {
         let mut watch = self.read_only();
         if watch.checked_at.is_some_and(|at| at.elapsed() < READ_ONLY_INTERVAL) {
@@ -285,7 +303,7 @@ impl Pool {
         search.saturating_mul(2).saturating_add(self.deadline)
     }
 
-    /// Returns a connection with the host that it leads to.
+    /// Returns the current hosts, the index of the selected one, and a connection to it.
     async fn acquire(
         &self,
         purpose: Purpose,
@@ -293,7 +311,9 @@ impl Pool {
     ) -> Result<(Arc<Hosts>, usize, Tx), Fault> {
         let turn = match &self.turns {
             Some(turns) => {
-                turns.take(u8::from(purpose == Purpose::Transaction), Instant::now()).await
+                // A poll is counted later, if it finds work.
+                let transactions = u8::from(purpose == Purpose::Transaction);
+                turns.take(transactions, Instant::now()).await
             }
             None => None,
         };
@@ -356,6 +376,8 @@ impl Pool {
         }
     }
 
+    /// The sqlx pool for a host. It replaces one that leads elsewhere, or that has lost places:
+    /// slots that are stuck in a ping to a silent server.
     fn pool_for(&self, hosts: &Hosts, index: usize) -> sqlx::Result<Arc<RecentFirst>> {
         if let Some(pool) = self.borrowed() {
             return Ok(RecentFirst::borrowed(pool.clone()));
@@ -420,19 +442,16 @@ fn with_release_hook(
 
 /// Begins the transaction and checks the server's role and backend in the same round trip. Returns
 /// whether the server's transactions are read-only by default, and the rows of `first`.
-///
-/// `is_own` is false for a connection borrowed from the application, which keeps its isolation
-/// level and skips the backend check. `prepares` is false for a poll, which leaves the statement
-/// cache alone: it has already committed, so a pooler may have changed the backend.
 async fn begin(
     tx: &mut Tx,
-    is_own: bool,
-    prepares: bool,
-    (hosts, index): (&Hosts, usize),
-    settings: &str,
-    first: &str,
-    check_catalog: bool,
+    hosts: &Hosts,
+    index: usize,
+    request: BeginRequest<'_>,
 ) -> Result<(bool, Vec<PgRow>), Fault> {
+    let BeginRequest { purpose, is_own, check_catalog, settings, first } = request;
+    // A poll leaves the statement cache alone: it has already committed, so a pooler may have
+    // changed the backend.
+    let prepares = purpose == Purpose::Transaction;
     let catalog = if check_catalog { READ_ONLY_IN_CATALOG } else { "false" };
     let reuses = tx.reuses_statements();
     let reset = if prepares && !reuses { RESET } else { "" };
@@ -460,6 +479,8 @@ async fn begin(
         return Err(demoted(READ_ONLY));
     }
 
+    // Behind a pooler, cached statements may not exist on this backend. Either forget them, as
+    // `RESET` did on the server, or verify that they are valid here.
     if prepares && !reuses {
         connection.clear_cached_statements().await?;
     } else if prepares && is_own {

@@ -25,8 +25,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A sqlx pool that hands out its most recently used connection first.
 pub(crate) struct RecentFirst {
     pub(super) pool: PgPool,
-    /// Present for our own pool of handlers' connections.
+    /// Detects lost *places*: slots of the pool that are stuck in sqlx's ping to a silent server.
+    /// It is present only for our own pool of handlers' connections.
     places: Option<Arc<Places>>,
+    /// How many idle connections are kept here instead of being returned to sqlx.
     most_kept: usize,
     /// Limits the logins that continue after their task has taken a freed connection.
     /// `None` for an application's pool.
@@ -38,8 +40,9 @@ pub(crate) struct RecentFirst {
 
 #[derive(Default)]
 struct State {
-    /// The most recently used is last.
+    /// Idle connections with the times of their release. The most recently used is last.
     kept: Vec<(Checkout, Instant)>,
+    /// How many tasks are inside `acquire`.
     waiting: usize,
     /// The waiting tasks that take a freed connection, oldest first.
     overdue: VecDeque<oneshot::Sender<Checkout>>,
@@ -96,6 +99,8 @@ impl RecentFirst {
         }
     }
 
+    /// Takes a kept connection, or else one from sqlx. If sqlx is slow, it takes the first that
+    /// becomes free. `deadline` bounds the connection's pings.
     pub(super) async fn acquire(&self, deadline: Duration) -> sqlx::Result<Checkout> {
         let (kept, _waiting) = {
             let mut state = self.state();
@@ -111,6 +116,7 @@ impl RecentFirst {
             connection.discard();
         }
 
+        // An application's pool is used as it is.
         let Some(logins) = &self.background_logins else {
             return self.check_out(deadline).await;
         };
@@ -122,6 +128,7 @@ impl RecentFirst {
             return result;
         }
 
+        // Race the attempt against a connection that is released here, or becomes idle in sqlx.
         let (sender, mut receiver) = oneshot::channel();
         self.state().overdue.retain(|task| !task.is_closed());
         self.state().overdue.push_back(sender);
@@ -133,6 +140,7 @@ impl RecentFirst {
                 result = &mut attempt => return result,
                 idle = self.next_idle() => Checkout::new(idle, deadline, self.places.clone()),
             };
+            // Its idle time is unknown, and the maximum forces a ping.
             if is_usable(&mut idle, Duration::MAX, deadline).await {
                 break idle;
             }
@@ -180,6 +188,7 @@ impl RecentFirst {
             }
         }
 
+        // A connection that is not kept goes back to sqlx when it is dropped.
         if state.waiting == 0 && !state.closed {
             if state.kept.len() == self.most_kept {
                 state.kept.remove(0);

@@ -25,8 +25,13 @@ pub(crate) type Turn = Option<OwnedSemaphorePermit>;
 pub(super) struct Turns {
     pub(super) connections: usize,
     permits: Arc<Semaphore>,
-    /// A leaky bucket: the recent transactions above the quiet rate, and the time of the last one.
-    excess: Mutex<(f64, Instant)>,
+    excess: Mutex<LeakyBucket>,
+}
+
+/// The recent transactions above the quiet rate.
+struct LeakyBucket {
+    level: f64,
+    updated_at: Instant,
 }
 
 impl Turns {
@@ -34,7 +39,7 @@ impl Turns {
         Self {
             connections,
             permits: Arc::new(Semaphore::new(connections)),
-            excess: Mutex::new((0.0, Instant::now())),
+            excess: Mutex::new(LeakyBucket { level: 0.0, updated_at: Instant::now() }),
         }
     }
 
@@ -48,11 +53,13 @@ impl Turns {
         timeout(LONGEST_WAIT, permit).await.ok()?.ok()
     }
 
+    /// Adds transactions to the bucket, and returns its level. The level is capped, so that a pool
+    /// counts as quiet again soon after its load ends.
     pub(super) fn count(&self, transactions: u8, now: Instant) -> f64 {
         let mut excess = self.excess.lock().unwrap_or_else(PoisonError::into_inner);
-        let leaked = now.duration_since(excess.1).as_secs_f64() * QUIET_RATE;
-        let level = (excess.0 - leaked).clamp(0.0, 2.0 * QUIET_BURST) + f64::from(transactions);
-        *excess = (level, now);
+        let leaked = now.duration_since(excess.updated_at).as_secs_f64() * QUIET_RATE;
+        let level = (excess.level - leaked).clamp(0.0, 2.0 * QUIET_BURST) + f64::from(transactions);
+        *excess = LeakyBucket { level, updated_at: now };
         level
     }
 }
@@ -67,6 +74,8 @@ mod tests {
     async fn waits_for_a_turn_only_briefly_and_only_while_the_pool_is_quiet() {
         let (turns, now) = (Turns::new(1), Instant::now());
         let context = &mut Context::from_waker(Waker::noop());
+
+        // A second transaction waits for the only turn, and a third gives up after `LONGEST_WAIT`.
         let held = turns.take(1, now).await;
         let mut next = pin!(turns.take(1, now));
         assert!(next.as_mut().poll(context).is_pending());
@@ -74,10 +83,12 @@ mod tests {
         let held = next.await;
         assert!(held.is_some() && turns.take(1, now).await.is_none());
 
+        // Empty polls never make the pool busy, so each of them waits.
         for _ in 0..1_000 {
             assert!(pin!(turns.take(0, now)).poll(context).is_pending());
         }
 
+        // Transactions do, and nothing waits until the bucket has drained.
         for _ in 0..1_000 {
             turns.count(1, now);
         }

@@ -1,6 +1,9 @@
 //! Runs reconciliation, which checks that each event reached its topic and subscriptions, and
 //! lists, repairs or acknowledges its discrepancies. The logic is in
 //! `R__07_history_reconciliation_job.sql` and `R__07_history_reconciliation_results.sql`.
+//!
+//! An *account* is the progress of that check for one destination's topic or one subscription. A
+//! *discrepancy* is an event that is missing there, or an unexplained record that has no event.
 
 use super::cleanup_rules;
 use crate::PostgresStore;
@@ -78,6 +81,8 @@ impl ReconciliationStore for PostgresStore {
             "event": filter.event,
         });
 
+        // A cursor is `POSITION~DESTINATION~CONSUMER~KIND~EVENT_ID`. The defaults for its missing
+        // parts sort before every row.
         let mut after = filter.after.as_deref().unwrap_or_default().split('~');
         let position: i64 = after.next().and_then(|text| text.parse().ok()).unwrap_or(-1);
         let after: Vec<&str> = after.chain([""; 4]).take(4).collect();
@@ -106,24 +111,24 @@ async fn observe_log<'t>(
     let bounds = topic.bounds.as_ref();
 
     // Compaction can move the start of a partition that still has records.
-    let starts = bounds.map(|topic| {
+    let starts = bounds.map(|bounds| {
         let start = |(start, end): (&i64, &i64)| {
-            if topic.cleanup.compacts && start < end { 0 } else { *start }
+            if bounds.cleanup.compacts && start < end { 0 } else { *start }
         };
-        Vec::from_iter(topic.starts.iter().zip(&topic.ends).map(start))
+        Vec::from_iter(bounds.starts.iter().zip(&bounds.ends).map(start))
     });
 
     let observe = sqlx::query(observe)
         .bind(destination)
         .bind(topic.shared)
         .bind(topic.name)
-        .bind(bounds.and_then(|topic| topic.identity.cluster_id.as_deref()))
-        .bind(bounds.and_then(|topic| topic.identity.topic_id.as_deref()))
+        .bind(bounds.and_then(|bounds| bounds.identity.cluster_id.as_deref()))
+        .bind(bounds.and_then(|bounds| bounds.identity.topic_id.as_deref()))
         .bind(starts)
-        .bind(bounds.and_then(|topic| cleanup_rules::retention_millis(topic.cleanup)))
-        .bind(bounds.map(|topic| topic.read_at.elapsed().as_secs_f64()));
+        .bind(bounds.and_then(|bounds| cleanup_rules::retention_millis(bounds.cleanup)))
+        .bind(bounds.map(|bounds| bounds.read_at.elapsed().as_secs_f64()));
     let is_current: bool = tx.fetch(observe).await?.row()?.get("is_current")?;
-    Ok(bounds.filter(|_| is_current).map_or(&[][..], |topic| &topic.ends))
+    Ok(bounds.filter(|_| is_current).map_or(&[][..], |bounds| &bounds.ends))
 }
 
 /// Resends missing events. The republish of their keys' later events gets the action's id.
@@ -177,6 +182,7 @@ pub(crate) async fn repair(
     })))
 }
 
+/// Accepts the matching discrepancies without a repair, so that they are no longer open.
 pub(crate) async fn acknowledge(
     tx: &mut Tx,
     action: &Invocation,
@@ -190,6 +196,8 @@ pub(crate) async fn acknowledge(
     let rows = tx.fetch(acknowledge).await?;
     let row = rows.row()?;
     let event_ids: Vec<String> = row.get("event_ids")?;
+
+    // One remaining match is enough to tell the operator to repeat the action.
     let open = "SELECT FROM countersign.open_discrepancies($1::jsonb, false, 1)";
     let open = tx.fetch(sqlx::query(open).bind(filter(action))).await?;
 

@@ -1,5 +1,7 @@
-//! Statements for republishing. `R__07_history_republish_preview.sql` has the selection, and
-//! `R__07_history_republish_steps.sql` the work per ordering key.
+//! Republishes delivered events, as after the loss of their topic. A republish is a bulk action:
+//! an operator previews a selection, and a background job then queues its events in batches.
+//! `R__07_history_republish_preview.sql` has the selection, and `R__07_history_republish_steps.sql`
+//! the work per ordering key.
 //!
 //! Invariant: a batch commits with its progress and its audit entry, so work resumes after a crash
 //! with the next event.
@@ -94,6 +96,7 @@ impl Effect<Tx> for RepublishSelection {
         let counts = tx.fetch(select).await?;
         let counts = counts.row()?;
         let selected: Option<i64> = counts.get("selected")?;
+        // The function reports a missing verification report as null, and a timeout as negative.
         match selected {
             None => return Ok(Err(RepublishRefusal::NoReport)),
             Some(0) => return Ok(Err(RepublishRefusal::NoEvents)),

@@ -22,6 +22,8 @@ const RECONNECTS: u32 = 2;
 /// `no_active_sql_transaction`, as from a savepoint after the transaction has ended.
 const NO_TRANSACTION: &str = "25P01";
 
+/// Applies the leading events in one transaction, and returns an answer for each of those. The
+/// caller passes the rest again.
 pub(super) async fn apply(
     inbox: &PostgresInbox,
     events: &[Arc<Received>],
@@ -34,6 +36,8 @@ pub(super) async fn apply(
     let mut retries_left = REPEATS;
     let mut reconnects_left = RECONNECTS;
     loop {
+        // An earlier attempt may have marked events to be held. The batch ends before the first of
+        // them, or that event is stored now if it leads the batch.
         let Some(events) = inbox.pending_holds.screen(inbox, events).await? else {
             return Ok(vec![Answer::Stored]);
         };
@@ -79,6 +83,7 @@ pub(super) async fn apply(
             return Ok(vec![Answer::Applied]);
         }
 
+        // If the handler ended the transaction instead, hold the events that may have had effects.
         let code = guard::database_error(&*cause).and_then(|error| error.code());
         let in_autocommit = (code.as_deref() == Some(NO_TRANSACTION)).then_some(Ended::Autocommit);
         // A replacement transaction is rolled back, so its events can be retried singly to find the
@@ -89,6 +94,8 @@ pub(super) async fn apply(
         {
             continue;
         }
+
+        // The handler may have asked for a later retry.
         if let Some(later) = Later::find(&*cause) {
             return Err(ApplyError::Later(later));
         }
@@ -112,7 +119,8 @@ pub(super) async fn apply(
     }
 }
 
-/// The leading events that one transaction may apply.
+/// The leading events that one transaction may apply. An event whose handler is known to commit
+/// gets a transaction of its own.
 fn sharing_a_transaction<'e>(
     inbox: &PostgresInbox,
     events: &'e [Arc<Received>],
@@ -123,6 +131,7 @@ fn sharing_a_transaction<'e>(
     first.map_or(events, |first| &events[..first.max(1)])
 }
 
+/// Remembers that the handler of the event's contract commits, and warns the first time.
 fn note_commit(inbox: &PostgresInbox, event: &Received) {
     if inbox.committing().insert(event.contract_id.clone()) {
         tracing::warn!(
@@ -135,7 +144,8 @@ fn note_commit(inbox: &PostgresInbox, event: &Received) {
 }
 
 /// Marks the events whose writes may have committed without their inbox rows.
-/// Returns whether there are any.
+/// Returns whether there are any. `unchecked` are the events whose handlers have started since the
+/// transaction was last known to be open.
 fn hold_unchecked(inbox: &PostgresInbox, ended: Ended, unchecked: &[&Received]) -> bool {
     let (events, reason) = match (ended, unchecked) {
         (_, []) => return false,

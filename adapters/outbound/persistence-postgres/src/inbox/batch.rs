@@ -1,5 +1,10 @@
 //! One attempt to apply a batch of events in one transaction.
 //!
+//! It first inserts an *inbox row* for each new event, which makes a later copy a duplicate, and
+//! then runs the application's handlers. A record that has failed is *stored* in `inbox_hold`, with
+//! the later records of its ordering key (`scope`). It is *held* there until an operator releases
+//! it.
+//!
 //! Invariant: a handler can commit only when its event is alone in the transaction, so that no
 //! other event's inbox row commits without its effects.
 
@@ -48,7 +53,9 @@ struct EventStatus<'r> {
     partition: Option<i32>,
     record_offset: Option<i64>,
     envelope_sha256: Option<&'r [u8]>,
+    /// Whether the stored record is held.
     troubled: Option<bool>,
+    /// `None` without an inbox row, and false if that row is for other content.
     is_duplicate: Option<bool>,
 }
 from_row!(EventStatus<'r>: partition, record_offset, envelope_sha256, troubled, is_duplicate);
@@ -86,7 +93,8 @@ impl<'e> Batch<'e> {
         let mut tx = self.begin().await.map_err(BatchError::Fault)?;
         let new = insert_new(&mut tx, inbox, self.events).await?;
 
-        let arm = self.guard.committable.map_or(guard::DECLARE, |_| "SELECT");
+        // Unless the handler may commit, a cursor guards the transaction. "SELECT" does nothing.
+        let arm = if self.guard.committable.is_some() { "SELECT" } else { guard::DECLARE };
         let handled = self.handle_all(tx.into_transaction(arm).await?, new);
         let handled = timeout(inbox.batch_time() + limit, handled).await;
         let (tx, answers) = handled.map_err(|_| timed_out(inbox))??;
@@ -118,6 +126,8 @@ impl<'e> Batch<'e> {
         Ok(tx)
     }
 
+    /// Handles the events in order, and releases the guard. `new` has the tenants and ids of the
+    /// events that were given an inbox row.
     async fn handle_all(
         &mut self,
         mut tx: Tx,
@@ -143,7 +153,7 @@ impl<'e> Batch<'e> {
             } else {
                 self.check_guard(&mut tx).await?;
                 let answer;
-                (tx, answer) = self.settle(tx, event).await?;
+                (tx, answer) = self.handle_known(tx, event).await?;
                 answer
             };
             answers.push(answer);
@@ -158,6 +168,15 @@ impl<'e> Batch<'e> {
             }
         }
 
+        self.finish(&mut tx, &answers).await?;
+        Ok((tx, answers))
+    }
+
+    /// Releases the guard. It then rejects an applied event that is so old that retention may have
+    /// deleted its earlier inbox row, unless its offset proves that it was never read.
+    async fn finish(&mut self, tx: &mut Tx, answers: &[Answer]) -> Result<(), BatchError> {
+        let inbox = self.inbox;
+
         // The retention cutoff is read after the inserts, because an event may have looked new only
         // because a concurrent cleanup deleted its inbox row. The statement shares a message with
         // the guard's, so it cannot have parameters.
@@ -167,21 +186,22 @@ impl<'e> Batch<'e> {
             hex::encode(inbox.consumer.id.as_str()),
             inbox.consumer.effect_generation
         );
-        let released =
-            self.guard.release_before(&mut tx, &cutoff).await.map_err(BatchError::Handler)?;
+        let released = self.guard.release_before(tx, &cutoff).await.map_err(BatchError::Handler)?;
         self.committed_early = released.committed;
 
         let forgotten_before = released.rows.first().map_or(Ok(None), scalar)?;
-        for (event, answer) in events.iter().zip(&answers) {
+        for (event, answer) in self.events.iter().zip(answers) {
             if *answer == Answer::Applied && forgotten::is_old(event, forgotten_before) {
-                match forgotten::never_read(&inbox.consumer, event) {
-                    Some(proof) => proof.fetch_optional(&mut *tx).await?,
-                    None => None,
+                let was_never_read = match forgotten::never_read(&inbox.consumer, event) {
+                    Some(proof) => proof.fetch_optional(&mut **tx).await?.is_some(),
+                    None => false,
+                };
+                if !was_never_read {
+                    return Err(BatchError::Event(forgotten::failure()));
                 }
-                .ok_or_else(|| BatchError::Event(forgotten::failure()))?;
             }
         }
-        Ok((tx, answers))
+        Ok(())
     }
 
     /// Confirms that the original transaction is open.
@@ -206,7 +226,7 @@ impl<'e> Batch<'e> {
 
     /// Handles an event without a new inbox row: a duplicate, one behind a held record, or a stored
     /// one being retried.
-    async fn settle(
+    async fn handle_known(
         &mut self,
         mut tx: Tx,
         event: &'e Arc<Received>,
@@ -306,6 +326,8 @@ fn timed_out(inbox: &PostgresInbox) -> BatchError {
 /// The handler's writes caused that.
 fn is_deferred_failure(error: &sqlx::Error) -> bool {
     let code = error.as_database_error().and_then(|error| error.code());
+    // Invalid data, a violated constraint, a missing object, or an exception that a function
+    // raised.
     code.is_some_and(|code| matches!(&code[..2], "22" | "23" | "3F" | "42" | "CS" | "P0"))
 }
 
@@ -350,6 +372,7 @@ async fn insert_new<'e>(
     let events = || events.iter().map(|event| &**event);
     let mut new = HashSet::from_iter(events().map(key).filter(|key| inserted.contains_key(key)));
 
+    // The statement's check for erasure is only a filter, so its suspects need confirming.
     let suspects = events().filter(|event| inserted.get(&key(event)) == Some(&true)).collect();
     for event in erased::among(tx, &inbox.consumer, suspects).await.map_err(BatchError::Fault)? {
         new.remove(&key(event));

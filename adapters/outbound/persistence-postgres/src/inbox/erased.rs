@@ -1,5 +1,9 @@
 //! Recognises the records of erased events. The rule is `is_erased_record` in
 //! `R__07_history_erasure_consumers.sql`.
+//!
+//! An erased event was deleted from the outbox on request, but its record may still be in Kafka,
+//! and must not be applied. A cheap query by id and offset first finds the *suspects*, and only
+//! those are sent to the database with their values to be confirmed.
 
 use crate::errors::Result;
 use crate::store::Tx;
@@ -21,6 +25,7 @@ pub(super) async fn erased(
         .bind(Vec::from_iter(records.iter().map(|(_, id)| *id)))
         .bind(Vec::from_iter(records.iter().map(|(record, _)| record.partition)))
         .bind(Vec::from_iter(records.iter().map(|(record, _)| record.offset)));
+    // The function returns array positions, which start at 1.
     let places: Vec<i64> = tx.scalar(suspects).await?;
     let indexes = Vec::from_iter(places.iter().filter_map(|place| usize::try_from(place - 1).ok()));
 
@@ -40,9 +45,14 @@ pub(super) async fn among<'e>(
 ) -> Result<Vec<&'e Received>> {
     let records = suspects.iter().map(|event| (&event.record, Some(event.event_id.as_str())));
     let erased = confirm(tx, consumer, &Vec::from_iter(records)).await?;
-    Ok(suspects.into_iter().zip(erased).filter_map(|(event, is)| is.then_some(event)).collect())
+    Ok(suspects
+        .into_iter()
+        .zip(erased)
+        .filter_map(|(event, is_erased)| is_erased.then_some(event))
+        .collect())
 }
 
+/// Applies the full rule, and returns whether each record is of an erased event.
 async fn confirm(
     tx: &mut Tx,
     consumer: &Consumer,

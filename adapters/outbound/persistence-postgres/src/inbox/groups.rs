@@ -2,6 +2,9 @@
 //! groups, where it would take the original's records (`R__05_inbox_copies.sql`). Also chooses each
 //! subscription's group (`R__05_inbox_groups.sql`), and lists unserved subscriptions
 //! (`R__05_inbox_retirement.sql`).
+//!
+//! Each database has a *rank* in a group, which its members announce. A member with another rank
+//! reveals a second database in the group, and the ranks decide which of the two is refused.
 
 use crate::PostgresStore;
 use crate::store::Statement;
@@ -55,7 +58,7 @@ impl GroupStore for PostgresStore {
             .map(|all| all.iter().map(|member| (member.rank, member.host.clone())).unzip())
             .unzip();
 
-        let held = match check.role {
+        let own_rank = match check.role {
             GroupRole::Member(rank) => Some(rank),
             GroupRole::Observer | GroupRole::Candidate => None,
         };
@@ -66,7 +69,7 @@ impl GroupStore for PostgresStore {
                 .bind(check.cluster)
                 .bind(&ranks)
                 .bind(&hosts)
-                .bind(held)
+                .bind(own_rank)
                 .bind(check.role == GroupRole::Candidate)
         };
         Ok(self.run_query(rank).await?.scalar()?)

@@ -1,4 +1,6 @@
-//! The logs of destinations whose broker is PostgreSQL. The rules are in `R__03_relay_log.sql` and
+//! Reads the logs of destinations whose broker is PostgreSQL. A *log* takes the place of a topic
+//! with one partition: the relay gives each delivered event an offset in a table, and one process
+//! of a consumer group reads it under a lease. The rules are in `R__03_relay_log.sql` and
 //! `R__05_inbox_log_readers.sql`.
 
 use crate::PostgresStore;
@@ -24,6 +26,7 @@ const TAKEOVER_DEADLINE: Duration = Duration::from_secs(60);
 impl EventLog for PostgresStore {
     async fn lease(&self, group: &str, token: ClaimToken) -> Result<LeaseOutcome, StoreError> {
         let lease = async |mut tx: Tx| {
+            // A database that may be a copy, such as a restored backup, grants no lease.
             if self.enter_service_in(&mut tx).await?.is_some() {
                 return tx.commit().await.map(|()| false);
             }
@@ -165,7 +168,8 @@ impl LogLosses for PostgresStore {
     ) -> Result<u64, StoreError> {
         let events = || delivered.iter();
         let tenants = Vec::from_iter(
-            events().map(|event| event.tenant.as_ref().map_or(SYSTEM_SCOPE, |it| it.as_str())),
+            events()
+                .map(|event| event.tenant.as_ref().map_or(SYSTEM_SCOPE, |tenant| tenant.as_str())),
         );
         let record = || {
             sqlx::query("SELECT countersign.record_lost_events($1, $2, $3, $4, $5, $6)")

@@ -1,5 +1,10 @@
-//! The consumer's side of replays. It first counts a requested replay's records for the operator's
-//! preview, and then reports its progress once an operator has started it.
+//! The consumer's side of replays, which read a range of a topic again. It first counts a requested
+//! replay's records for the operator's preview, and then reports its progress once an operator has
+//! started it.
+//!
+//! In `inbox_replay`, `scope` is the operator's selection, `parts` the offset ranges that the count
+//! found (null until then), and `trouble` a problem to show. An effect generation above 0 means
+//! that the replay also reprocesses events that were applied before.
 
 use super::erased;
 use super::handle::PostgresInbox;
@@ -100,7 +105,7 @@ async fn uncounted(
                  ORDER BY trouble IS NOT NULL, CASE WHEN trouble IS NULL THEN asked_at END, random() LIMIT 1";
     let next = sqlx::query(next).bind(inbox.consumer.id.as_str()).bind(topics);
     let rows = tx.fetch_and_commit(next).await?;
-    rows.first(|row| read(row, inbox))
+    rows.first(|row| decode_replay(row, inbox))
 }
 
 /// The next replay to consume.
@@ -115,7 +120,7 @@ async fn running(
         .bind(inbox.consumer.id.as_str())
         .bind(topics);
     let rows = tx.fetch_and_commit(next).await?;
-    rows.first(|row| read(row, inbox))
+    rows.first(|row| decode_replay(row, inbox))
 }
 
 /// Deletes the held records of cancelled reprocessing replays, which no consumer will retry.
@@ -127,7 +132,7 @@ pub(crate) async fn discard_cancelled_holds(tx: &mut Tx, consumer: &str) -> Resu
     Ok(tx.execute(sqlx::query(held).bind(consumer)).await?)
 }
 
-fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
+fn decode_replay(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
     let damaged = || {
         InvalidData(
             "a replay's stored range (inbox_replay.scope) is invalid; cancel the replay".to_owned(),
@@ -164,6 +169,8 @@ fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
     })
 }
 
+/// Whether each event is erased, was applied before the replay, was delivered by it, or none of
+/// these.
 async fn fates(
     mut tx: Tx,
     inbox: &PostgresInbox,
@@ -177,6 +184,7 @@ async fn fates(
         .bind(replay.as_str())
         .bind(Vec::from_iter(events.iter().map(|event| event.tenant.as_str())))
         .bind(Vec::from_iter(events.iter().map(|event| event.id.as_deref())));
+    // True if the event was applied since the replay started, and false if it was finished before.
     let applied: Vec<Option<bool>> = tx.fetch_and_commit(applied).await?.scalars()?;
 
     let fates = erased.into_iter().zip(applied).map(|found| match found {

@@ -34,6 +34,7 @@ struct Identity {
     twin_hash: Option<Vec<u8>>,
 }
 
+/// The deliveries of one subscription in this process.
 pub(super) struct WebhookDelivery {
     pub(super) receiver: Receiver,
     /// Passes events to workers, in place of `queue`.
@@ -69,7 +70,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct Item {
     pub(super) event: Arc<Received>,
     pub(super) step: Step,
-    /// The database's epoch from before the event was screened.
+    /// The database's epoch from before the event was screened. A restart, failover or restore
+    /// changes it, and may have lost the effects of a receiver that shares the database.
     pub(super) epoch: Option<String>,
 }
 
@@ -84,11 +86,16 @@ pub(super) enum Step {
     Record,
 }
 
+/// The result of either step for one event.
 #[derive(Clone)]
 pub(super) enum Screening {
+    /// The event may be sent.
     Deliverable,
+    /// The event is finished: applied, a duplicate, or stored behind an earlier record of its key.
     Answered(Answer),
+    /// The event must be stored, but its partition has reached the limit of stored records.
     Full,
+    /// The event's id belongs to other content, or it is too old to be recognized as a duplicate.
     Rejected(Trouble),
     /// The database was restarted or has failed over since the event was screened.
     Outdated,
@@ -134,9 +141,9 @@ impl WebhookDelivery {
         };
 
         // An event that the webhook has accepted is not sent again if only recording that failed.
-        let accepted_in = lock(&self.unrecorded).get(&identity).cloned();
-        let epoch = accepted_in.clone().unwrap_or_else(|| inbox.epoch());
-        if accepted_in.is_none() {
+        let epoch_of_acceptance = lock(&self.unrecorded).get(&identity).cloned();
+        let epoch = epoch_of_acceptance.clone().unwrap_or_else(|| inbox.epoch());
+        if epoch_of_acceptance.is_none() {
             match self.submit(inbox, event, Step::Screen, &epoch).await? {
                 Screening::Deliverable => webhook.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
@@ -214,6 +221,7 @@ pub(super) fn outdated() -> StoreError {
     )
 }
 
+/// Runs one transaction at a time, for all the requests that have queued up meanwhile.
 async fn serve(inbox: PostgresInbox, mut requests: mpsc::UnboundedReceiver<Request>) {
     let mut group = Vec::new();
     while requests.recv_many(&mut group, GROUP).await > 0 {
@@ -348,6 +356,7 @@ async fn record_delivered(
             let mut contested = Vec::new();
             let epochs = delivered.iter().map(|index| group[*index].epoch.clone());
             let record = with_events(record, group, &delivered).bind(Vec::from_iter(epochs));
+            // The statement returns the events that it has not recorded, numbered from 1.
             for (number, is_outdated) in tx.all::<(i64, bool)>(record).await? {
                 let place = usize::try_from(number - 1).ok();
                 match place.and_then(|place| delivered.get(place)) {
@@ -359,6 +368,7 @@ async fn record_delivered(
         }
     }
 
+    // An event that is still contested has an id that belongs to other content.
     for index in delivered {
         results[index] = Screening::Rejected(group[index].event.collision());
     }

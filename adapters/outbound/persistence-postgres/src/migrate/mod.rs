@@ -1,5 +1,9 @@
 //! Brings a database to this release's schema from any earlier, partial or restored state.
 //!
+//! Versioned migrations are applied once each. The *definitions* (functions and privileges) are
+//! replaced whenever they differ. *Layout 1* is the schema of the first prototype, which is
+//! imported.
+//!
 //! Invariant: each step inspects the database and changes it in one transaction, under one lock and
 //! without session state. Runs may therefore overlap, be killed, or pass through a pooler. A
 //! current database is not written to, and the definitions of a later release are left alone.
@@ -40,13 +44,21 @@ const LOCK_RETRIES: Duration = Duration::from_secs(60);
 const LAGGING_SEQUENCES: &str = include_str!("lagging_sequences.sql");
 const OLD_RELAYS: &str = include_str!("old_relays.sql");
 
-/// The result of one step, with a description of each change.
+/// How many attempts in a row must be blocked only briefly before a step waits longer for its
+/// locks.
+const SHORT_WAITS_BEFORE_QUEUEING: u32 = 2;
+
+/// The result of one step. The first two commit it, and the others roll it back with a reason.
 enum Step {
+    /// These changes were made, and another step follows.
     More(Vec<MigrationProgress>),
+    /// These changes complete the task.
     Last(Vec<MigrationProgress>),
-    /// This and the following results roll the step back.
+    /// The database cannot be migrated as it is.
     Rejected(String),
+    /// An import needs contracts that are not published yet.
     NeedsContracts(String),
+    /// An import waits for the old relay, and the step must be repeated.
     Waiting(String),
 }
 
@@ -125,6 +137,8 @@ impl PostgresStore {
     }
 }
 
+/// Runs one step and ends its transaction. After a lock conflict, it waits for the blocking
+/// transactions and tries again, for up to [`LOCK_RETRIES`].
 async fn step_with_retries(
     store: &PostgresStore,
     connection: &mut Connection,
@@ -135,8 +149,9 @@ async fn step_with_retries(
     let mut short_waits = 0;
     loop {
         let mut blockers = blockers::Blockers::default();
+        let may_queue = short_waits >= SHORT_WAITS_BEFORE_QUEUEING;
         let attempt = tokio::select! {
-            attempt = step(connection, task, short_waits >= 2) => attempt,
+            attempt = step(connection, task, may_queue) => attempt,
             never = blockers.watch(store) => match never {},
         };
 
@@ -167,6 +182,7 @@ async fn step_with_retries(
     }
 }
 
+/// Begins a transaction, and performs the task's next step in it.
 async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> sqlx::Result<Step> {
     connection.begin().await?;
     connection.run(include_str!("begin.sql")).await?;
@@ -177,10 +193,16 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
         connection.run("SET LOCAL lock_timeout = '200ms'").await?;
     }
 
-    if let Task::Layout1(from) = task {
-        return layout1::step(connection, from).await;
+    match task {
+        Task::Layout1(from) => layout1::step(connection, from).await,
+        Task::Schema { is_first } => schema_step(connection, is_first).await,
     }
+}
 
+/// Applies the next versioned migration. If none is left, it brings the definitions, the initial
+/// rows and the sequences up to date.
+async fn schema_step(connection: &mut Connection, is_first: bool) -> sqlx::Result<Step> {
+    // Only layout 1 has this table.
     let occupied =
         "SELECT WHERE to_regclass('countersign.outbox_delivery_attempt_observation') IS NOT NULL";
     if !connection.run(occupied).await?.is_empty() {
@@ -193,7 +215,7 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
         ));
     }
 
-    if let Task::Schema { is_first: true } = task {
+    if is_first {
         connection.run(OLD_RELAYS).await?;
     }
 
@@ -225,6 +247,7 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
         }
     }
 
+    // A later release keeps its own definitions.
     if history.iter().all(|(version, _)| *version <= LATEST_VERSION) {
         changes.extend(citus::install(connection).await?.map(Notice));
         changes.extend(install_definitions(connection).await?);
@@ -235,7 +258,8 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
     Ok(Step::Last(changes))
 }
 
-/// Applies a migration, or only records it if its objects exist already.
+/// Applies a migration, or only records it if its marker, an object that it creates, exists
+/// already.
 async fn apply(
     connection: &mut Connection,
     migration: &Versioned,
@@ -284,6 +308,8 @@ async fn install_definitions(
     Ok(Some(MigrationProgress::InstalledDefinitions))
 }
 
+/// Advances the sequences that are behind the stored rows, as after a restore, and describes each
+/// change. Writers are stopped first, so the values are read a second time.
 async fn repair_sequences(connection: &mut Connection) -> sqlx::Result<Vec<String>> {
     if connection.run(LAGGING_SEQUENCES).await?.is_empty() {
         return Ok(Vec::new());

@@ -1,5 +1,6 @@
 //! Grants the `countersign_*` roles, and runs migrations on a server where they do not exist and
-//! cannot be created.
+//! cannot be created. It also has the checks that accompany a grant: whether two connections reach
+//! one database, and whether a membership depends on a user that may be removed.
 //!
 //! Invariant: the migration files and their checksums are the same everywhere. A grant to a missing
 //! role goes to the schema's owner instead, who has that privilege already.
@@ -24,6 +25,8 @@ pub(super) fn execute(sql: &str) -> String {
         sql.to_owned()
     };
 
+    // On the server, the pattern replaces each missing role in a list of grantees with
+    // CURRENT_USER. If no role is missing, the fallback pattern matches nothing.
     format!(
         "EXECUTE regexp_replace($countersign_step$\n{sql}\n$countersign_step$,\n    \
          (SELECT coalesce('(?<=TO|,)[[:space:]]+(' || string_agg(name, '|') || ')(?=[,;])', '^all roles exist')\n       \

@@ -70,8 +70,11 @@ pub(crate) fn inserts_by_position(table: &str) -> bool {
     REPEATABLE.split("INSERT INTO ").skip(1).any(|statement| {
         let mut words = statement.trim_start_matches("countersign.").split_whitespace();
         let is_target = words.next() == Some(table);
-        let mut rest = words.clone().skip(if words.next() == Some("AS") { 2 } else { 0 });
+        // An alias takes two words: `AS NAME`.
+        let alias_words = if words.clone().next() == Some("AS") { 2 } else { 0 };
+        let mut rest = words.skip(alias_words);
 
+        // The next word opens a column list, or is a keyword such as VALUES with the row after it.
         is_target
             && rest.next().is_some_and(|word| !word.starts_with('('))
             && rest.next().is_some_and(|word| !word.contains(".*"))
@@ -131,6 +134,7 @@ fn created_tables(sql: &str) -> impl Iterator<Item = &str> {
 mod tests {
     use super::*;
 
+    /// The names of the functions whose definitions start with `prefix`.
     fn functions<'a>(sql: &'a str, prefix: &str) -> Vec<&'a str> {
         let name = |line: &'a str| Some(line.strip_prefix(prefix)?.split_once('(')?.0);
         sql.lines().filter_map(name).collect()
@@ -170,6 +174,7 @@ mod tests {
 
     #[test]
     fn finds_the_tables_whose_column_order_matters() {
+        // Functions insert into the first two by position.
         let tables = ["outbox_waiting", "inbox_receipt_horizon", "outbox_event", "outbox_window"];
         assert_eq!(tables.map(inserts_by_position), [true, true, false, false]);
     }
@@ -184,8 +189,12 @@ mod tests {
                 .any(|drop| versioned.contains(&format!("{drop} {name};")));
             let definitions = current.iter().filter(|other| *other == name).count();
             // These are overloaded for text and jsonb payloads.
-            let expected = usize::from(!dropped)
-                + usize::from(["append", "schedule", "schedule_by_key"].contains(name));
+            let is_overloaded = ["append", "schedule", "schedule_by_key"].contains(name);
+            let expected = match (dropped, is_overloaded) {
+                (true, false) => 0,
+                (false, false) | (true, true) => 1,
+                (false, true) => 2,
+            };
             assert_eq!(definitions, expected, "{name}");
         }
     }

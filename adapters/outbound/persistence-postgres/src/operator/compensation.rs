@@ -1,4 +1,6 @@
-//! Validates compensations, and previews the bulk action that replaces invalid or expired events.
+//! A *compensation* replaces a failed event with a new one. This file validates an operator's own
+//! replacement, and previews the bulk action that re-appends many events: invalid ones under a
+//! newer contract version, or expired ones (`TOO_OLD`) as they are.
 //! `R__04_operator_compensation.sql` has the replacement itself.
 //!
 //! Invariant: payloads and published schemas never change, so an event that was validated at the
@@ -33,11 +35,13 @@ const MAX_TIME: Duration = Duration::from_secs(5);
 const PAGE_EVENTS: usize = 1_000;
 const PAGE_BYTES: i64 = 8 << 20;
 
+// Why events cannot be replaced. Each completes "N of the events, because ...".
 const CORRUPT: &str = "their stored envelopes are corrupt";
 const MAYBE_SENT: &str = "consumers may already have them";
 const OTHER_ROUTE: &str =
     "the new version has another destination, aggregate type or tombstone setting";
 
+/// A published version of a contract.
 struct Version {
     payload_version: i32,
     destination: String,
@@ -109,14 +113,16 @@ pub(super) async fn preview(
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
     let contract = action.subject();
-    let target = number(action, "toVersion");
+    let target = integer_option(action, "toVersion");
     let class = match target {
         Some(_) => FailureClass::InvalidPayload,
         None => FailureClass::TooOld,
     };
-    if action.option("failure").map_or(Some(FailureClass::InvalidPayload), FailureClass::from_name)
-        != Some(class)
-    {
+    let requested_class = match action.option("failure") {
+        Some(name) => FailureClass::from_name(name),
+        None => Some(FailureClass::InvalidPayload),
+    };
+    if requested_class != Some(class) {
         let message = "Give either a new version (`--to-version`) for invalid payloads, or `--failure TOO_OLD` for expired events. Requeue events with other failures.";
         return Ok(Err(Rejection::NotAllowed(message.to_owned())));
     }
@@ -207,6 +213,8 @@ async fn select_invalid(
     let mut outcome = json!({ "contract": contract, "toVersion": target });
     audit_selection(tx, id, context, &outcome).await?;
 
+    // Validate a page at a time, until the time is up. The operator repeats the action for the
+    // rest.
     let started = Instant::now();
     let mut selected = Selected::default();
     let mut rest = &candidates[..];
@@ -272,20 +280,20 @@ async fn filter(tx: &mut Tx, action: &Invocation, class: FailureClass) -> Result
     })
 }
 
-fn number(action: &Invocation, option: &str) -> Option<i32> {
+fn integer_option(action: &Invocation, option: &str) -> Option<i32> {
     action.option(option)?.parse().ok()
 }
 
 /// Inserts the bulk action, without items. Returns `false` if its id is already in use.
 async fn create(tx: &mut Tx, id: &CommandId, action: &Invocation, filter: &Filter) -> Result<bool> {
     let mut filter = filter.facts();
-    filter["toVersion"] = number(action, "toVersion").into();
+    filter["toVersion"] = integer_option(action, "toVersion").into();
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())
         .bind(Disposition::Compensate.as_str())
         .bind(filter.to_string())
-        .bind(i64::from(number(action, "canary").unwrap_or(0)))
-        .bind(i64::from(number(action, "rate").unwrap_or(0)));
+        .bind(i64::from(integer_option(action, "canary").unwrap_or(0)))
+        .bind(i64::from(integer_option(action, "rate").unwrap_or(0)));
     Ok(tx.execute(create).await? > 0)
 }
 
@@ -370,14 +378,16 @@ impl Versions {
 
 impl<'c> Selected<'c> {
     fn add(&mut self, candidate: &'c Candidate, event: &Stored, versions: &Versions, target: i32) {
-        let own = event.payload_version;
+        let own_version = event.payload_version;
         let obstacle = match event.payload() {
             None => CORRUPT,
             // The event is valid under its own version, so the relay will deliver it and it needs
             // no replacement.
-            Some(payload) if !candidate.failed && versions.check(own, payload).is_ok() => return,
+            Some(payload) if !candidate.failed && versions.check(own_version, payload).is_ok() => {
+                return;
+            }
             Some(_) if candidate.maybe_sent => MAYBE_SENT,
-            Some(_) if !versions.have_same_route(own, target) => OTHER_ROUTE,
+            Some(_) if !versions.have_same_route(own_version, target) => OTHER_ROUTE,
             Some(payload) => {
                 match versions.check(target, payload) {
                     Ok(()) => self.items.push(candidate),

@@ -10,8 +10,8 @@ use domain_core::identity::EventId;
 #[async_trait::async_trait]
 impl EventTransaction for Tx {
     async fn lock_event(&mut self, id: &EventId) -> Result<Option<StoredEvent>> {
-        // The lane lock keeps the relay out.
-        // An unverified event has no lane yet, so all lanes are locked.
+        // Locking the event's lane (the queue of its partition) keeps the relay out. An event that
+        // was appended under another publisher has no lane yet, so the range then covers all lanes.
         let lock = "SELECT FROM countersign.outbox_event_lane e JOIN countersign.outbox_lane l \
                     ON l.lane BETWEEN coalesce(e.lane, 0) AND coalesce(e.lane, 2147483647) \
                  WHERE e.event_id = $1 ORDER BY l.lane FOR NO KEY UPDATE OF l";
@@ -37,6 +37,7 @@ impl EventTransaction for Tx {
 
     async fn set_status(&mut self, event: &StoredEvent, status: DeliveryStatus) -> Result<()> {
         let details = &event.details;
+        let (contract, _version) = &details.contract;
         let write = sqlx::query(include_str!("sql/dispose.sql"))
             .bind(event.lane)
             .bind(details.position)
@@ -45,12 +46,13 @@ impl EventTransaction for Tx {
             .bind(status.row_version)
             .bind(&details.key)
             .bind(event.ordered)
-            .bind(&details.contract.0)
+            .bind(contract)
             .bind(details.destination.as_str())
             .bind(details.tenant.as_str())
             .bind(&event.aggregate_id);
         self.execute(write).await?;
 
+        // The events that were parked behind this one return to their lane, unless still blocked.
         let release = sqlx::query("SELECT countersign.release_scope($1)").bind(&details.key);
         self.execute(release).await?;
         Ok(())
@@ -62,6 +64,7 @@ impl EventTransaction for Tx {
         Ok(())
     }
 
+    /// Returns whether the hold has changed, or `None` if there is no such event.
     async fn set_legal_hold(&mut self, id: &EventId, held: bool) -> Result<Option<bool>> {
         let find = "SELECT position FROM countersign.outbox_event WHERE event_id = $1";
         let find = sqlx::query(find).bind(id.as_str());

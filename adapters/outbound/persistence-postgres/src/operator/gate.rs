@@ -1,6 +1,11 @@
-//! Statements for pauses, the append freeze and the epoch.
+//! Applies the operator actions that control delivery: pauses, the freeze, a new epoch, and moving
+//! pending events to a destination's current partitions (`rebind`).
 //!
-//! Invariant: the gate changes only while no open transaction has appended (A6).
+//! The *gate* is the one row of `outbox_gate`. It says whether appends are frozen, and which
+//! authority (the relay or another publisher) publishes in the current *epoch*. A pause is a row of
+//! `outbox_fence`, and a *lane* is the queue of one partition.
+//!
+//! Invariant: the gate changes only while no open transaction has appended.
 
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
@@ -14,8 +19,8 @@ use sqlx::AssertSqlSafe;
 use std::time::Duration;
 
 /// Locks every lane in ascending order, and invalidates the events that relays have fetched from
-/// them (L6).
-const ALL_LANES: &str = "WITH locked AS MATERIALIZED (SELECT lane FROM countersign.outbox_lane ORDER BY lane FOR NO KEY UPDATE) \
+/// them, by advancing each lane's revision.
+const LOCK_ALL_LANES: &str = "WITH locked AS MATERIALIZED (SELECT lane FROM countersign.outbox_lane ORDER BY lane FOR NO KEY UPDATE) \
                          UPDATE countersign.outbox_lane l SET revision = revision + 1 FROM locked WHERE l.lane = locked.lane";
 
 /// The most events that one transaction moves to new lanes.
@@ -43,7 +48,7 @@ impl ControlTransaction for Tx {
 
     async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool> {
         // A relay that fetches after this sees either the pause or the new revision.
-        self.execute(sqlx::query(ALL_LANES)).await?;
+        self.execute(sqlx::query(LOCK_ALL_LANES)).await?;
         let change = sqlx::query(if paused {
             "INSERT INTO countersign.outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING"
         } else {
@@ -61,6 +66,7 @@ impl ControlTransaction for Tx {
                 "DELETE FROM countersign.outbox_parked WHERE partition_key_text = $1 AND position = 0"
             });
             self.execute(park.bind(key.as_str())).await?;
+            // Parked events that nothing blocks any longer return to their lane.
             let release = sqlx::query("SELECT countersign.release_scope($1)");
             self.execute(release.bind(key.as_str())).await?;
         }
@@ -76,14 +82,14 @@ impl ControlTransaction for Tx {
         let change = "UPDATE countersign.outbox_gate SET admission = $1 WHERE admission <> $1";
         let changed = self.execute(sqlx::query(change).bind(admission)).await? > 0;
         if changed {
-            self.execute(sqlx::query(ALL_LANES)).await?;
+            self.execute(sqlx::query(LOCK_ALL_LANES)).await?;
         }
         Ok(changed)
     }
 
     async fn switch_epoch(&mut self, expected: i64, to: Authority) -> Result<bool> {
         // First, so that the check below sees the events of a concurrent resend.
-        self.execute(sqlx::query(ALL_LANES)).await?;
+        self.execute(sqlx::query(LOCK_ALL_LANES)).await?;
         let change = "UPDATE countersign.outbox_gate SET epoch = epoch + 1, authority = $1 \
                        WHERE epoch = $2 AND admission = 'FROZEN' \
                          AND NOT EXISTS (SELECT FROM countersign.outbox_waiting) \
@@ -94,7 +100,7 @@ impl ControlTransaction for Tx {
 
     async fn rebind(&mut self, destination: &LogicalDestinationId) -> Result<Applied> {
         let destination = destination.as_str();
-        self.execute(sqlx::query(ALL_LANES)).await?;
+        self.execute(sqlx::query(LOCK_ALL_LANES)).await?;
         let in_flight = sqlx::query(include_str!("sql/old_flight.sql")).bind(destination);
         let in_flight = self.fetch(in_flight).await?;
         if let Some(until) = in_flight.first(|row| row.instant("until"))? {

@@ -1,4 +1,6 @@
-//! Statements that list, retry and skip held records. None returns a payload.
+//! Lists, retries and skips held records: consumed records that have failed, and that wait in
+//! `inbox_hold` for an operator. `trouble` is the failure's class, and `released` means that an
+//! operator has asked for a retry. No statement here returns a payload.
 
 use super::replays;
 use crate::errors::{Fault, Result};
@@ -33,6 +35,8 @@ pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Resul
 #[async_trait::async_trait]
 impl InboxTransaction for Tx {
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
+        // A skip ($6) applies to any held or retrying record. A retry applies to a held one, and to
+        // a released one only if the operator has seen its current version ($7).
         let held = "SELECT envelope_sha256, event_id, contract_id, coalesce(trouble, 'HANDLER_FAILED') AS trouble, row_version \
                       FROM countersign.inbox_hold \
                      WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5 \

@@ -1,9 +1,10 @@
 //! Decides whether each of the relay's writes is accepted (`Done`), has lost its lane's lease
 //! (`Fenced`), or is based on an outdated fetch (`Stale`). Operator actions increment a lane's
-//! *revision* to invalidate earlier fetches.
+//! *revision* to invalidate earlier fetches. A *lane* is the queue of one topic partition. The
+//! relay *opens* a batch before it sends it, and *settles* it with the broker's result.
 //!
 //! Invariant: a write that has already committed is done, whichever worker owns the lane now. Any
-//! other write needs the lease and, if it is based on a fetch, that fetch's revision (L2, L6, L8).
+//! other write needs the lease and, if it is based on a fetch, that fetch's revision.
 
 use crate::columns::from_row;
 use crate::literal::bytea_text;
@@ -17,6 +18,7 @@ use std::collections::{HashMap, HashSet};
 pub(super) struct Locked {
     pub(super) lane: i32,
     pub(super) revision: i64,
+    /// Whether this worker still has the lane's lease.
     pub(super) held: bool,
     /// Whether a failover or restore has lost an event that was fetched from the lane.
     pub(super) forgot: bool,
@@ -28,6 +30,7 @@ from_row!(Locked: lane, revision, held, forgot);
 pub(super) enum Phase {
     Opened,
     Settled,
+    /// The result arrived after the lease was lost. It is kept as history, and dequeues nothing.
     Late,
 }
 
@@ -55,7 +58,7 @@ pub(super) fn fetch_revision(entry: &LaneWrite) -> Option<&Revision> {
 pub(super) fn verdict(entry: &LaneWrite, lanes: &HashMap<i32, Locked>) -> WriteOutcome {
     match (lanes.get(&entry.lane()), fetch_revision(entry)) {
         (None | Some(Locked { held: false, .. }), _) => WriteOutcome::Fenced,
-        (Some(lane), Some(read)) if read.acts != lane.revision || lane.forgot => {
+        (Some(lane), Some(fetched)) if fetched.acts != lane.revision || lane.forgot => {
             WriteOutcome::Stale
         }
         _ => WriteOutcome::Done,
@@ -84,8 +87,8 @@ pub(super) struct BatchRows {
 
 impl BatchRows {
     /// Adds the entry's row, if it has one to write.
-    pub(super) fn add(&mut self, entry: &LaneWrite, written: WriteOutcome) {
-        match (entry, written) {
+    pub(super) fn add(&mut self, entry: &LaneWrite, outcome: WriteOutcome) {
+        match (entry, outcome) {
             (LaneWrite::Open { batch_id, lane, positions, .. }, WriteOutcome::Done) => {
                 self.rows.push(batch_row(batch_id, Phase::Opened, *lane, positions));
             }
@@ -93,7 +96,7 @@ impl BatchRows {
                 LaneWrite::Settle { batch_id, lane, positions, offsets, producer, failure },
                 WriteOutcome::Done | WriteOutcome::Fenced,
             ) => {
-                let phase = if written == WriteOutcome::Done {
+                let phase = if outcome == WriteOutcome::Done {
                     self.settled.extend(positions);
                     Phase::Settled
                 } else {
@@ -138,7 +141,7 @@ pub(super) fn accept_repeats(
     known: &HashSet<([u8; 16], Phase)>,
 ) {
     for (entry, verdict) in entries.iter().zip(verdicts) {
-        if evidence(entry, *verdict).is_some_and(|batch_id| known.contains(&batch_id)) {
+        if evidence(entry, *verdict).is_some_and(|row| known.contains(&row)) {
             *verdict = WriteOutcome::Done;
         }
     }

@@ -1,4 +1,5 @@
-//! Renews a worker's lease and rebalances the lanes.
+//! Renews a relay worker's lease, and rebalances the lanes (the queues of topic partitions) among
+//! the workers.
 //! `migrations/R__03_relay_leases.sql` decides which destinations it serves.
 
 use crate::PostgresStore;
@@ -35,7 +36,7 @@ pub(super) async fn renew(
     lease: &LeaseRequest,
     routes: Option<&Routes>,
 ) -> Result<(Vec<Lane>, Vec<RouteProblem>), StoreError> {
-    // Refuses the lease while the position sequence is behind the stored events (L9).
+    // Refuses the lease while the position sequence is behind the stored events.
     let check = "SELECT countersign.check_consistency()";
     store
         .run_after(check, async |mut tx, _| {
@@ -47,9 +48,10 @@ pub(super) async fn renew(
         .await
 }
 
+/// `capability_level` tells the database which wire formats this process can render.
 async fn renew_and_share(
     mut tx: Tx,
-    level: i32,
+    capability_level: i32,
     lease: &LeaseRequest,
     routes: Option<&Routes>,
 ) -> Result<(Vec<Lane>, Vec<RouteProblem>), Fault> {
@@ -70,7 +72,7 @@ async fn renew_and_share(
         .bind(lease.leaving)
         .bind(destinations)
         .bind(routes.and_then(|routes| routes.cluster_id.as_deref()))
-        .bind(level);
+        .bind(capability_level);
     let problems: Vec<ProblemRow> = tx.all(renew).await?;
 
     let share = sqlx::query(include_str!("sql/share_lanes.sql")).bind(token).bind(&lease.busy);

@@ -1,4 +1,5 @@
-//! Admits a new command with one statement, which also leases it if a local worker has a slot.
+//! Admits a new command, which appends it to its session's log. The same statement leases it if a
+//! worker in this process has a free *slot* in which to run its handler at once.
 //!
 //! Invariant: a handler starts only after its admission has committed. A lease whose handler does
 //! not start is undone, because its expiry would make an external command `uncertain`.
@@ -26,9 +27,13 @@ type Answer = Result<Option<NewAdmission>, StoreError>;
 /// A command to admit, and whom to tell about it.
 pub(super) struct Admission {
     pub(super) store: PostgresStore,
+    /// The clients in this process that stream the session's updates.
     pub(super) followers: Followers,
+    /// Wakes the worker, if the command is left in the queue.
     pub(super) claimable: Arc<Notify>,
+    /// The id of the store that the client knows. It changes if the store is replaced.
     pub(super) expected_identity: Option<String>,
+    /// The session as it was when the submitter's access was checked.
     pub(super) authorized: StoredSession,
     pub(super) command: Command,
     pub(super) submitter: String,

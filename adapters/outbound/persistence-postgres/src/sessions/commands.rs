@@ -1,5 +1,7 @@
 //! Stores idempotent commands as *updates*: the numbered entries of a session, from acceptance to
-//! outcome.
+//! outcome. A session's `head` is the number of its latest update. To *admit* a command is to
+//! append its `ACCEPTED` update. The *identity* is this store's random id, by which a client
+//! notices that the store was replaced.
 //!
 //! Invariant: a unique key decides which of several identical submissions is admitted.
 //! The others read its saved result.
@@ -20,7 +22,7 @@ use std::time::Duration;
 
 const IDENTITY: &str = "SELECT replace(id::text, '-', '') AS id FROM countersign.command_host";
 /// The start of every query for updates.
-const UPDATE: &str = "SELECT sequence, command_id, kind, name, data, \
+const SELECT_UPDATES: &str = "SELECT sequence, command_id, kind, name, data, \
                              (extract(epoch FROM written_at) * 1000000)::bigint AS written_at \
                         FROM countersign.command_update ";
 
@@ -156,7 +158,7 @@ impl CommandStore for PostgresStore {
             };
 
             let updates = format!(
-                "{UPDATE} WHERE session = $1 AND sequence > $2 AND sequence <= $3 \
+                "{SELECT_UPDATES} WHERE session = $1 AND sequence > $2 AND sequence <= $3 \
                  ORDER BY sequence LIMIT $4"
             );
             let updates = sqlx::query(sqlx::AssertSqlSafe(updates))
@@ -176,8 +178,9 @@ impl CommandStore for PostgresStore {
         command: &CommandId,
     ) -> Result<Option<CommandStatus>, StoreError> {
         self.run(async |mut tx| {
-            let accepted =
-                format!("{UPDATE} WHERE session = $1 AND command_id = $2 AND kind = 'ACCEPTED'");
+            let accepted = format!(
+                "{SELECT_UPDATES} WHERE session = $1 AND command_id = $2 AND kind = 'ACCEPTED'"
+            );
             let accepted = sqlx::query(sqlx::AssertSqlSafe(accepted))
                 .bind(session.as_str())
                 .bind(command.as_str());
@@ -251,7 +254,7 @@ pub(crate) async fn known(tx: &mut Tx, command: &Command) -> Result<Option<Recei
 /// A command's last update, once it has ended.
 pub(crate) async fn outcome(tx: &mut Tx, command: &CommandId) -> Result<Option<Update>> {
     let outcome = format!(
-        "{UPDATE} WHERE command_id = $1 AND kind IN ('COMPLETED', 'FAILED', 'CANCELLED', 'UNCERTAIN')"
+        "{SELECT_UPDATES} WHERE command_id = $1 AND kind IN ('COMPLETED', 'FAILED', 'CANCELLED', 'UNCERTAIN')"
     );
     let outcome = sqlx::query(sqlx::AssertSqlSafe(outcome)).bind(command.as_str());
     tx.fetch(outcome).await?.first(rows::update)

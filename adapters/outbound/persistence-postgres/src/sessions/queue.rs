@@ -1,4 +1,10 @@
-//! Sessions that are created on demand, and the queue of their commands.
+//! Stores command sessions, which are created on demand, and the queue of their commands.
+//!
+//! A *session* is a numbered log of *updates*, and `head` is its latest number. A command is
+//! *admitted* by appending its first update. A worker then claims it under a lease, runs its
+//! handler, and *settles* it by appending the outcome. A session's commands run one at a time.
+//! *Followers* are the clients that stream a session's updates. An `identity` is this store's
+//! random id, by which a client notices that the store was replaced.
 //!
 //! Invariant: a transaction that locks both locks the session before the pending command. No row is
 //! locked while a handler runs, so its session keeps admitting commands, cancellations included.
@@ -43,12 +49,15 @@ pub struct PostgresSessions {
     store: PostgresStore,
     /// The same store, for a transaction that only calls a function.
     functions: PostgresStore,
+    /// The connections for handlers' transactions.
     handlers: Pool,
+    /// Wakes this process's worker when a command may be ready to claim.
     claimable: Arc<Notify>,
     followers: Followers,
     worker: Option<Arc<dyn LocalWorker>>,
     /// The longest that the handler and the hook of one attempt can take together.
     longest_attempt: Duration,
+    /// Caches the result of [`Self::leases_whole_attempts`].
     snapshot_isolation: OnceCell<bool>,
 }
 
@@ -71,6 +80,7 @@ impl PostgresSessions {
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         let acquire = self.handlers.borrowed().map(|pool| pool.options().get_acquire_timeout());
+        // The handler and its hook each wait for a connection, and each has the time limit.
         self.longest_attempt = 2 * (timeout + acquire.unwrap_or_default());
         self
     }
@@ -127,6 +137,7 @@ impl PostgresSessions {
         }
 
         let (stored, written_at) = (stored_session(row)?, row.instant("written_at")?);
+        // The settlement's updates are the session's latest, so they end at its head.
         let first = stored.head + 1 - settlement.updates.len() as i64;
         let updates = (first..).zip(&settlement.updates).map(|(sequence, report)| Update {
             sequence,
@@ -160,6 +171,7 @@ impl PostgresSessions {
         fault.into()
     }
 
+    /// Runs `settle` in the handler's transaction, and commits only if the result was saved.
     async fn commit(&self, mut tx: HandlerTx, settle: Statement<'_>) -> Result<Rows, StoreError> {
         let deadline = self.store.deadline;
         let failure = |error, classify: fn(sqlx::Error) -> Fault| {
@@ -312,6 +324,8 @@ impl SessionStore for PostgresSessions {
                             WHERE session = $1 AND command_id = $2 RETURNING owner IS NULL AND NOT in_doubt AS idle";
             let request = sqlx::query(request).bind(session.as_str()).bind(target.as_str());
 
+            // An idle command is cancelled at once: it has no worker, and is not `in_doubt`, which
+            // means that an earlier attempt may have had an external effect.
             let result = match tx.fetch(request).await?.first(|row| row.get("idle"))? {
                 None => "already_settled",
                 Some(false) => "requested",
@@ -420,6 +434,7 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
 
         let begun = async {
             let tx = self.handlers.begin(self.store.deadline, &settings).await?;
+            // The conversion needs a statement, and "SELECT" does nothing.
             Ok(tx.into_transaction("SELECT").await?)
         };
         begun.await.map_err(|fault| self.store_error(fault))

@@ -1,4 +1,6 @@
-//! Compares a database's objects with the expected ones, one table at a time.
+//! Compares a database's objects with those that the migrations create, one table at a time, and
+//! gives each difference the SQL that undoes it. A table's *parts* are its columns, constraints,
+//! indexes and triggers. In a pair, `own` is the expected value and `found` the database's.
 //!
 //! Invariant: an addition is reported only if it can reject one of Countersign's rows.
 
@@ -34,7 +36,7 @@ struct Table<'a> {
     compares_text: bool,
 }
 
-fn namesake<'a>(objects: &[&'a Object<'a>], like: &Object<'_>) -> Option<&'a Object<'a>> {
+fn same_named<'a>(objects: &[&'a Object<'a>], like: &Object<'_>) -> Option<&'a Object<'a>> {
     objects.iter().copied().find(|other| (other.kind, other.name) == (like.kind, like.name))
 }
 
@@ -54,7 +56,7 @@ impl<'a> Table<'a> {
             return None;
         }
 
-        match namesake(&self.actual, expected) {
+        match same_named(&self.actual, expected) {
             Some(actual) => self.difference(expected, actual),
             None => self.absence(expected),
         }
@@ -72,7 +74,7 @@ impl<'a> Table<'a> {
         }
 
         match expected.definition {
-            // Its column is checked instead.
+            // An identity column's sequence has no `start`. The column is checked instead.
             Definition::Sequence { start: "", .. } => None,
             Definition::Table { partition_key, .. } => {
                 let statements = Vec::from_iter(self.expected.iter().map(|part| part.create()));
@@ -82,7 +84,7 @@ impl<'a> Table<'a> {
                 Some(TableChange::new(expected.label(), problem, statement))
             }
             Definition::Column(_) => {
-                // A new column comes last.
+                // A new column comes last, which breaks a function that inserts by position.
                 let is_last = column_names(&self.expected).last() == Some(name);
                 let can_add = is_last || !inserts_by_position(expected.table);
                 let problem = "is missing, with its values";
@@ -109,7 +111,7 @@ impl<'a> Table<'a> {
                 (Definition::Constraint { .. }, found) => found == expected.definition,
                 _ => false,
             };
-            is_candidate && namesake(&self.expected, other).is_none()
+            is_candidate && same_named(&self.expected, other).is_none()
         })
     }
 
@@ -165,7 +167,7 @@ impl<'a> Table<'a> {
 
     fn has_renamed_column(&self) -> bool {
         let mut missing = (self.expected.iter())
-            .filter(|part| part.is_column() && namesake(&self.actual, part).is_none());
+            .filter(|part| part.is_column() && same_named(&self.actual, part).is_none());
         missing.any(|column| self.renamed(column).is_some())
     }
 
@@ -181,6 +183,7 @@ impl<'a> Table<'a> {
             actions.push(format!("{} NOT NULL", if own.is_required { "SET" } else { "DROP" }));
         }
 
+        // A column's `source` is its DEFAULT or GENERATED clause, or empty.
         let is_default = |source: &str| source.starts_with("DEFAULT ");
         let is_identity = |source: &str| source.ends_with(" AS IDENTITY");
         match (own.source, found.source) {
@@ -209,11 +212,11 @@ impl<'a> Table<'a> {
         let has_columns = !column_names(&self.expected).is_empty();
         let is_renamed = |added: &Object<'_>| {
             let mut missing =
-                self.expected.iter().filter(|own| namesake(&self.actual, own).is_none());
+                self.expected.iter().filter(|own| same_named(&self.actual, own).is_none());
             missing.any(|own| self.renamed(own) == Some(added))
         };
 
-        let added = self.actual.iter().filter(|part| namesake(&self.expected, part).is_none());
+        let added = self.actual.iter().filter(|part| same_named(&self.expected, part).is_none());
         added.filter_map(move |added| match added.definition {
             Definition::Column(Column { is_required: true, source: "", .. })
                 if has_columns && !is_renamed(added) =>
@@ -232,6 +235,8 @@ impl<'a> Table<'a> {
         })
     }
 
+    /// Whether a user's constraint or unique index on `columns` can reject one of our rows. One
+    /// that involves a user's own column, or that ours imply, is tolerated.
     fn can_reject(&self, added: &Object<'_>, columns: &str) -> bool {
         let columns = Vec::from_iter(columns.split_terminator(','));
         let own_columns = column_names(&self.expected);
@@ -249,6 +254,7 @@ impl<'a> Table<'a> {
                 Definition::Index { is_unique: true, text, .. },
                 Definition::Index { text: found, .. },
             ) if text == found => true,
+            // A partial index guarantees nothing about the other rows.
             (Definition::Index { text, .. }, _) if text.contains(" WHERE ") => false,
             _ => match (own.unique_columns(), added.unique_columns()) {
                 (Some(key), Some(_)) => key.split(',').all(|column| columns.contains(&column)),
@@ -303,9 +309,11 @@ mod tests {
 
     #[test]
     fn a_newer_server_may_print_definitions_differently_but_not_lack_objects() {
+        // Another spelling of a cast is a change only if texts are compared.
         assert_ne!(changes("::text", "::pg_catalog.text", true), [""; 0]);
         assert_eq!(changes("::text", "::pg_catalog.text", false), [""; 0]);
 
+        // Without its first fields, the trigger's line no longer parses, as if it were dropped.
         let dropped = changes("trigger\toutbox_audit\tseal\t", "", false);
         assert_eq!(dropped, ["trigger seal on countersign.outbox_audit"]);
     }

@@ -1,5 +1,9 @@
 //! An append locks its aggregate until its transaction ends. Only that aggregate's other writers
 //! wait, for a limited time.
+//!
+//! An aggregate is the entity that an event is about, here an order. Its lock is a row of
+//! `outbox_aggregate_lock`. For its first 16 appends, a transaction also takes an advisory lock,
+//! which lets a waiting writer's error name the cause and the holder.
 
 use crate::routes::adoption_routes;
 use crate::scheduling::{execute, text};
@@ -10,6 +14,11 @@ use sqlx::postgres::PgDatabaseError;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use testkit::wait::eventually;
 
+const LOCK_NOT_AVAILABLE: &str = "55P03";
+const DEADLOCK_DETECTED: &str = "40P01";
+const SERIALIZATION_FAILURE: &str = "40001";
+
+/// The explanation that `append` adds to a lock timeout or a deadlock.
 const CAUSE: &str = "another open transaction has appended an event for this aggregate";
 const LOCK_ROWS: &str = "SELECT count(*) FROM outbox_aggregate_lock";
 
@@ -69,7 +78,8 @@ fn reading_a_sequence_locks_it_as_drawing_from_it_does() {
     });
 }
 
-/// The first round has no committed row of the lock yet, and the second one has.
+/// The outer transaction holds the lock, and the inner one waits for it, as with Spring's
+/// `REQUIRES_NEW`. The first round has no committed row of the lock yet, and the second one has.
 #[test]
 fn a_timeout_names_the_cause_the_holder_and_the_remedy() {
     run(async |test_db| {
@@ -81,7 +91,7 @@ fn a_timeout_names_the_cause_the_holder_and_the_remedy() {
             let later_version = r#"SELECT append('shop.order.placed', 'a', '{}', version => 2)"#;
             for waiting in [&append("a"), &append_many(&["c", "a"]), later_version] {
                 let error = attempt(&mut inner, waiting).await.expect_err(waiting);
-                assert_eq!(error.code(), "55P03");
+                assert_eq!(error.code(), LOCK_NOT_AVAILABLE);
                 assert_eq!(error.message(), format!("lock timeout after 50ms: {CAUSE}"));
                 assert_eq!(
                     error.detail(),
@@ -127,10 +137,10 @@ fn a_long_transaction_takes_only_16_advisory_locks_and_no_subtransaction() {
         );
         assert_eq!(text(&mut owner, &subtransactions).await, "0");
 
-        // The row alone keeps other writers out.
+        // Aggregate 100 has no advisory lock, so its row alone keeps other writers out.
         for waiting in [append("100"), append_many(&["100"])] {
             let error = attempt(&mut owner, &waiting).await.expect_err(&waiting);
-            assert_eq!(error.code(), "55P03");
+            assert_eq!(error.code(), LOCK_NOT_AVAILABLE);
             assert!(
                 error.r#where().is_some_and(|at| at.contains("outbox_aggregate_lock")),
                 "{error:?}"
@@ -153,6 +163,7 @@ fn a_rollback_to_a_savepoint_releases_the_lock() {
 fn an_open_transaction_delays_nothing_but_its_aggregates_writers() {
     run(async |test_db| {
         let mut other = impatient(test_db, Login::Owner).await;
+        // In the `record` format, the payload supplies the Kafka key, so aggregates can share one.
         let shared_keys =
             "SELECT publish_binding('shop-events', 'records', 7, 9000, 'optional', 'record', NULL)";
         execute(&mut other, shared_keys).await;
@@ -163,15 +174,18 @@ fn an_open_transaction_delays_nothing_but_its_aggregates_writers() {
         let schedule = "SELECT schedule(now(), 'shop.order.placed', 'a', '{}')";
         let _open = open_writer(test_db, &format!("{}; {unordered}; {schedule}", keyed("a"))).await;
 
+        // None of the following statements may wait for that transaction, or `other` times out.
         let other_tenant = "SELECT append('shop.order.placed', 'a', '{}', tenant_id => 'acme')";
         for sql in [&keyed("b"), other_tenant, unordered, schedule, "SELECT maintain(true)"] {
             execute(&mut other, sql).await;
         }
         assert_eq!(text(&mut other, "SELECT release_scheduled()").await, "1");
+        // An adopted table is an application's own outbox table, whose rows become events.
         for adopted_row_of_a in adoption_routes("body") {
             execute(&mut other, &adopted_row_of_a).await;
         }
 
+        // Three appends, one scheduled event and two adopted rows have become pending events.
         assert_eq!(text(&mut other, "SELECT count(*) FROM outbox_waiting").await, "6");
     });
 }
@@ -188,7 +202,7 @@ fn a_deadlock_names_the_cause() {
         let ((Ok(()), Err(error)) | (Err(error), Ok(()))) = results else {
             panic!("{results:?}");
         };
-        assert_eq!(error.code(), "40P01");
+        assert_eq!(error.code(), DEADLOCK_DETECTED);
         assert_eq!(error.message(), format!("deadlock detected: {CAUSE}"));
     });
 }
@@ -223,7 +237,9 @@ fn an_older_snapshot_fails_only_if_the_locks_row_is_newer() {
         let mut writer = connect(test_db, Login::Business).await;
 
         for level in ["REPEATABLE READ", "SERIALIZABLE"] {
-            for expected in [Some("40001"), None] {
+            // Each level uses its name as a new aggregate id. In the first round, `other` creates
+            // the lock's row after the writer's snapshot. In the second, the row exists already.
+            for expected in [Some(SERIALIZATION_FAILURE), None] {
                 execute(&mut writer, &format!("BEGIN ISOLATION LEVEL {level}; SELECT 1")).await;
                 execute(&mut other, &append(level)).await;
 
@@ -246,11 +262,14 @@ fn a_hot_aggregate_leaves_no_dead_rows_beside_an_old_snapshot() {
             execute(&mut owner, &append("a")).await;
         }
 
+        // An update would have moved the row from the first slot of the first page.
         let versions = "SELECT string_agg(ctid::text, ' ') FROM outbox_aggregate_lock";
         assert_eq!(text(&mut owner, versions).await, "(0,1)");
     });
 }
 
+/// Once the table has over 100,000 rows, each step deletes the unused rows of 128 random pages. A
+/// row is hot if one of the last 1,000 transactions has locked it.
 #[test]
 fn maintenance_deletes_the_rows_that_are_neither_locked_nor_hot() {
     run(async |test_db| {
@@ -265,8 +284,8 @@ fn maintenance_deletes_the_rows_that_are_neither_locked_nor_hot() {
         execute(&mut owner, fill).await;
         // The open transaction is too old to count as recent use.
         let _open = open_writer(test_db, &append("locked")).await;
-        let age = "DO $$ BEGIN FOR n IN 0..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
-        execute(&mut owner, age).await;
+        let use_1001_transaction_ids = "DO $$ BEGIN FOR n IN 0..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
+        execute(&mut owner, use_1001_transaction_ids).await;
 
         // Inside one transaction, the table's statistics and the ages stay as they are now.
         execute(&mut owner, "BEGIN; SET LOCAL lock_timeout = '50ms'; SELECT pg_current_xact_id()")
@@ -278,17 +297,19 @@ fn maintenance_deletes_the_rows_that_are_neither_locked_nor_hot() {
             (text(&mut owner, &trim).await == "0").then_some(())
         })
         .await;
-        assert_eq!(text(&mut owner, LOCK_ROWS).await, "2");
+        assert_eq!(text(&mut owner, LOCK_ROWS).await, "2", "the locked and the hot row remain");
         execute(&mut owner, "ROLLBACK").await;
 
         // The deletions that were rolled back count as recent use too.
-        execute(&mut owner, age).await;
+        execute(&mut owner, use_1001_transaction_ids).await;
         relay.maintain(TruncatePolicy::Never).await.expect("maintained");
         let left: u32 = text(&mut owner, LOCK_ROWS).await.parse().expect("a count");
+        // 128 pages hold fewer than 30,000 rows.
         assert!((170_000..200_000).contains(&left), "one step left {left} rows");
     });
 }
 
+/// Slow tests, which run before a release.
 mod release_tier {
     use super::*;
 
@@ -314,12 +335,13 @@ mod release_tier {
                 attempt(&mut inner, &sql).await.expect_err(&sql)
             };
 
-            let errors =
+            // Aggregates 1 and 2 have advisory locks. Aggregate 20 has only its row.
+            let (single, batch, row_only) =
                 tokio::join!(wait(append("1")), wait(append_many(&["2"])), wait(append("20")));
 
             let message = format!("lock timeout after 30s: {CAUSE}");
-            assert_eq!([errors.0.message(), errors.1.message()], [&message; 2]);
-            assert_eq!(errors.2.code(), "55P03");
+            assert_eq!([single.message(), batch.message()], [&message; 2]);
+            assert_eq!(row_only.code(), LOCK_NOT_AVAILABLE);
         });
     }
 }

@@ -1,5 +1,6 @@
-//! `countersign.append`, compared with the golden vectors and with the Rust implementation in the
-//! core.
+//! Tests the SQL function `countersign.append`, which validates an event, builds its envelope (the
+//! JSON document that is sent) and stores it. Its results are compared with the Rust implementation
+//! and with the golden vectors: the shared examples in `shared-contract/golden`.
 
 use crate::test_db::{Login, TestDatabase, run};
 use domain_core::envelope::Envelope;
@@ -9,6 +10,9 @@ use serde_json::Value;
 use sqlx::postgres::{PgDatabaseError, PgRow};
 use sqlx::{ConnectOptions as _, Executor as _, PgConnection, Row as _};
 use std::collections::BTreeSet;
+
+/// The SQLSTATE with which Countersign's functions reject an argument.
+const INVALID_ARGUMENT: &str = "CS001";
 
 fn golden(name: &str) -> Value {
     let path =
@@ -89,28 +93,32 @@ fn documents_have_the_golden_bytes() {
         publish(test_db, &vectors).await;
         // Session settings must not affect the envelope's bytes.
         let mut owner = test_db.options(Login::Owner).connect().await.expect("a session");
-        let odd = "SET timezone = 'Asia/Kathmandu'; SET datestyle = 'German'; SET extra_float_digits = -5; \
+        let unusual_settings = "SET timezone = 'Asia/Kathmandu'; SET datestyle = 'German'; SET extra_float_digits = -5; \
                    SET search_path = pg_temp; SET default_transaction_isolation = 'serializable'";
-        owner.execute(odd).await.expect("set");
+        owner.execute(unusual_settings).await.expect("set");
         assert!(list(&vectors["vectors"]).len() > 10);
 
         for vector in list(&vectors["vectors"]) {
             let name = text(vector, "name");
             owner.execute("BEGIN").await.expect("a transaction");
             append(&mut owner, vector).await.unwrap_or_else(|error| panic!("{name}: {error}"));
-            let stored = "SELECT envelope_bytes, envelope_sha256, partition_key_text, e.lane - first_lane
+            // A lane is the queue of one partition, and a destination's lanes are consecutive.
+            let stored = "SELECT envelope_bytes, envelope_sha256, partition_key_text, e.lane - first_lane AS partition
                             FROM countersign.outbox_event e JOIN countersign.outbox_contract USING (contract_id, payload_version)
                             JOIN countersign.outbox_destination USING (destination)";
             let stored = owner.fetch_one(stored).await.expect("stored");
             owner.execute("ROLLBACK").await.expect("the next vector may be the same event");
 
-            let bytes: Vec<u8> = stored.get(0);
+            let bytes: Vec<u8> = stored.get("envelope_bytes");
+            let stored_hash: Vec<u8> = stored.get("envelope_sha256");
+            let key: &str = stored.get("partition_key_text");
+            let partition: i32 = stored.get("partition");
             assert_eq!(String::from_utf8_lossy(&bytes), text(vector, "envelope"), "{name}");
-            assert_eq!(stored.get::<Vec<u8>, _>(1), envelope_sha256(&bytes).as_bytes(), "{name}");
+            assert_eq!(stored_hash, envelope_sha256(&bytes).as_bytes(), "{name}");
             assert_eq!(envelope_sha256(&bytes).to_hex(), text(vector, "envelope_sha256"), "{name}");
-            assert_eq!(stored.get::<&str, _>(2), text(vector, "key"), "{name}");
+            assert_eq!(key, text(vector, "key"), "{name}");
             assert_eq!(
-                i64::from(stored.get::<i32, _>(3)),
+                i64::from(partition),
                 vector["partition"].as_i64().expect("a number"),
                 "{name}"
             );
@@ -136,8 +144,9 @@ fn refusals_name_the_golden_fields() {
             let refused =
                 refused.into_database_error().unwrap_or_else(|| panic!("{name}: no answer"));
             let refused = refused.downcast::<PgDatabaseError>();
-            assert_eq!(refused.code(), "CS001", "{name}: {refused}");
+            assert_eq!(refused.code(), INVALID_ARGUMENT, "{name}: {refused}");
 
+            // Each line of the detail has the form `FIELD: PROBLEM`.
             let findings = refused.detail().unwrap_or_default().lines();
             let fields: BTreeSet<_> =
                 findings.filter_map(|finding| finding.split(':').next()).collect();
@@ -147,6 +156,8 @@ fn refusals_name_the_golden_fields() {
     });
 }
 
+/// Rust's `partition_of` implements the Java producer's partitioner. With 1,000,003 partitions, a
+/// large prime, a wrong hash is unlikely to give the right partition by chance.
 #[test]
 fn partitions_are_those_of_a_java_producer() {
     run(async |test_db| {
@@ -167,7 +178,8 @@ fn partitions_are_those_of_a_java_producer() {
             keys.iter().map(|key| partition_of(key.as_bytes(), 1_000_003)).collect();
         assert_eq!(partitions, expected);
 
-        // `append` has its own copy of the computation.
+        // `append` has its own copy of the computation. With `first_lane = 0`, an event's lane is
+        // its partition.
         let append = "UPDATE countersign.outbox_route SET first_lane = 0, partitions = 1000003; \
                       SELECT countersign.append('shop.order.placed', n::text, '{}') FROM generate_series(1, 500) AS n";
         owner.execute(append).await.expect("appended");
@@ -182,29 +194,36 @@ fn partitions_are_those_of_a_java_producer() {
     });
 }
 
+/// Texts on both sides of each rule for aggregate ids: spaces, Unicode normalization, the length
+/// limit of 256, and invisible characters.
+fn aggregate_id_candidates() -> Vec<String> {
+    let mut texts: Vec<String> =
+        ["", " ", " a", "a ", "a  b", "a b", "\"\\", "작업-42", "é", "e\u{301}", "x\u{301}"]
+            .map(str::to_owned)
+            .to_vec();
+    texts.extend([256, 257].map(|length| "x".repeat(length)));
+
+    // PostgreSQL's text cannot hold U+0000.
+    let basic_plane = 1..=0xFFFF_u32;
+    let supplementary_samples = (0x1_0000..0x1_0100).chain(0x1_1000..0x1_1100);
+    // The edges of the higher ranges of invisible characters, and the last code point.
+    let range_edges = [
+        0x1_342F, 0x1_3430, 0x1_343F, 0x1_3440, 0x1_BCA0, 0x1_BCA3, 0x1_BCA4, 0x1_D173, 0x1_D17A,
+        0x1_D17B, 0xD_FFFF, 0xE_0000, 0xE_0FFF, 0xE_1000, 0x10_FFFF,
+    ];
+    let code_points = basic_plane.chain(supplementary_samples).chain(range_edges);
+    texts.extend(code_points.filter_map(char::from_u32).map(|character| format!("a{character}b")));
+    texts
+}
+
 #[test]
 fn sql_and_rust_accept_the_same_identifiers() {
     use domain_core::identity::{AggregateId, EventId, TenantId};
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        let mut texts: Vec<String> =
-            ["", " ", " a", "a ", "a  b", "a b", "\"\\", "작업-42", "é", "e\u{301}", "x\u{301}"]
-                .map(str::to_owned)
-                .to_vec();
-        texts.extend([256, 257].map(|length| "x".repeat(length)));
 
-        texts.extend(
-            (1..=0xFFFF_u32)
-                .chain(0x1_0000..0x1_0100)
-                .chain(0x1_1000..0x1_1100)
-                .chain([
-                    0x1_342F, 0x1_3430, 0x1_343F, 0x1_3440, 0x1_BCA0, 0x1_BCA3, 0x1_BCA4, 0x1_D173,
-                    0x1_D17A, 0x1_D17B, 0xD_FFFF, 0xE_0000, 0xE_0FFF, 0xE_1000, 0x10_FFFF,
-                ])
-                .filter_map(char::from_u32)
-                .map(|one| format!("a{one}b")),
-        );
-
+        // `is_visible` is the SQL rule for aggregate ids.
+        let texts = aggregate_id_candidates();
         let check = "SELECT coalesce(countersign.is_visible(text), false)
                        FROM unnest($1) WITH ORDINALITY t (text, n) ORDER BY n";
         let accepted: Vec<bool> =
@@ -222,6 +241,8 @@ fn sql_and_rust_accept_the_same_identifiers() {
             &differ[..differ.len().min(20)]
         );
 
+        // `is_token` is the SQL rule for event and tenant ids, which have up to 96 characters. The
+        // tenant id `system` is reserved.
         for text in [
             "a",
             "A9._:-",
@@ -287,7 +308,7 @@ fn a_client_side_rejection_aborts_the_transaction() {
             .await
             .expect_err("refused");
         let refused = refused.into_database_error().expect("a database response");
-        assert_eq!(refused.code().as_deref(), Some("CS001"));
+        assert_eq!(refused.code().as_deref(), Some(INVALID_ARGUMENT));
 
         business
             .execute("COMMIT")
@@ -303,8 +324,8 @@ fn a_client_side_rejection_aborts_the_transaction() {
     });
 }
 
-/// Inbox retention relies on the longest requeue horizon, so publishing through plain SQL must
-/// respect it too.
+/// A contract's requeue horizon is how long after its append an event may be sent again. Inbox
+/// retention relies on the maximum, so publishing through plain SQL must respect it too.
 #[test]
 fn rejects_a_requeue_horizon_above_the_maximum() {
     run(async |test_db| {

@@ -1,4 +1,9 @@
-//! Bulk operator actions, and queries over large numbers of failed events.
+//! Tests the operator actions that change many events at once, and the queries over large numbers
+//! of failed events.
+//!
+//! A lane is the queue of one partition. `outbox_waiting` has the pending events, `outbox_delivery`
+//! the failed ones (`EXHAUSTED`), and `outbox_parked` those that wait behind a failed event of
+//! their aggregate.
 
 use crate::concurrency::add_partitions;
 use crate::gate::{action_context, perform};
@@ -27,6 +32,7 @@ fn rebind_moves_pending_events_to_the_current_partitions_in_order() {
         assert_eq!(perform(&operator, rebind.clone()).await, Ok(()));
         assert!(perform(&operator, rebind).await.is_err(), "nothing is left");
 
+        // `add_partitions` gave the destination 17 partitions, each with a new lane.
         let new = worker.lanes().await;
         assert_eq!(new.iter().filter(|lane| !old.contains(lane)).count(), 17);
         let batches = worker.deliver_once().await;
@@ -35,7 +41,8 @@ fn rebind_moves_pending_events_to_the_current_partitions_in_order() {
     });
 }
 
-/// With more groups than the query examines, the result sets `more`.
+/// The query examines up to 10,000 combinations of a cause and a tenant, and sets `more` if there
+/// may be others. Each event here has a tenant of its own. A group's count stops at 1,000.
 #[test]
 fn reports_when_the_list_of_causes_is_incomplete() {
     run(async |test_db| {
@@ -94,12 +101,14 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
         });
 
         let context = action_context();
-        let [selected, again] = [(); 2].map(|()| operator.perform(&id, &context, &select));
-        let (selected, again) = tokio::join!(selected, again);
+        // Two identical previews get one outcome, and exactly one is marked as a repeat (`again`).
+        let preview = || operator.perform(&id, &context, &select);
+        let (selected, again) = tokio::join!(preview(), preview());
         let selected = selected.expect("a database response").expect("events match");
         let again = again.expect("a database response").expect("events match");
         assert_eq!((&selected.outcome, selected.again), (&again.outcome, !again.again));
 
+        // The preview counts the failed events, their aggregates and the events behind them.
         for count in ["matched", "scopes", "waiting"] {
             let count = format!("\"{count}\":1000");
             assert!(selected.outcome.contains(&count), "{}", selected.outcome);
@@ -107,7 +116,7 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
 
         let (bulk, step) = (id.clone(), BulkStep::Apply);
         assert_eq!(perform(&operator, OperatorAction::Bulk { bulk, step }).await, Ok(()));
-        let others = [(); 2].map(|()| async {
+        let advancing_stores = [(); 2].map(|()| async {
             let store = test_db.store(Login::Operator);
             while store.bulk(&id).await.expect("a database response").expect("selected").state
                 != BulkState::Done
@@ -115,7 +124,7 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
                 store.advance(25).await.expect("a database response");
             }
         });
-        let [first, second] = others;
+        let [first, second] = advancing_stores;
         tokio::join!(first, second);
         let done = operator.bulk(&id).await.expect("a database response").expect("selected");
         assert_eq!((done.applied, done.conflicted, done.failed), (1000, 0, 0));
@@ -150,20 +159,28 @@ pub(crate) async fn blocks(session: &mut PgConnection, sql: &str) -> u64 {
 fn queries_of_failed_events_read_a_bounded_number_of_blocks() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        let events = include_str!("../../src/operator/sql/events.sql");
-        let events = events
-            .replace("$10", "1000")
-            .replace("$9", "100")
-            .replace("$8", "0")
-            .replace("$1", "'{EXHAUSTED,HOLD}'");
+        let list_failed_events = |failure_class: &str, aggregate: &str| {
+            let parameters = [
+                ("$10", "1000"), // The most parked events to count. It must precede `$1`.
+                ("$9", "100"),   // The page size.
+                ("$8", "0"),     // The position to start after.
+                ("$1", "'{EXHAUSTED,HOLD}'"),
+                ("$2", failure_class),
+                ("$7", aggregate),
+            ];
+            let unused_filters = ["$3", "$4", "$5", "$6"].map(|parameter| (parameter, "NULL"));
 
-        let one = events.replace("$7", "'7'").replace("$2", "NULL");
-        let events = events.replace("$7", "NULL").replace("$2", "'TOO_OLD'");
-        let [events, one] = [events, one].map(|sql| {
-            let left_out = ["$3", "$4", "$5", "$6"].iter();
-            left_out.fold(sql, |sql, parameter| sql.replace(parameter, "NULL"))
-        });
+            let mut sql = include_str!("../../src/operator/sql/events.sql").to_owned();
+            for (parameter, value) in parameters.into_iter().chain(unused_filters) {
+                sql = sql.replace(parameter, value);
+            }
+            sql
+        };
+        // No event has this class, which makes it the worst case for a filter.
+        let of_absent_class = list_failed_events("'TOO_OLD'", "NULL");
+        let of_one_aggregate = list_failed_events("NULL", "'7'");
 
+        // The groups of all destinations and tenants.
         let groups = include_str!("../../src/operator/sql/groups.sql")
             .replace("$1", "NULL")
             .replace("$2", "NULL");
@@ -178,9 +195,10 @@ fn queries_of_failed_events_read_a_bounded_number_of_blocks() {
             owner.execute(AssertSqlSafe(more)).await.expect("seeded");
             owner.execute("VACUUM ANALYZE countersign.outbox_delivery").await.expect("vacuumed");
 
-            let now = [blocks(&mut owner, &events).await, blocks(&mut owner, &groups).await];
-            let one = blocks(&mut owner, &one).await;
-            assert!(one < 30, "{one} blocks for one aggregate");
+            let now =
+                [blocks(&mut owner, &of_absent_class).await, blocks(&mut owner, &groups).await];
+            let lookup_blocks = blocks(&mut owner, &of_one_aggregate).await;
+            assert!(lookup_blocks < 30, "{lookup_blocks} blocks for one aggregate");
 
             if let Some(before) = before.replace(now) {
                 let [[events, groups], [more_events, more_groups]] = [before, now];

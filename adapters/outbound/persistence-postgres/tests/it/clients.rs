@@ -1,7 +1,10 @@
 //! The SQL that client libraries build on: a schema's identity (a hash that ignores formatting),
 //! jsonb payloads, and `countersign.receive`, which returns whether an event is new to a consumer.
+//! It stores a *receipt* for each new event, and purges receipts after 60 days by default.
+//!
 //! SQLSTATE CS001 is an invalid argument, CS020 a known id with other content, and CS021 an event
-//! so old that its receipt may have been purged.
+//! so old that its receipt may have been purged. 25P01 rejects a *lone receipt*: one that would
+//! commit without the handler's work, as in autocommit mode.
 
 use crate::test_db::{Login, TestDatabase, run};
 use serde_json::Value;
@@ -53,6 +56,7 @@ fn a_reformatted_schema_is_the_same_contract() {
         let identity: String =
             sqlx::query_scalar(identity).fetch_one(&mut operator).await.expect("hashed");
 
+        // An append may name its schema by the hash of the text or by its identity, but no other.
         for (hash, expected) in
             [(text_hash, Ok(())), (identity, Ok(())), ("0".repeat(64), Err("CS001".to_owned()))]
         {
@@ -77,6 +81,7 @@ fn a_jsonb_payload_is_accepted_and_untyped_ones_stay_text() {
             SELECT countersign.append('shop.order.placed', 'a', jsonb_build_object('b', 4, 'a', 4), event_id => 'e-4')"#;
         business.execute(appends).await.expect("appended");
 
+        // Text keeps its bytes, whereas jsonb sorts the keys and adds spaces.
         let payloads = "SELECT convert_from(envelope_bytes, 'UTF8')::json ->> 'payload' FROM countersign.outbox_event ORDER BY position";
         let payloads: Vec<String> = sqlx::query_scalar(payloads)
             .fetch_all(&mut test_db.session(Login::Owner).await)
@@ -89,12 +94,16 @@ fn a_jsonb_payload_is_accepted_and_untyped_ones_stay_text() {
     });
 }
 
+/// Calls `countersign.receive` in a transaction of its own. `arguments` are, as SQL: the consumer,
+/// the event id, the content and optionally the tenant. Returns whether the event is new, or the
+/// SQLSTATE.
 async fn receive(session: &mut PgConnection, arguments: &str) -> Result<bool, String> {
     let mut tx = session.begin().await.expect("begun");
     let is_new = receive_in(&mut tx, arguments).await?;
     tx.commit().await.map(|()| is_new).map_err(sqlstate)
 }
 
+/// Like [`receive`], but it neither begins nor commits a transaction.
 async fn receive_in(session: &mut PgConnection, arguments: &str) -> Result<bool, String> {
     let receive = AssertSqlSafe(format!("SELECT countersign.receive({arguments})"));
     let rows = sqlx::query_scalar(receive).fetch_all(session).await.map_err(sqlstate)?;
@@ -113,7 +122,9 @@ fn a_receipt_does_not_commit_alone_in_autocommit_mode() {
     });
 }
 
-/// A prepared statement can reach the function within the microsecond in which it started.
+/// The libraries call `receive_in_transaction`, which must skip the check for a lone receipt. That
+/// check recognizes a receipt by a timestamp that equals its statement's start time. A prepared
+/// statement can reach the function within that microsecond, so the call is repeated many times.
 #[test]
 fn the_libraries_call_is_never_checked() {
     run(async |test_db: &TestDatabase| {
@@ -132,13 +143,17 @@ fn the_check_for_a_lone_receipt_passes_correct_handlers() {
         let mut session = test_db.session(Login::Owner).await;
         session.execute("CREATE TABLE effect (id text)").await.expect("a table");
 
+        // Each handler is a list of statements, in which `RECEIVE` stands for the call.
         let handlers: [&[&str]; 6] = [
+            // Explicit transactions, also with the deferred check forced to run early.
             &["BEGIN", "SELECT RECEIVE", "COMMIT"],
             &["BEGIN", "SET CONSTRAINTS ALL IMMEDIATE", "SELECT RECEIVE", "COMMIT"],
             &["BEGIN", "SELECT RECEIVE", "SET CONSTRAINTS ALL IMMEDIATE", "COMMIT"],
+            // Single statements that also write, even if the write matches no row.
             &["INSERT INTO effect SELECT 'applied' WHERE RECEIVE"],
             &["WITH receipt AS (SELECT RECEIVE AS is_new), unmatched AS \
                (UPDATE effect SET id = '' FROM receipt WHERE is_new AND id = 'none') TABLE receipt"],
+            // A calling function may decide that the event has no effect.
             &["DO $$ BEGIN IF RECEIVE THEN NULL; END IF; END $$"],
         ];
         for (number, statements) in handlers.into_iter().enumerate() {
@@ -158,12 +173,15 @@ fn an_event_is_received_once_per_consumer_and_tenant() {
     run(async |test_db: &TestDatabase| {
         let mut session = test_db.session(Login::Consumer).await;
         for (arguments, expected) in [
+            // A new event, its duplicate, and its id with other content.
             ("'billing', 'e-1', 'a'", Ok(true)),
             ("'billing', 'e-1', 'a'", Ok(false)),
             ("'billing', 'e-1', 'b'", Err("CS020")),
+            // The id is new to another tenant, and to another consumer. The content is optional.
             ("'billing', 'e-1', 'b', 'acme'", Ok(true)),
             ("'mail', 'e-1', NULL", Ok(true)),
             ("'mail', 'e-1', NULL", Ok(false)),
+            // The id is missing, or the retention is too short.
             ("'mail', NULL, 'a'", Err("CS001")),
             ("'mail', 'e-2', 'a', retention => '1 day'", Err("CS001")),
         ] {
@@ -174,6 +192,7 @@ fn an_event_is_received_once_per_consumer_and_tenant() {
             );
         }
 
+        // A user that may only append lacks the privilege.
         let denied =
             receive(&mut test_db.session(Login::Business).await, "'billing', 'e-9', 'a'").await;
         assert_eq!(denied, Err("42501".into()));
@@ -215,6 +234,7 @@ fn old_receipts_are_purged_and_their_events_are_not_applied_again() {
             session.execute(statement).await.expect("received");
         }
 
+        // A consumer purges only its own receipts.
         let left =
             "SELECT consumer_id, count(*) FROM countersign.inbox_receipt GROUP BY 1 ORDER BY 1";
         let left: Vec<(String, i64)> =

@@ -1,4 +1,10 @@
-//! Races and lock ordering between operator actions, retention and the relay.
+//! Tests races and lock ordering between operator actions, retention and the relay.
+//!
+//! The relay leases *lanes*, each the queue of one partition. It fetches a lane's pending events
+//! (`outbox_waiting`), and opens and settles a batch (`outbox_window`) around each send. Its write
+//! is `Fenced` without the lease, and `Stale` if an operator has acted on the lane since the fetch.
+//! Behind a failed event (`outbox_delivery`), the later events of its aggregate are *parked*.
+//! Events are identified by their positions in the outbox, which start at 1.
 
 use crate::gate::{action_context, freeze, perform};
 use crate::relay::{Worker, append, scalar};
@@ -10,7 +16,7 @@ use application_core::operator::ports::{
 };
 use application_core::relay::ports::{LaneWrite, WriteOutcome};
 use domain_core::delivery::Disposition;
-use domain_core::identity::{CommandId, EventId, TenantMode};
+use domain_core::identity::{CommandId, TenantMode};
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::Duration;
@@ -35,14 +41,7 @@ fn releases_many_parked_events_in_batches_and_in_order() {
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(BLOCKED_AGGREGATE).await.expect("seeded");
         let operator = test_db.store(Login::Operator);
-        let event_id = EventId::parse("e-1").expect("valid");
-        let requeue = OperatorAction::Dispose(DispositionRequest {
-            event_id,
-            generation: 1,
-            row_version: 1,
-            disposition: Disposition::Requeue,
-            compensating_event: None,
-        });
+        let requeue = dispose("e-1", Disposition::Requeue);
         assert_eq!(perform(&operator, requeue).await, Ok(()));
 
         let released = "SELECT count(*) FROM countersign.outbox_waiting";
@@ -60,13 +59,19 @@ fn releases_many_parked_events_in_batches_and_in_order() {
             sent.extend(more);
             parked += newly_parked;
         }
+        // Only the newer event had to be parked, behind those that were not released yet.
         assert_eq!((sent.len(), parked), (1001, 1));
         assert!(sent.is_sorted());
     });
 }
 
+/// Reconciliation checks that events have reached their topic and subscriptions. It keeps its
+/// progress in `outbox_account`, with one row for the topic (an empty `consumer_id`) and one for
+/// each subscription. Retention also updates those rows, to count the events that it deletes
+/// unchecked.
 #[test]
 fn retention_does_not_deadlock_with_reconciliation() {
+    // Both events have been checked against the topic, and neither against `billing`.
     const LAGGING_SUBSCRIPTION: &str = "
         SET search_path = countersign;
         INSERT INTO inbox_subscription (consumer_id, topic, group_id) VALUES ('billing', 'shop.events', 'g');
@@ -83,6 +88,7 @@ fn retention_does_not_deadlock_with_reconciliation() {
         Worker::new(test_db.store(Login::Relay)).deliver_once().await;
         let mut retention = test_db.session(Login::Owner).await;
         let mut relay = test_db.session(Login::Relay).await;
+        // Each side updates one account, and then continues while the other is still open.
         for sql in [LAGGING_SUBSCRIPTION, "BEGIN", REMOVE_ONE] {
             retention.execute(sql).await.expect("the first step");
         }
@@ -165,6 +171,7 @@ fn overlapping_requeues_start_one_generation() {
         else {
             panic!("{results:?}");
         };
+        // The loser sees the winner's requeue, which started the event's second delivery.
         assert_eq!(status.generation, 2);
 
         let audited = "SELECT count(*) FROM countersign.outbox_audit WHERE subject = 'e-1'";
@@ -198,7 +205,8 @@ fn a_requeue_that_cannot_be_audited_rolls_back() {
         let repair = "ALTER TABLE countersign.outbox_audit DROP CONSTRAINT fault";
         owner.execute(repair).await.expect("dropped");
         let retried = operator.perform(&id, &action_context(), &requeue).await;
-        assert!(!retried.expect("a database response").expect("requeued").again);
+        let is_repeat = retried.expect("a database response").expect("requeued").again;
+        assert!(!is_repeat, "the failed attempt did not use up the command id");
         assert_ne!(scalar::<String>(&mut owner, state).await, before);
     });
 }
@@ -212,6 +220,7 @@ fn a_lease_expires_by_the_database_clock() {
         let before: String = scalar(&mut owner, "SELECT clock_timestamp()::text").await;
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
+        // The test worker asks for a lease of 60 seconds.
         let started = "SELECT lease_until - interval '60 seconds' BETWEEN $1::timestamptz AND clock_timestamp()
                          FROM countersign.outbox_worker";
         let started = sqlx::query_scalar::<_, bool>(started).bind(before);
@@ -248,16 +257,15 @@ fn a_slow_bulk_preview_does_not_block_other_actions() {
         let acting = async {
             test_db.await_lock_wait().await;
             let pause = PauseTarget::Everything;
-            let raise = OperatorAction::Pause { pause, paused: true };
-            assert_eq!(perform(&operator, raise).await, Ok(()));
+            let pause_all = OperatorAction::Pause { pause, paused: true };
+            assert_eq!(perform(&operator, pause_all).await, Ok(()));
             owner.execute("COMMIT").await.expect("committed");
         };
 
         let id = CommandId::parse("selection").expect("valid");
-        let author = action_context();
-        let selecting = [(); 2].map(|()| operator.perform(&id, &author, &select));
-        let [first, second] = selecting;
-        let (first, second, ()) = tokio::join!(first, second, acting);
+        let context = action_context();
+        let preview = || operator.perform(&id, &context, &select);
+        let (first, second, ()) = tokio::join!(preview(), preview(), acting);
         let again = [first, second]
             .map(|done| done.expect("a database response").expect("one event matches").again);
         assert_ne!(again[0], again[1], "two identical requests apply once");
@@ -284,6 +292,8 @@ fn a_freeze_with_zero_wait_still_waits_for_the_relay() {
     });
 }
 
+/// An operator's decision about an event that has failed for the first time, and so has delivery
+/// generation 1 and row version 1.
 fn dispose(event: &str, disposition: Disposition) -> OperatorAction {
     OperatorAction::Dispose(DispositionRequest {
         event_id: event.parse().expect("valid"),
@@ -304,6 +314,7 @@ async fn append_one(test_db: &TestDatabase, event: &str) {
     appended.expect("appended");
 }
 
+/// Raises the fixture's destination to 17 partitions, which gives it a new set of lanes.
 pub(crate) async fn add_partitions(operator: &PostgresStore) {
     let shop = Destination {
         name: "shop-events".to_owned(),
@@ -336,8 +347,10 @@ fn an_aggregate_keeps_its_order_while_partitions_are_added() {
         assert_eq!(perform(&operator, requeue).await, Ok(()));
 
         let mut sent = Vec::new();
+        // Five cycles are enough to drain the old lanes and then the new ones.
         for _ in 0..5 {
-            sent.extend(worker.relay().await.0);
+            let (delivered, _parked) = worker.relay().await;
+            sent.extend(delivered);
         }
         assert_eq!(sent, [1, 2, 3]);
     });
@@ -369,7 +382,8 @@ fn a_skipped_event_does_not_block_its_successor_in_a_new_lane() {
         };
         let written = worker.write(&[park]).await.expect("a database response");
         assert_eq!(written, [WriteOutcome::Stale]);
-        assert_eq!(worker.relay().await, (vec![2], 0));
+        let (delivered, parked) = worker.relay().await;
+        assert_eq!((delivered, parked), (vec![2], 0));
     });
 }
 
@@ -384,13 +398,14 @@ fn lanes_are_locked_in_one_order() {
         owner.execute(before).await.expect("changed");
 
         let (operator, relay) = (test_db.store(Login::Operator), test_db.store(Login::Relay));
-        for pauses in [true, false] {
+        // An operator's pause and the relay's maintenance each lock several lanes.
+        for is_pause in [true, false] {
             let lock =
                 "BEGIN; SELECT FROM countersign.outbox_lane WHERE lane = 0 FOR NO KEY UPDATE";
             owner.execute(lock).await.expect("locked");
 
             let blocked = async {
-                if pauses {
+                if is_pause {
                     let (pause, paused) = (PauseTarget::Everything, true);
                     assert_eq!(
                         perform(&operator, OperatorAction::Pause { pause, paused }).await,
@@ -446,6 +461,7 @@ fn a_removed_contract_loses_no_event() {
         let kept = "SELECT (SELECT count(*) FROM countersign.outbox_delivery WHERE destination = 'shop-events'),
                            (SELECT count(*) FROM countersign.outbox_parked WHERE blocks)";
         let kept = sqlx::query_as::<_, (i64, i64)>(kept).fetch_one(&mut owner);
+        // One event has failed. It and its successor both block their aggregate.
         assert_eq!(kept.await.expect("counted"), (1, 2));
     });
 }
@@ -462,6 +478,8 @@ fn delivery_history_outlives_its_events() {
         let relay = test_db.store(Login::Relay);
         let hour = Retention { older_than: Duration::from_hours(1), limit: 10 };
 
+        // Each case has the age, whether a legal hold keeps the event, and how many events and
+        // history rows are left. The batch has two rows: one from opening and one from settling.
         for (age, held, left) in [
             ("90 minutes", true, (1, 2)),
             ("3 hours", true, (1, 2)),
@@ -499,6 +517,7 @@ fn a_corrupted_event_can_be_listed_and_skipped() {
 
         let mut owner = test_db.session(Login::Owner).await;
         for (event, damage) in [
+            // Invalid UTF-8 in the header and at the end, reformatted JSON, and no bytes at all.
             ("e-1", "set_byte(envelope_bytes, 50, 255)"),
             ("e-2", "set_byte(envelope_bytes, length(envelope_bytes) - 1, 255)"),
             ("e-3", "convert_to(convert_from(envelope_bytes, 'UTF8')::jsonb::text, 'UTF8')"),
@@ -517,8 +536,8 @@ fn a_corrupted_event_can_be_listed_and_skipped() {
             assert_eq!(listed.len(), 1, "{event}");
             assert_eq!(listed[0].destination.as_str(), "shop-events");
 
-            let scopes = operator.blocked_aggregates(None, None, 0, 10).await.expect("a page");
-            assert_eq!(scopes.events.len(), 1, "{event}");
+            let blocked = operator.blocked_aggregates(None, None, 0, 10).await.expect("a page");
+            assert_eq!(blocked.events.len(), 1, "{event}");
             let skip = dispose(event, Disposition::Skip);
             assert_eq!(perform(&operator, skip).await, Ok(()));
         }

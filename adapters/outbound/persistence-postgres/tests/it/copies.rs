@@ -1,5 +1,13 @@
-//! When a database may be a copy. The end-to-end tests make real dumps, snapshots and replicas; these
-//! change the recorded instance instead.
+//! Tests how a process detects that its database may be a copy, such as a restored backup, which
+//! must not send or consume events.
+//!
+//! `outbox_served_instance` records the addresses at which processes have used the database, and
+//! its last *instance*: `START_TIME/DATABASE_OID/TABLE_OID`. There are two signs of a copy: other
+//! object ids, or another instance at an unknown address. An operator then *claims* the database as
+//! the production one, or *detaches* it as an independent outbox.
+//!
+//! The end-to-end tests make real dumps, snapshots and replicas; these change the recorded instance
+//! instead.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::copies::CopySign;
@@ -10,7 +18,9 @@ use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::Duration;
 
+/// Records another start time, with the same object ids.
 const RESTART: &str = "UPDATE outbox_served_instance SET instance = '0/' || database_objects()";
+/// Records other object ids too.
 const RESTORE: &str = "UPDATE outbox_served_instance SET instance = '0/1/2'";
 
 async fn execute(test_db: &TestDatabase, statements: &str) {
@@ -33,7 +43,8 @@ fn process(test_db: &TestDatabase, hosts: &[&str]) -> PostgresStore {
     PostgresStore::at(&url, TlsPolicy::Optional, 1).expect("a valid URL")
 }
 
-async fn sign(store: &PostgresStore) -> &'static str {
+/// Starts to serve the database. Returns `served`, or the sign of a copy for which that is refused.
+async fn enter_service(store: &PostgresStore) -> &'static str {
     match store.enter_service().await.expect("a database response") {
         None => "served",
         Some(CopySign::OtherObjects) => "objects",
@@ -41,6 +52,7 @@ async fn sign(store: &PostgresStore) -> &'static str {
     }
 }
 
+// Host lists that reach the same server, but count as different addresses.
 const FIRST: &[&str] = &["127.0.0.1"];
 const SECOND: &[&str] = &["localhost"];
 const BOTH: &[&str] = &["127.0.0.1", "localhost"];
@@ -48,6 +60,7 @@ const BOTH: &[&str] = &["127.0.0.1", "localhost"];
 #[test]
 fn a_new_process_is_judged_by_object_ids_instance_and_address() {
     let development = format!("{RESTORE}; INSERT INTO outbox_development DEFAULT VALUES");
+    // A database from an earlier release knows no address yet.
     let upgraded = format!("{RESTART}, addresses = DEFAULT");
     let claimed = format!("{RESTORE}; SELECT claim_outbox()");
     let detached = format!("{RESTORE}; SELECT detach_outbox()");
@@ -134,12 +147,12 @@ fn a_new_process_is_judged_by_object_ids_instance_and_address() {
             },
         ] {
             execute(test_db, "DELETE FROM outbox_served_instance").await;
-            assert_eq!(sign(&process(test_db, served_at)).await, "served");
+            assert_eq!(enter_service(&process(test_db, served_at)).await, "served");
             execute(test_db, statements).await;
 
             let store = process(test_db, hosts);
             let is_predicted = store.copy_sign().await.unwrap().is_some();
-            assert_eq!(sign(&store).await, expected, "{situation}");
+            assert_eq!(enter_service(&store).await, expected, "{situation}");
             assert_eq!(is_predicted, expected != "served", "{situation}");
         }
     });
@@ -148,31 +161,33 @@ fn a_new_process_is_judged_by_object_ids_instance_and_address() {
 #[test]
 fn only_a_process_that_enters_service_records_its_address() {
     run(async |test_db| {
-        sign(&process(test_db, FIRST)).await;
+        enter_service(&process(test_db, FIRST)).await;
         assert_eq!(process(test_db, SECOND).copy_sign().await.unwrap(), None);
         execute(test_db, RESTART).await;
         let second = process(test_db, SECOND);
-        assert_eq!(sign(&second).await, "address");
+        assert_eq!(enter_service(&second).await, "address");
 
         // A process at the known address shows that it was a restart.
-        assert_eq!(sign(&process(test_db, FIRST)).await, "served");
-        assert_eq!(sign(&second).await, "served");
+        assert_eq!(enter_service(&process(test_db, FIRST)).await, "served");
+        assert_eq!(enter_service(&second).await, "served");
         execute(test_db, RESTART).await;
-        assert_eq!(sign(&process(test_db, SECOND)).await, "served");
+        assert_eq!(enter_service(&process(test_db, SECOND)).await, "served");
     });
 }
 
+/// A process that was already serving the database has followed a switchover, so it is accepted.
+/// It records the new instance and its address, which lets new processes in too.
 #[test]
 fn a_running_process_takes_its_database_along() {
     run(async |test_db| {
         let running = process(test_db, FIRST);
-        sign(&running).await;
+        enter_service(&running).await;
 
         for moved in [RESTORE, RESTART] {
             execute(test_db, &format!("{moved}, addresses = '{{elsewhere}}'")).await;
-            assert_eq!(sign(&running).await, "served");
+            assert_eq!(enter_service(&running).await, "served");
             execute(test_db, RESTART).await;
-            assert_eq!(sign(&process(test_db, FIRST)).await, "served");
+            assert_eq!(enter_service(&process(test_db, FIRST)).await, "served");
         }
     });
 }
@@ -180,10 +195,13 @@ fn a_running_process_takes_its_database_along() {
 #[test]
 fn with_a_changing_address_only_object_ids_count() {
     run(async |test_db| {
-        sign(&process(test_db, FIRST)).await;
+        enter_service(&process(test_db, FIRST)).await;
         for (statements, expected) in [(RESTART, "served"), (RESTORE, "objects")] {
             execute(test_db, statements).await;
-            assert_eq!(sign(&process(test_db, SECOND).with_changing_address()).await, expected);
+            assert_eq!(
+                enter_service(&process(test_db, SECOND).with_changing_address()).await,
+                expected
+            );
         }
     });
 }
@@ -202,6 +220,7 @@ fn a_running_process_that_meets_a_copy_loses_its_leases() {
             busy: Vec::new(),
             leaving: false,
         };
+        // Whether the process gets the relay's lease, and that of a subscription's event log.
         let leases = async || {
             let lanes = RelayStore::lease(&store, &request, None).await.unwrap().lanes;
             let log = EventLog::lease(&store, "billing", token).await.unwrap();

@@ -1,5 +1,6 @@
 //! The backlog counts behind the outbox metrics.
-//! Counting stops at 10,000 events per lane, but the oldest age is exact.
+//! Counting stops at 10,000 events per lane (the queue of one partition), but the oldest age is
+//! exact. The fixture has two destinations, for customers and for the shop, listed in that order.
 
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, run};
@@ -10,10 +11,11 @@ use domain_core::failure::{Certainty, Failure, FailureClass};
 use sqlx::Executor as _;
 use std::time::Duration;
 
-/// Appends more events to one lane than the count's limit. The oldest event is in another lane.
-const DEEP: &str = "DO $$ BEGIN FOR n IN 1..10010 LOOP \
+/// Appends more events to one lane than the count's limit.
+const OVERFILL_ONE_LANE: &str = "DO $$ BEGIN FOR n IN 1..10010 LOOP \
     PERFORM countersign.append('shop.order.placed', 'order-1', '{\"n\":1}'); END LOOP; END $$";
-const AGED: &str = "UPDATE countersign.outbox_event SET created_at = created_at - interval '1 hour' WHERE position = \
+/// Makes an event outside that lane the oldest, with an age of an hour.
+const BACKDATE_IN_OTHER_LANE: &str = "UPDATE countersign.outbox_event SET created_at = created_at - interval '1 hour' WHERE position = \
     (SELECT max(position) FROM countersign.outbox_waiting WHERE lane <> (SELECT lane FROM countersign.outbox_event \
       WHERE position = (SELECT max(position) FROM countersign.outbox_event)))";
 
@@ -24,24 +26,26 @@ fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
         let empty = worker.store.depth().await.expect("a database response");
         assert_eq!((empty.appends, empty.parked), (None, 0));
 
-        let quiet = |waiting: &outbound_persistence_postgres::Waiting| {
+        let has_no_backlog = |waiting: &outbound_persistence_postgres::Waiting| {
             (waiting.events, waiting.uncounted, waiting.age) == (0, 0, Duration::ZERO)
         };
-        assert!(empty.destinations.iter().all(quiet), "{empty:?}");
+        assert!(empty.destinations.iter().all(has_no_backlog), "{empty:?}");
         assert_eq!(empty.destinations.len(), 2, "destinations without pending events are listed");
 
+        // This gives `order-1` two events, and `order-2`, which is in another lane, one.
         append(test_db, 1).await;
         append(test_db, 2).await;
         let mut business = test_db.session(Login::Business).await;
-        business.execute(DEEP).await.expect("appended");
-        test_db.session(Login::Owner).await.execute(AGED).await.expect("aged");
+        business.execute(OVERFILL_ONE_LANE).await.expect("appended");
+        test_db.session(Login::Owner).await.execute(BACKDATE_IN_OTHER_LANE).await.expect("aged");
         let depth = worker.store.depth().await.expect("a database response");
-        assert_eq!(depth.appends, Some(10_013));
+        assert_eq!(depth.appends, Some(3 + 10_010));
 
         let [customers, shop] = &depth.destinations[..] else {
             panic!("{depth:?}");
         };
-        assert!(quiet(customers), "{customers:?}");
+        assert!(has_no_backlog(customers), "{customers:?}");
+        // The full lane counts as 10,000 and the other as 1. One lane was not counted to its end.
         assert_eq!((shop.events, shop.uncounted), (10_001, 1));
 
         let hour = Duration::from_secs(3_600);
@@ -76,6 +80,7 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
             positions: vec![position(3), position(4)],
         };
 
+        // Of the five events, three fail and two are parked behind them, so none stays pending.
         let writes = [
             fail(0, FailureClass::RecordTooLarge),
             fail(1, FailureClass::RecordRefused),

@@ -1,4 +1,9 @@
-//! The group of a subscription that sets none, as its URL, its database and its topic change.
+//! Tests which Kafka consumer group a subscription gets if it configures none.
+//!
+//! The default group is named `DATABASE.SUBSCRIPTION` at the first run, and is then stored. It must
+//! survive a change of the database's name, but a copy of the database under another name must not
+//! join the original's group. A copy is recognized by its different object ids. In these tests,
+//! the subscription is `a`, and its topic is `t`.
 
 use crate::test_db::{Login, run};
 use application_core::inbox::ports::{DefaultGroup, GroupEntry, GroupStore as _};
@@ -6,7 +11,10 @@ use outbound_persistence_postgres::PostgresStore;
 use sqlx::{AssertSqlSafe, Executor as _};
 use testkit::postgres;
 
-/// The statements with which a member of any release joins a group and attaches to topic `t`.
+/// The statements with which a member of any release joins a group and attaches to topic `t`. The
+/// arguments of `check_group` are the group, the cluster, the ranks and hosts of the current
+/// members, the caller's own rank, and whether it wants to join. A rank gives a database its
+/// precedence in a group.
 fn join(group: &str) -> String {
     format!(
         "SET search_path = countersign;
@@ -16,6 +24,7 @@ fn join(group: &str) -> String {
     )
 }
 
+/// Subscription `a` of a process that reads `topic`, and whose URL names `database`.
 fn subscription(database: &str, topic: &str) -> DefaultGroup {
     DefaultGroup {
         consumer: "a".to_owned(),
@@ -28,12 +37,14 @@ fn subscription(database: &str, topic: &str) -> DefaultGroup {
 /// The subscription first ran in `old.a`, and last ran with the name `shop` in its URL.
 #[test]
 fn only_a_copy_under_another_name_leaves_the_stored_group() {
+    // A restart changes only the server's run. A restore also changes the object ids, here `1/2`.
     const RESTART: &str = "UPDATE inbox_group SET instance = 'before', rank = NULL";
     const RESTORE: &str = "UPDATE inbox_group SET instance = '0/1/2', joined_objects = '1/2'";
 
     run(async |test_db| {
         let store = test_db.store(Login::Consumer);
         let mut owner = test_db.session(Login::Owner).await;
+        // Neither listing a group's members nor claiming precedence in it counts as joining it.
         let inspected = format!(
             "{RESTORE}; SELECT check_group('old.a', 'cluster', '{{}}', '{{}}', NULL, false)"
         );
@@ -148,7 +159,8 @@ fn only_a_copy_under_another_name_leaves_the_stored_group() {
     });
 }
 
-/// Two processes of a renamed snapshot reach it under different names.
+/// Detaching makes a copy independent by giving it a new store id, which ends its group names. Two
+/// processes reach the copy under different names, and the first one's name decides.
 #[test]
 fn a_detached_database_takes_one_group_of_its_own_name() {
     run(async |test_db| {
@@ -172,6 +184,8 @@ fn a_detached_database_takes_one_group_of_its_own_name() {
     });
 }
 
+/// Release 0.1.8, whose schema is `0065.sql`, did not record which database had joined a group.
+/// After the upgrade, the original must keep its group and a template copy must get a new one.
 #[tokio::test]
 async fn the_migration_tells_a_database_of_0_1_8_from_its_copy() {
     let server = postgres::server();

@@ -1,4 +1,9 @@
-//! The inbox with real handlers: the conformance suite, and behaviour specific to PostgreSQL.
+//! Tests the inbox, which runs a consumer's handler in the transaction that records the event, so
+//! that a duplicate has no effect. This file runs the conformance suite that every store shares,
+//! and tests behaviour specific to PostgreSQL. Handlers record their work in the table `effect`.
+//!
+//! `event(id, key, offset)` builds a consumed event. The two numbers of `store.inbox` are its
+//! connections and its limit of stored records; `receiver_inbox` has only the limit.
 
 use crate::test_db::{Login, TestDatabase};
 use application_core::inbox::ports::{
@@ -20,7 +25,8 @@ type Tx = Transaction<'static, Postgres>;
 struct Subject<'p> {
     test_db: &'p TestDatabase,
     operator: PostgresStore,
-    fixed: Arc<AtomicBool>,
+    /// Until this is set, the suite's handler fails the event with the id `bad`.
+    is_handler_fixed: Arc<AtomicBool>,
 }
 
 impl<'p> Subject<'p> {
@@ -28,10 +34,10 @@ impl<'p> Subject<'p> {
         let table = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY, event_id text UNIQUE DEFERRABLE INITIALLY DEFERRED); \
                      GRANT ALL ON effect TO countersign_consumer";
         test_db.session(Login::Owner).await.execute(table).await.expect("a table");
-        Self { test_db, operator: test_db.store(Login::Operator), fixed: Arc::default() }
+        Self { test_db, operator: test_db.store(Login::Operator), is_handler_fixed: Arc::default() }
     }
 
-    fn with(&self, handler: Handler<Tx>) -> PostgresInbox {
+    fn inbox_with(&self, handler: Handler<Tx>) -> PostgresInbox {
         self.test_db.store(Login::Consumer).inbox(consumer("a"), handler, 4, 100)
     }
 }
@@ -39,16 +45,18 @@ impl<'p> Subject<'p> {
 #[async_trait::async_trait]
 impl InboxSubject for Subject<'_> {
     fn inbox(&self, consumer: &Consumer, most_stored: u32) -> Arc<dyn Inbox> {
-        let fixed = Arc::clone(&self.fixed);
-        let scope = format!("{}{}", consumer.id, consumer.effect_generation);
+        let is_handler_fixed = Arc::clone(&self.is_handler_fixed);
+        let consumer_and_generation = format!("{}{}", consumer.id, consumer.effect_generation);
         let handler: Handler<Tx> = Arc::new(move |mut tx, event| {
-            let (fixed, scope) = (Arc::clone(&fixed), scope.clone());
+            let (is_handler_fixed, consumer_and_generation) =
+                (Arc::clone(&is_handler_fixed), consumer_and_generation.clone());
             Box::pin(async move {
                 // Unique here, so that an effect which is applied twice is an error.
-                let note = format!("{scope}{} {}", event.tenant_scope(), event.event_id);
+                let note =
+                    format!("{consumer_and_generation}{} {}", event.tenant_scope(), event.event_id);
                 let insert = sqlx::query("INSERT INTO effect (event_id) VALUES ($1)").bind(note);
                 insert.execute(&mut *tx).await?;
-                if event.event_id.as_str() == "bad" && !fixed.load(Ordering::Relaxed) {
+                if event.event_id.as_str() == "bad" && !is_handler_fixed.load(Ordering::Relaxed) {
                     return Err("it is bad".into());
                 }
                 Ok(tx)
@@ -68,7 +76,7 @@ impl InboxSubject for Subject<'_> {
     }
 
     fn mend(&self) {
-        self.fixed.store(true, Ordering::Relaxed);
+        self.is_handler_fixed.store(true, Ordering::Relaxed);
     }
 
     async fn effects(&self) -> Vec<String> {
@@ -101,10 +109,10 @@ conformance::inbox!(run);
 #[test]
 fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
     /// Needs the store's only connection while it handles a request.
-    struct Accepts(PostgresStore);
+    struct AcceptingEndpoint(PostgresStore);
 
     #[async_trait::async_trait]
-    impl Webhook for Accepts {
+    impl Webhook for AcceptingEndpoint {
         async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
             Ok(self.0.store_id().await.map(drop)?)
         }
@@ -122,7 +130,7 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
             store.inbox(consumer("a"), handler, 1, 3),
             store.receiver_inbox(
                 consumer("b"),
-                Receiver::Webhook(Arc::new(Accepts(store.clone()))),
+                Receiver::Webhook(Arc::new(AcceptingEndpoint(store.clone()))),
                 3,
             ),
         ] {
@@ -152,6 +160,8 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
         );
 
         let webhook = Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(2)));
+        // Delivers through a new inbox, as another process would, and returns the failure, if any.
+        // The key is part of the content, so one id with two keys is a collision.
         let deliver = async |id, key| {
             let process =
                 store.receiver_inbox(consumer("a"), Receiver::Webhook(webhook.clone()), 3);
@@ -162,7 +172,7 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
             }
         };
         let (one, other) = tokio::join!(deliver("e-1", "a"), deliver("e-1", "b"));
-        assert_eq!(one.xor(other), Some(TroubleClass::IdentityCollision));
+        assert_eq!(one.xor(other), Some(TroubleClass::IdentityCollision), "exactly one fails");
 
         let duplicates = tokio::join!(deliver("e-2", "a"), deliver("e-2", "a"));
         assert_eq!(duplicates, (None, None));
@@ -197,8 +207,9 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
             })
         });
 
+        // A table that the handler lacks must not be blamed on Countersign's schema.
         for handler in [Arc::clone(&ignores), breaks_at_commit, misspells] {
-            let refused = subject.with(handler).apply(&one).await.expect_err("refused");
+            let refused = subject.inbox_with(handler).apply(&one).await.expect_err("refused");
             assert!(
                 matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::HandlerFailed
                     && !failure.reason.contains("countersign migrate")),
@@ -207,20 +218,20 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
         }
 
         let good: Handler<Tx> = Arc::new(|tx, _| Box::pin(async move { Ok(tx) }));
-        let good = subject.with(good);
+        let good = subject.inbox_with(good);
         let applied = good.apply(&one).await.expect("applied");
         assert_eq!(applied, [Answer::Applied], "the failed attempts left no receipt");
 
         // Here the next statement is the inbox's own lookup of a duplicate. Its error must count as
         // a handler failure, because a database error would make the batch retry forever.
         let batch = [Arc::new(event("e-2", "k", 2)), Arc::clone(&one[0])];
-        let refused = subject.with(ignores).apply(&batch).await;
+        let refused = subject.inbox_with(ignores).apply(&batch).await;
         let refused = refused.expect_err("refused");
         assert!(matches!(refused, ApplyError::Failed(_)), "{refused:?}");
     });
 }
 
-/// The freeze may have caused the failure.
+/// A freeze makes appends fail, so it may have caused the failure of a handler that appends.
 /// Also checks that a failure's reason omits the offending value.
 #[test]
 fn a_handler_failure_during_a_freeze_counts_as_an_outage() {
@@ -232,7 +243,7 @@ fn a_handler_failure_during_a_freeze_counts_as_an_outage() {
                 Ok(tx)
             })
         });
-        let inbox = subject.with(fails);
+        let inbox = subject.inbox_with(fails);
         let one = [Arc::new(event("e-1", "k", 1))];
         let reason = inbox.apply(&one).await.expect_err("refused").to_string();
         assert!(reason.contains("22P02") && !reason.contains("hunter2"), "{reason}");
@@ -251,7 +262,7 @@ fn a_handler_failure_during_a_freeze_counts_as_an_outage() {
 fn a_handler_that_panics_has_failed() {
     crate::test_db::run(async |test_db| {
         let subject = Subject::new(test_db).await;
-        let inbox = subject.with(Arc::new(|_, event| panic!("{} is bad", event.event_id)));
+        let inbox = subject.inbox_with(Arc::new(|_, event| panic!("{} is bad", event.event_id)));
         let failed = inbox.apply(&[Arc::new(event("bad", "k", 1))]).await;
         assert!(
             matches!(&failed, Err(ApplyError::Failed(failure)) if failure.class == TroubleClass::HandlerFailed),
@@ -261,12 +272,13 @@ fn a_handler_that_panics_has_failed() {
     });
 }
 
-/// The three handlers together would exceed the time limit of one transaction.
+/// A batch stops starting handlers after a quarter of the handler timeout. That moment comes during
+/// the second of these 4-second calls, so the third event is left to the next batch.
 #[test]
 fn slow_handlers_shorten_the_batch() {
     crate::test_db::run(async |test_db| {
         let subject = Subject::new(test_db).await;
-        let inbox = subject.with(Arc::new(|mut tx, _| {
+        let inbox = subject.inbox_with(Arc::new(|mut tx, _| {
             Box::pin(async {
                 tx.execute("SELECT pg_sleep(4)").await?;
                 Ok(tx)
@@ -297,7 +309,7 @@ fn sleeper() -> Handler<Tx> {
 fn each_handler_gets_its_whole_timeout() {
     crate::test_db::run(async |test_db| {
         let subject = Subject::new(test_db).await;
-        let inbox = subject.with(sleeper());
+        let inbox = subject.inbox_with(sleeper());
         let inbox = inbox.with_handler_timeout(Duration::from_secs(3));
 
         // Together they take longer than the limit.
@@ -315,7 +327,8 @@ fn each_handler_gets_its_whole_timeout() {
             "{slow:?}"
         );
 
-        let checks_limits = subject.with(Arc::new(|mut tx, _| {
+        // The server's own timeouts must not undercut the default handler timeout of 30 seconds.
+        let checks_limits = subject.inbox_with(Arc::new(|mut tx, _| {
             Box::pin(async {
                 let limits = "SELECT current_setting('statement_timeout')::interval \
                               BETWEEN '30s' AND '4min' \
@@ -362,11 +375,14 @@ fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
     });
 }
 
+/// The handler of `x` sends ROLLBACK as SQL, which undoes `a` and leaves the connection in
+/// autocommit mode. That shows only when `d` opens a savepoint, after its effect has committed. So
+/// `x` and `d` are held (`Stored`) instead of retried, while `a` is applied again, and `e` follows.
 #[test]
 fn holds_the_events_that_ran_before_a_savepoint_revealed_autocommit() {
     crate::test_db::run(async |test_db| {
         let subject = Subject::new(test_db).await;
-        let inbox = subject.with(Arc::new(|mut tx, event| {
+        let inbox = subject.inbox_with(Arc::new(|mut tx, event| {
             Box::pin(async move {
                 let insert = sqlx::query("INSERT INTO effect (event_id) VALUES ('a ' || $1)");
                 insert.bind(event.event_id.as_str()).execute(&mut *tx).await?;

@@ -7,7 +7,8 @@ use sqlx::{Executor as _, PgConnection};
 use std::time::Duration;
 use testkit::wait::eventually;
 
-/// Leaves a dead row in a partition that receives no appends.
+/// Leaves a dead row in partition 3 of the queue table, which receives no appends here. The row's
+/// position, `3 << 16`, is one that belongs to that partition. Returns the owner's session.
 async fn drain_partition(test_db: &TestDatabase) -> PgConnection {
     let mut owner = test_db.session(Login::Owner).await;
     let drain = "INSERT INTO countersign.outbox_waiting (part, lane, bytes, position) VALUES (3, 1, 1, 3 << 16); \
@@ -34,6 +35,8 @@ async fn repeat(test_db: &TestDatabase, sql: &'static str) {
     }
 }
 
+/// A parallel `pg_dump` locks the tables in its leader, and again with NOWAIT in its workers. A
+/// TRUNCATE that queued behind the leader would make a worker fail.
 #[test]
 fn truncation_does_not_queue_between_a_dump_and_its_workers() {
     run(async |test_db| {
@@ -69,9 +72,10 @@ fn truncates_a_partition_that_short_readers_never_leave() {
             )
         };
 
-        let busy = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep' HAVING count(*) = 4";
+        // Maintenance runs only at moments when all four readers are inside their statements.
+        let all_readers_active = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep' HAVING count(*) = 4";
         let truncated = eventually("the truncation", async || {
-            owner.fetch_optional(busy).await.expect("a database response")?;
+            owner.fetch_optional(all_readers_active).await.expect("a database response")?;
             maintain(owner).await.then_some(())
         });
         tokio::select! {
@@ -86,6 +90,7 @@ fn a_migration_waits_only_for_the_transactions_that_block_it() {
     run(async |test_db| {
         let (mut reader, mut blocker) =
             (test_db.session(Login::Owner).await, test_db.session(Login::Owner).await);
+        // Migration 43 then runs again. It alters `outbox_adoption`, but not `outbox_audit`.
         let outdate = "DELETE FROM countersign.migration WHERE version = 43";
         reader.execute(outdate).await.expect("deleted");
 
@@ -95,8 +100,8 @@ fn a_migration_waits_only_for_the_transactions_that_block_it() {
             "SET application_name = blocker; BEGIN; SELECT FROM countersign.outbox_adoption";
         blocker.execute(block).await.expect("read");
 
-        let (store, (send, mut reports)) =
-            (test_db.store(Login::Owner), tokio::sync::mpsc::unbounded_channel());
+        let store = test_db.store(Login::Owner);
+        let (send, mut reports) = tokio::sync::mpsc::unbounded_channel();
         let migrate = store.migrate_schema(move |line| drop(send.send(line.to_string())));
         let unblock = async {
             let report = reports.recv().await.expect("a report");

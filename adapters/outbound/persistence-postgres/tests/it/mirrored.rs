@@ -10,9 +10,11 @@ use domain_core::hashing::{Sha256Digest, envelope_sha256};
 use domain_core::lane::Partitioner;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
+/// The schema in a key that Kafka Connect's JSON converter has wrapped.
 const SCHEMA: &str = r#"{"type":"string","optional":false}"#;
 
-/// Appends an event with these further arguments, and returns its envelope.
+/// Appends an event with sequence 7 and these further SQL arguments, and returns its envelope. Its
+/// aggregate id needs escaping, and its payload would change if it were parsed and printed again.
 async fn append(session: &mut PgConnection, arguments: &str) -> Vec<u8> {
     let append = format!(
         r#"SELECT countersign.append('shop.order.placed', 'zoë "1"', '{{"total": 1.50}}', 7, {arguments})"#
@@ -24,6 +26,9 @@ async fn append(session: &mut PgConnection, arguments: &str) -> Vec<u8> {
     sqlx::query_scalar(stored).bind(id).fetch_one(session).await.expect("an envelope")
 }
 
+/// A record key can be plain text, JSON, or JSON in Kafka Connect's `schema` and `payload` wrapper.
+/// Both sides must extract the same text, also from near misses of the wrapper and from bytes that
+/// are not text.
 #[test]
 fn a_key_has_the_same_text() {
     let plain = [
@@ -67,6 +72,9 @@ fn a_key_has_the_same_text() {
     });
 }
 
+/// A consumer stores a failed record either as it is, or packed with its metadata as a `Captured`.
+/// SQL must find the event id of our own envelopes in both forms, and recognize a packed record
+/// whose key was decoded to `order-1`.
 #[test]
 fn sql_reads_the_stored_records_that_rust_packs() {
     run(async |test_db| {
@@ -83,7 +91,9 @@ fn sql_reads_the_stored_records_that_rust_packs() {
         for (record, event_id, has_key) in [
             (envelope.clone(), Some("e-1"), false),
             (pack(Content::Envelope(&envelope), b"order-1"), Some("e-1"), true),
+            // Another producer's record has no event id, even if it looks like an envelope.
             (pack(Content::Foreign(&envelope), b"order-1"), None, true),
+            // A key that only ends with `order-1` does not match.
             (pack(Content::Malformed("no id"), b"an order-1"), None, false),
             (b"{}".to_vec(), None, false),
         ] {
@@ -96,6 +106,8 @@ fn sql_reads_the_stored_records_that_rust_packs() {
     });
 }
 
+/// The relay gives up on an event after a fraction (`GIVE_UP_AFTER`) of its contract's requeue
+/// horizon. A parked event, which waits behind a failed one, must expire at exactly that age.
 #[test]
 fn a_parked_event_expires_at_the_age_at_which_the_relay_gives_up() {
     run(async |test_db| {
@@ -123,6 +135,7 @@ fn a_parked_event_expires_at_the_age_at_which_the_relay_gives_up() {
     });
 }
 
+/// A compensation replaces a failed event with a new one that names it as its cause.
 #[test]
 fn a_compensation_builds_the_envelope_of_an_append() {
     run(async |test_db| {
@@ -134,6 +147,8 @@ fn a_compensation_builds_the_envelope_of_an_append() {
             );
             let failed =
                 append(&mut tx, &format!("event_id => 'old', causation_id => 'x', {same}")).await;
+            // The replacement has event index 1 and version 2. `replacement_envelope` takes them in
+            // the opposite order.
             let appended = format!("1, 2, event_id => 'new', causation_id => 'old', {same}");
             let appended = append(&mut tx, &appended).await;
 
@@ -154,6 +169,7 @@ fn a_compensation_builds_the_envelope_of_an_append() {
 fn the_other_partitioners_choose_the_same_partitions() {
     run(async |test_db| {
         let mut session = test_db.session(Login::Owner).await;
+        // Keys of different lengths with multibyte characters, for a topic with 7 partitions.
         let keys =
             Vec::from_iter((0..200).map(|number| format!("{}{number}", "ë".repeat(number % 5))));
 

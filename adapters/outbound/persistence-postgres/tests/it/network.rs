@@ -42,15 +42,24 @@ impl Proxy {
         let address = listener.local_addr().expect("an address");
         let mode = Arc::new(AtomicU8::new(Mode::Open as u8));
         let round_trips = Arc::default();
-        let (shared, counter) = (Arc::clone(&mode), Arc::clone(&round_trips));
+        let (shared_mode, counter) = (Arc::clone(&mode), Arc::clone(&round_trips));
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let server = TcpStream::connect((host.as_str(), port)).await.expect("the server");
                 // A new connection ends the black hole.
                 let (black_hole, open) = (Mode::BlackHole as u8, Mode::Open as u8);
-                let _ =
-                    shared.compare_exchange(black_hole, open, Ordering::SeqCst, Ordering::SeqCst);
-                tokio::spawn(forward(client, server, Arc::clone(&shared), Arc::clone(&counter)));
+                let _ = shared_mode.compare_exchange(
+                    black_hole,
+                    open,
+                    Ordering::SeqCst,
+                    Ordering::SeqCst,
+                );
+                tokio::spawn(forward(
+                    client,
+                    server,
+                    Arc::clone(&shared_mode),
+                    Arc::clone(&counter),
+                ));
             }
         });
         Self { address, mode, round_trips }
@@ -61,36 +70,40 @@ impl Proxy {
     }
 }
 
+/// Copies one connection's traffic, and counts the client's writes as round trips. Once `mode` has
+/// silenced the connection, it stays open but passes nothing on.
 async fn forward(
     mut client: TcpStream,
     mut server: TcpStream,
     mode: Arc<AtomicU8>,
     round_trips: Arc<AtomicUsize>,
 ) {
-    let (mut up, mut down) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    let (mut from_client, mut from_server) = (vec![0; 1 << 16], vec![0; 1 << 16]);
     let mut silent = false;
     loop {
         tokio::select! {
-            read = client.read(&mut up) => {
+            read = client.read(&mut from_client) => {
                 let Ok(read @ 1..) = read else { return };
-                let commits = up[..read].windows(7).any(|part| part == b"COMMIT\0");
+                let commits = from_client[..read].windows(7).any(|part| part == b"COMMIT\0");
                 // A lone Sync message is the pool's check of an idle connection.
-                round_trips.fetch_add(usize::from(up[0] != b'S'), Ordering::SeqCst);
-                let now = mode.load(Ordering::SeqCst);
-                if now == Mode::BlackHole as u8 {
+                if from_client[0] != b'S' {
+                    round_trips.fetch_add(1, Ordering::SeqCst);
+                }
+                let current_mode = mode.load(Ordering::SeqCst);
+                if current_mode == Mode::BlackHole as u8 {
                     silent = true;
                 }
-                if !silent && server.write_all(&up[..read]).await.is_err() {
+                if !silent && server.write_all(&from_client[..read]).await.is_err() {
                     return;
                 }
-                if now == Mode::LosesCommit as u8 && commits {
+                if current_mode == Mode::LosesCommit as u8 && commits {
                     silent = true;
                     mode.store(Mode::Open as u8, Ordering::SeqCst);
                 }
             }
-            read = server.read(&mut down) => {
+            read = server.read(&mut from_server) => {
                 let Ok(read @ 1..) = read else { return };
-                if !silent && client.write_all(&down[..read]).await.is_err() {
+                if !silent && client.write_all(&from_server[..read]).await.is_err() {
                     return;
                 }
             }
@@ -171,8 +184,10 @@ fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
             round_trips: usize,
         }
 
-        // The last two cases have a long queue.
-        // Many events in flight let the store predict that and save a round trip.
+        // A relay cycle is a fetch and a write, and the write takes two round trips. The fetch
+        // takes one for a short queue, and three for a long one, as in the last two cases. The
+        // store first wastes one on trying the short fetch, unless many events in flight predict a
+        // long queue.
         for Case { events, in_flight, round_trips } in [
             Case { events: 3, in_flight: 0, round_trips: 3 },
             Case { events: 3, in_flight: 1, round_trips: 3 },
@@ -199,6 +214,7 @@ fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
     });
 }
 
+/// The queues are the outbox, and the rows captured from adopted tables, which `release` polls.
 #[test]
 fn an_empty_poll_of_either_queue_takes_one_round_trip() {
     run(async |test_db| {

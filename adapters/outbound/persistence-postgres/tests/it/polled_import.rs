@@ -10,8 +10,11 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 const ROWS: u64 = 5_000;
 const BATCH: u64 = 250;
 const BODY_BYTES: u64 = 1_000;
+const BLOCK_BYTES: u64 = 8_192;
 
-/// Runs `SELECT countersign.CALL` and returns its plan with the block counts.
+/// Calls a function of the schema, and returns the query plan with its block counts. `PLAN` in
+/// `call` stands for the import's settings, which map the view `public.records` to events. The
+/// boolean after it is true for the pass that imports the table's history.
 async fn explain(session: &mut PgConnection, call: &str) -> Value {
     let column = |name| json!({"column": name, "kind": "text"});
     let plan = json!({"table": "public.polled", "mapping": {
@@ -62,8 +65,10 @@ fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
         // The first batches fill caches, and their indexes have a single page.
         // DDL in any database can empty a cache again, so the cheapest of the last three counts.
         let last = costs.iter().rev().take(3).min().expect("a batch");
-        assert!(last * 4 < costs[3] * 5, "{costs:?}");
+        let early = costs[3];
+        assert!(last * 100 < early * 125, "{costs:?}");
 
+        // Force the comparison to spill, with little memory and no merge join.
         owner
             .execute("RESET enable_seqscan; SET work_mem = '64kB'; SET enable_mergejoin = off")
             .await
@@ -71,6 +76,8 @@ fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
 
         let spilled =
             blocks(&explain(&mut owner, "plan_polled_rows(PLAN, false)").await, "Temp Written");
-        assert!((1..ROWS * BODY_BYTES / 8_192 / 2).contains(&spilled), "{spilled}");
+        // It does spill, but less than half of what the payloads alone would take.
+        let payload_blocks = ROWS * BODY_BYTES / BLOCK_BYTES;
+        assert!((1..payload_blocks / 2).contains(&spilled), "{spilled}");
     });
 }

@@ -1,5 +1,7 @@
-//! Prefetching: a fetch also lists the positions after its batch. That list comes from one
-//! snapshot, and is valid until the lane's revision changes.
+//! Tests the relay's prefetching. A fetch loads a batch of events from a lane (the queue of one
+//! partition), and also lists the positions after that batch in `rest`. The list comes from one
+//! snapshot, and is valid until the lane's revision changes, as with an operator action. Positions
+//! number the events from 1, in the order of their appends.
 
 use crate::relay::Worker;
 use crate::test_db::{Login, TestDatabase, run};
@@ -7,8 +9,8 @@ use application_core::relay::ports::Activity;
 use application_core::relay::ports::{FetchRequest, FetchedLane, RelayStore as _, WriteOutcome};
 use sqlx::Executor as _;
 
-const ONE: &str = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
-const THREE: &str =
+const APPEND_ONE: &str = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
+const APPEND_THREE: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}') FROM generate_series(1, 3)";
 
 /// Fetches two events from the only non-empty lane, and prefetches the remaining positions.
@@ -26,6 +28,7 @@ async fn fetch_first(test_db: &TestDatabase) -> (Worker, FetchedLane) {
     (worker, read)
 }
 
+/// Fetches the next two of the positions that `before` has prefetched.
 async fn fetch_next(worker: &Worker, before: &FetchedLane) -> FetchedLane {
     let request = FetchRequest {
         lane: before.lane,
@@ -58,10 +61,11 @@ fn prefetched_events_exclude_late_commits() {
 
         let mut late = test_db.session(Login::Business).await;
         let mut others = test_db.session(Login::Business).await;
+        // The late writer gets positions 1 and 5, and commits only after the first fetch.
         late.execute("BEGIN").await.expect("begun");
         for _ in 0..2 {
-            late.execute(ONE).await.expect("appended");
-            others.execute(THREE).await.expect("appended");
+            late.execute(APPEND_ONE).await.expect("appended");
+            others.execute(APPEND_THREE).await.expect("appended");
         }
 
         let (mut worker, first) = fetch_first(test_db).await;
@@ -86,7 +90,7 @@ fn prefetched_events_exclude_late_commits() {
 #[test]
 fn returns_an_event_to_every_lane_that_names_its_position() {
     run(async |test_db| {
-        test_db.session(Login::Business).await.execute(THREE).await.expect("appended");
+        test_db.session(Login::Business).await.execute(APPEND_THREE).await.expect("appended");
         let (worker, read) = fetch_first(test_db).await;
         let requests = [read.lane, read.lane + 1].map(|lane| FetchRequest {
             lane,
@@ -109,7 +113,7 @@ fn returns_an_event_to_every_lane_that_names_its_position() {
 fn prefetched_events_load_without_scanning_the_queue() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        owner.execute(THREE).await.expect("appended");
+        owner.execute(APPEND_THREE).await.expect("appended");
         let (worker, read) = fetch_first(test_db).await;
         owner.execute("BEGIN; LOCK countersign.outbox_waiting").await.expect("locked");
         assert_eq!(positions(&fetch_next(&worker, &read).await), [3]);
@@ -129,7 +133,7 @@ fn prefetched_events_are_stale_after_an_action_or_restore() {
     ] {
         run(async |test_db| {
             let mut owner = test_db.session(Login::Owner).await;
-            owner.execute(THREE).await.expect("appended");
+            owner.execute(APPEND_THREE).await.expect("appended");
             let (mut worker, read) = fetch_first(test_db).await;
             owner.execute(change).await.expect("changed");
             let read = fetch_next(&worker, &read).await;

@@ -28,6 +28,7 @@ async fn a_failed_event_is_not_overtaken_and_retries_are_deduplicated() {
         let stream = Stream(&nats, "S0");
         stream.create("s0", json!({"max_bytes": 6_000, "discard": "new"}));
         let broker = start(&nats, Arc::default()).await;
+        // Only a2 is too large for the stream. a3 must then wait for it.
         let events = [("a1", 0), ("a2", 8_000), ("b1", 0), ("a3", 0)]
             .map(|(id, padding)| event(id, padding));
 
@@ -38,9 +39,10 @@ async fn a_failed_event_is_not_overtaken_and_retries_are_deduplicated() {
         assert_eq!(stream.event_ids(), ["a1", "b1"]);
 
         let alone = publish(&broker, &events[1..2]).await;
-        assert_eq!(failure(&alone).0, Certainty::NotAccepted);
+        let (certainty, _) = failure(&alone);
+        assert_eq!(certainty, Certainty::NotAccepted);
 
-        // Another process takes over.
+        // The limit is lifted, and another process takes over. a1 and b1 keep their sequences.
         stream.update(json!({"max_bytes": -1}));
         let retry = publish(&start(&nats, Arc::default()).await, &events).await;
         assert_eq!((retry.offsets, retry.end), (vec![1, 3, 2, 4], BatchOutcome::Complete));
@@ -55,16 +57,18 @@ async fn a_later_delivery_is_not_deduplicated() {
         Stream(&nats, "S0").create("s0", json!({}));
         let broker = start(&nats, generations.clone()).await;
 
-        // The last one repeats a number, as after a restore.
-        for (sequence, generation) in (1..).zip([None, Some((2, 0)), Some((3, 7)), Some((3, 8))]) {
-            *generations.0.lock().unwrap() =
-                generation.map(|(number, resent_at)| DeliveryGeneration { number, resent_at });
-            for _ in 0..2 {
+        // A delivery generation is a deliberate resend, such as an operator's requeue. Each is
+        // stored once, however often it is retried. The last repeats a number at another time, as
+        // after a restore.
+        let resend = |number, resent_at| Some(DeliveryGeneration { number, resent_at });
+        for (sequence, generation) in (1..).zip([None, resend(2, 0), resend(3, 7), resend(3, 8)]) {
+            *generations.0.lock().unwrap() = generation;
+            for _attempt in 0..2 {
                 assert_eq!(publish(&broker, &[event("a1", 0)]).await.offsets, [sequence]);
             }
         }
 
-        // Another outbox's event has the same id.
+        // Another outbox's event has the same id, but other content.
         assert_eq!(publish(&broker, &[event("a1", 1)]).await.offsets, [5]);
     }
 }
@@ -87,10 +91,13 @@ async fn a_changed_stream_is_not_the_events_fault() {
 
         stream.update(json!({"max_msg_size": -1}));
         assert_eq!(broker.check_topic(&lane(0)).await, TopicCheck::AsBound);
+
+        // Another stream now captures the subject. Its acknowledgement must not count.
         stream.delete();
         let other = Stream(&nats, "OTHER");
         other.create("s0", json!({}));
         let result = publish(&broker, &events).await;
-        assert!(result.offsets.is_empty() && !failure(&result).1.is_of_a_record(), "{result:?}");
+        let (_, class) = failure(&result);
+        assert!(result.offsets.is_empty() && !class.is_of_a_record(), "{result:?}");
     }
 }

@@ -18,7 +18,11 @@ use testkit::stream::Stream;
 const HOUR_NANOS: u64 = 3_600_000_000_000;
 
 /// Checks a new stream against a binding, and returns the warning.
-async fn check(nats: &Nats, binding: &Binding, config: Value) -> Result<Option<String>, Failure> {
+async fn probe_new_stream(
+    nats: &Nats,
+    binding: &Binding,
+    config: Value,
+) -> Result<Option<String>, Failure> {
     let (stream, destination) = (Stream(nats, "S0"), lane(0).destination);
     stream.create("s0", config);
     let bindings = [(destination.clone(), binding.clone())].into();
@@ -31,8 +35,10 @@ async fn check(nats: &Nats, binding: &Binding, config: Value) -> Result<Option<S
 async fn rejects_streams_that_can_drop_acknowledged_messages() {
     for version in versions() {
         let (nats, plain) = (Nats::start(version, 1), binding(0));
-        assert_eq!(check(&nats, &plain, json!({})).await, Ok(None));
+        assert_eq!(probe_new_stream(&nats, &plain, json!({})).await, Ok(None));
 
+        // A binding states what a destination needs of its stream. The plain one needs messages of
+        // 10,000 bytes. This one needs more than a single server with default limits offers.
         let strict = Binding {
             message_bytes: 2 << 20,
             minimum_retention: Some(Duration::from_hours(2)),
@@ -53,17 +59,18 @@ async fn rejects_streams_that_can_drop_acknowledged_messages() {
             (&strict, json!({}), "num_replicas is 1"),
             (&strict, json!({"max_age": HOUR_NANOS}), "max_age is 3600s"),
         ] {
-            let failure = check(&nats, binding, config).await.unwrap_err();
+            let failure = probe_new_stream(&nats, binding, config).await.unwrap_err();
             assert_eq!(failure.class, FailureClass::DestinationChanged);
             assert!(failure.reason.contains(expected), "{failure}");
         }
 
+        // A limit that deletes old messages only causes a warning, which starts with its name.
         for (config, expected) in [
             (json!({"max_age": HOUR_NANOS}), Some("max_age")),
             (json!({"max_msgs": 10}), Some("max_msgs")),
             (json!({"max_msgs": 10, "discard": "new"}), None),
         ] {
-            let warning = check(&nats, &plain, config).await.unwrap();
+            let warning = probe_new_stream(&nats, &plain, config).await.unwrap();
             assert_eq!(warning.as_deref().and_then(|text| text.split(' ').next()), expected);
         }
     }
@@ -95,7 +102,8 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         stream.create("s0", json!({"subjects": ["s0", "other"]}));
         let (broker, mut sequences) = (start(&nats, Arc::default()).await, Vec::new());
 
-        // Another subject's messages and one deleted message leave gaps in the sequences.
+        // Another subject's messages and one deleted message leave gaps in the sequences. The
+        // middle round exceeds the reader's batch of 1,000 records.
         for (round, count) in [1, 1_100, 3].into_iter().enumerate() {
             let events: Vec<_> =
                 (0..count).map(|n| event(&format!("{}-{round}-{n}", n % 10), 0)).collect();
@@ -124,6 +132,8 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         assert_eq!(all[0].key.as_deref(), Some(first.key.as_bytes()));
         assert_eq!(all[0].value, Some(first.envelope));
 
+        // Read from the first message of the last round, by offset and by time, and then from an
+        // hour later.
         assert_eq!(read(ReadFrom::Offsets([(0, sequences[1_100])].into())).await, all[1_100..]);
         let time = all[1_100].timestamp;
         let since = all.iter().position(|one| one.timestamp >= time).unwrap();

@@ -3,6 +3,9 @@
 //! table is `HOLDING` until the connector's unpublished rows are recovered from its slot, then
 //! `ACTIVE`, and `RETURNING` once the trigger is removed.
 //!
+//! Such a move is a *cutover*. Its `Ticket` identifies the process that runs it: `cutover::enter`
+//! fails if another has taken over, and `cutover::commit` marks the point of no return.
+//!
 //! Invariant: the table is locked only to create or drop the trigger, and writers queue behind a
 //! lock request for at most [`LOCK_WAIT`] at a time.
 
@@ -27,6 +30,9 @@ const LOCK_WAIT: Duration = Duration::from_millis(1500);
 const DECODE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
 /// How long creating a slot may wait for the server's open transactions.
 pub(super) const CREATE_DEADLINE: Duration = Duration::from_secs(60);
+
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+const UNDEFINED_OBJECT: &str = "42704";
 
 /// Deletes the rows that were queued while the slot or its copy still holds them too.
 const DISCARD_HELD: &str = "DELETE FROM countersign.outbox_adopted_row WHERE adoption = $1 AND EXISTS ( \
@@ -53,9 +59,12 @@ impl Capture for PostgresStore {
     async fn install(&self, plan: &Plan, ticket: Ticket) -> Result<Lock, StoreError> {
         self.run(async |mut tx| {
             cutover::enter(&mut tx, ticket).await?;
-            let reported =
+            // These tables have appeared since an earlier adoption, and nothing publishes their
+            // rows.
+            let unadopted =
                 sqlx::query("SELECT FROM countersign.unadopted_tables() AS name WHERE name = $1");
-            let was_reported = tx.exists(reported.bind(&plan.table)).await?;
+            let was_unpublished = tx.exists(unadopted.bind(&plan.table)).await?;
+
             let Some(barrier) = with_lock(&mut tx, install(plan)).await? else {
                 return busy(tx).await;
             };
@@ -64,6 +73,7 @@ impl Capture for PostgresStore {
             // of what it missed.
             tx.execute(sqlx::query(DISCARD_HELD).bind(&plan.table)).await?;
 
+            // Without a connector (`source`) there is nothing to recover, so it is active at once.
             let adopt = sqlx::query(
                 "INSERT INTO countersign.outbox_adoption (name, state, mapping, source, barrier) \
                  VALUES ($1, CASE WHEN $3::jsonb IS NULL THEN 'ACTIVE' ELSE 'HOLDING' END, \
@@ -83,7 +93,7 @@ impl Capture for PostgresStore {
                 // trigger.
                 let missed = "UPDATE countersign.outbox_adoption SET missed_rows = true \
                               WHERE name = $1 AND $2";
-                tx.execute(sqlx::query(missed).bind(&plan.table).bind(was_reported)).await?;
+                tx.execute(sqlx::query(missed).bind(&plan.table).bind(was_unpublished)).await?;
                 cutover::commit(&mut tx, ticket).await?;
             }
             tx.commit().await.map(|()| Lock::Acquired)
@@ -120,12 +130,13 @@ impl Capture for PostgresStore {
         let lsn = |lsn: Option<u64>| lsn.map(|lsn| lsn.to_string());
         self.run_for(DECODE_DEADLINE, async |mut tx| {
             // Decoding reads only flushed WAL, and the barrier's commit may have been asynchronous.
-            let flushed = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
+            let unflushed = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
                            AND barrier > pg_current_wal_flush_lsn()";
-            if tx.exists(sqlx::query(flushed).bind(table)).await? {
+            if tx.exists(sqlx::query(unflushed).bind(table)).await? {
                 return Err(Fault::Unavailable("the WAL is not flushed yet".to_owned()));
             }
 
+            // Queue the slot's rows that follow the last one that the connector has published.
             let queue = sqlx::query(
                 "SELECT countersign.queue_unpublished_rows($1, \
                  '0/0'::pg_lsn + $2::numeric, $3, '0/0'::pg_lsn + $4::numeric, $5)",
@@ -189,8 +200,8 @@ impl Slots for PostgresStore {
             };
 
             match code.as_deref() {
-                Some("42501") => Ok(false),
-                Some("42704") => Ok(true),
+                Some(INSUFFICIENT_PRIVILEGE) => Ok(false),
+                Some(UNDEFINED_OBJECT) => Ok(true),
                 _ => Ok(probe.map(|()| true)?),
             }
         })
@@ -258,6 +269,8 @@ impl PostgresStore {
     }
 }
 
+/// The statement that installs the trigger and returns the barrier. A mapping with a view is that
+/// of a table that the application's own poller has published.
 pub(super) fn install(plan: &Plan) -> Statement<'_> {
     if plan.mapping.view.is_some() {
         return super::polled::install(plan);
@@ -267,6 +280,8 @@ pub(super) fn install(plan: &Plan) -> Statement<'_> {
         .bind(&plan.mapping.key.column)
 }
 
+/// The statement that removes the trigger and returns the barrier. It serves both kinds of table,
+/// and keeps the fence that stops a former poller from sending rows again.
 fn remove(table: &str) -> Statement<'_> {
     sqlx::query("SELECT countersign.remove_polled_capture($1, keep_fence => true)::text")
         .bind(table)

@@ -21,6 +21,7 @@ use serde_json::json;
 /// The most rows of one table that a transaction appends.
 const ADMISSION_BATCH: i32 = 500;
 
+/// Flags a table whose trigger is missing or disabled, because its rows were not captured.
 pub(super) const NOTE_MISSED_ROWS: &str = "SELECT countersign.note_missed_rows($1)";
 
 #[async_trait::async_trait]
@@ -53,8 +54,12 @@ impl AdoptionQueue for PostgresStore {
         let release = format!(
             "SELECT done FROM countersign.release_adopted_rows({ADMISSION_BATCH}) AS done WHERE done IS DISTINCT FROM 0"
         );
-        let done: Option<Option<i32>> = Rows(self.poll(&release).await?).optional_scalar()?;
-        Ok(done.unwrap_or(Some(0)).map(i32::unsigned_abs))
+        // A poll returns no row if it finds no work. Null means that no table is adopted.
+        let row: Option<Option<i32>> = Rows(self.poll(&release).await?).optional_scalar()?;
+        Ok(match row {
+            None => Some(0),
+            Some(released) => released.map(i32::unsigned_abs),
+        })
     }
 }
 

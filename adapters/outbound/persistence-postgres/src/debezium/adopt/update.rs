@@ -1,4 +1,6 @@
-//! Applies a changed plan to an adopted table, and repairs its trigger after DDL.
+//! Applies a changed plan to an adopted table, and repairs its trigger after DDL. An adopted table
+//! is an application's own outbox table. A trigger queues its rows, and the plan's *mapping* turns
+//! their columns into events. Rows that were written without the trigger are *missed*.
 //!
 //! An update applies to an `ACTIVE` adoption, which stays active. It takes two transactions:
 //!
@@ -68,8 +70,17 @@ impl PostgresStore {
         plan: &Plan,
         action: &ActionContext,
     ) -> Result<Lock, StoreError> {
-        let trigger = self.run(async |mut tx| {
-            let (old, columns) = adopted(&mut tx, &plan.table).await?;
+        match self.update_trigger(plan).await? {
+            Some(repaired) => self.update_mapping(plan, action, repaired).await,
+            None => Ok(Lock::Busy),
+        }
+    }
+
+    /// The first transaction. Returns whether the trigger needed a repair, or `None` if the table
+    /// could not be locked.
+    async fn update_trigger(&self, plan: &Plan) -> Result<Option<bool>, StoreError> {
+        self.run(async |mut tx| {
+            let (old, columns) = lock_adoption(&mut tx, &plan.table).await?;
             old.check_change(&plan.mapping, &columns).map_err(|reason| {
                 Fault::Refused(format!("adopted table {}: {reason}", plan.table))
             })?;
@@ -86,21 +97,27 @@ impl PostgresStore {
                 return busy(tx).await.map(|_| None);
             }
 
-            let columns = "SELECT countersign.define_queue_function(name, \
+            // The trigger's function is generated for the table, whose columns may have changed.
+            let redefine_function = "SELECT countersign.define_queue_function(name, \
                            countersign.adopted_table(name)) IS NULL \
                              FROM countersign.outbox_adoption WHERE name = $1 \
                              AND capture_mode = 'queue' AND NOT mapping ? 'view'";
-            tx.execute(sqlx::query(columns).bind(&plan.table)).await?;
+            tx.execute(sqlx::query(redefine_function).bind(&plan.table)).await?;
             tx.commit().await.map(|()| Some(repaired))
-        });
+        })
+        .await
+    }
 
-        let Some(repaired) = trigger.await? else {
-            return Ok(Lock::Busy);
-        };
-
+    /// The second transaction. `repaired` is the first one's result, for the audit entry.
+    async fn update_mapping(
+        &self,
+        plan: &Plan,
+        action: &ActionContext,
+        repaired: bool,
+    ) -> Result<Lock, StoreError> {
         self.run_for(REWRITE_DEADLINE, async |mut tx| {
             let retried = retry_all(&mut tx, &plan.table).await?;
-            let (old, columns) = adopted(&mut tx, &plan.table).await?;
+            let (old, columns) = lock_adoption(&mut tx, &plan.table).await?;
             let mapping = json!(plan.mapping);
             let update = sqlx::query(
                 "UPDATE countersign.outbox_adoption SET mapping = $2::jsonb WHERE name = $1",
@@ -197,7 +214,7 @@ async fn audit_as(tx: &mut Tx, action: &ActionContext) -> Result<()> {
 }
 
 /// Locks an active adoption, and returns its mapping and the current columns of its table or view.
-async fn adopted(tx: &mut Tx, table: &str) -> Result<(Mapping, Vec<String>)> {
+async fn lock_adoption(tx: &mut Tx, table: &str) -> Result<(Mapping, Vec<String>)> {
     let read = sqlx::query(
         "SELECT mapping::text, ARRAY( \
                 SELECT attname::text FROM pg_attribute WHERE attnum > 0 AND NOT attisdropped \

@@ -29,13 +29,17 @@ const TAKE_LOCK: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; \
      SET LOCAL tcp_keepalives_idle = 15; SET LOCAL tcp_keepalives_interval = 5; SET LOCAL tcp_keepalives_count = 3; \
      SELECT pg_advisory_xact_lock('countersign.cutover'::regclass::oid::int, 0)";
 
-struct Lock(PgConnection, Duration);
+/// The runner lock, which the idle transaction on `connection` holds.
+struct Lock {
+    connection: PgConnection,
+    release_timeout: Duration,
+}
 
 #[async_trait::async_trait]
 impl RunnerLock for Lock {
     async fn release(mut self: Box<Self>) {
         // If this fails, closing the connection releases the lock.
-        let _ = timeout(self.1, self.0.execute("ROLLBACK")).await;
+        let _ = timeout(self.release_timeout, self.connection.execute("ROLLBACK")).await;
     }
 }
 
@@ -53,7 +57,7 @@ impl CutoverStore for PostgresStore {
         let mut connection = self.dedicated_connection().await?;
         let taken = timeout(self.deadline, connection.execute(TAKE_LOCK)).await;
         match taken.unwrap_or_else(|_| Err(late())) {
-            Ok(_) => Ok(Some(Box::new(Lock(connection, self.deadline)))),
+            Ok(_) => Ok(Some(Box::new(Lock { connection, release_timeout: self.deadline }))),
             Err(error) if Fault::is_timeout(&error) => Ok(None),
             Err(error) => Err(Fault::from(error).into()),
         }
@@ -150,6 +154,7 @@ impl CutoverGate for PostgresStore {
         self.run_for(self.deadline + wait, async |mut tx| {
             enter_gate(&mut tx, ticket, wait).await?;
             if tx.set_frozen(true).await? {
+                // This marks the freeze as the cutover's own, as opposed to an operator's.
                 let own =
                     "UPDATE countersign.cutover SET frozen_at = clock_timestamp() WHERE id = $1";
                 tx.execute(sqlx::query(own).bind(ticket.id)).await?;
@@ -176,7 +181,8 @@ impl CutoverGate for PostgresStore {
     }
 }
 
-/// Lets this transaction change the epoch and the freeze (`outbox_gate`).
+/// Lets this transaction change the *gate* (`outbox_gate`): whether appends are frozen, and the
+/// epoch, which counts the changes of publisher.
 /// Fails if another runner has taken over.
 pub(crate) async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {
     let enter = sqlx::query("SELECT countersign.enter_cutover($1, $2)");

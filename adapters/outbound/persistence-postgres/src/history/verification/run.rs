@@ -34,6 +34,10 @@ const LEASE: Duration = Duration::from_secs(90);
 /// The limit for one page. Only the report's row is locked meanwhile.
 const PAGE_DEADLINE: Duration = Duration::from_secs(60);
 
+/// The working table stores only this much of each SHA-256 hash.
+const CONTENT_HASH_BYTES: usize = 16;
+const KEY_HASH_BYTES: usize = 8;
+
 /// One attempt at the verification `report`.
 /// `number` identifies the attempt, and fences it after a takeover.
 struct Run {
@@ -44,6 +48,7 @@ struct Run {
     delivered_to: i64,
     /// The last position that `next_unmatched` has returned.
     unmatched_to: i64,
+    /// If only recent events are verified, the Unix milliseconds from which records are expected.
     recent_from: Option<i64>,
 }
 
@@ -102,7 +107,7 @@ impl VerificationRun for Run {
         let page = || {
             sqlx::query(include_str!("delivered.sql")).bind(&self.report).bind(self.delivered_to)
         };
-        let (_, page) = self.step(page).await?;
+        let (_, page) = self.renew_and_run(page).await?;
         let Some(last) = page.iter().next_back() else {
             return Ok(None);
         };
@@ -125,20 +130,21 @@ impl VerificationRun for Run {
                 .bind(column(events, |(_, digest)| digest.tombstone))
                 .bind(column(events, |(_, digest)| digest.timestamp))
         };
-        self.step(insert).await.map(drop)
+        self.renew_and_run(insert).await.map(drop)
     }
 
+    /// Finds each expected event's latest acknowledgement, by paging through the batches in time.
     async fn locate(&mut self) -> Result<(), StoreError> {
         let since = "SELECT coalesce((extract(epoch FROM since - interval '1 minute') * 1000000)::bigint, 0) AS since, \
                             (extract(epoch FROM countersign.batch_scan_end(clock_timestamp())) * 1000000)::bigint AS until \
                        FROM countersign.outbox_verification WHERE report_id = $1 AND run = $2";
-        let (_, range) = self.step(|| self.query(since)).await?;
+        let (_, range) = self.renew_and_run(|| self.query(since)).await?;
 
         let mut after: Option<i64> = range.first(|row| row.get("since"))?;
         let until: Option<i64> = range.first(|row| row.get("until"))?;
         while after.is_some() {
             let page = || self.query(include_str!("locate.sql")).bind(after).bind(until);
-            let (_, page) = self.step(page).await?;
+            let (_, page) = self.renew_and_run(page).await?;
             after = page.first(|row| row.get("last"))?.flatten();
         }
         Ok(())
@@ -154,8 +160,9 @@ impl VerificationRun for Run {
                 .bind(column(records, |item| content_hash(&item.digest)))
                 .bind(column(records, |item| item.event_id.as_ref().map(|id| id.as_str())))
         };
-        self.step(remove).await?;
+        self.renew_and_run(remove).await?;
 
+        // In a compacted topic, a later record of the same key explains a missing one.
         if compacted {
             let supersede = || {
                 (self.query(include_str!("supersede.sql")))
@@ -165,7 +172,7 @@ impl VerificationRun for Run {
                     .bind(column(records, |item| item.digest.timestamp))
                     .bind(column(records, |item| item.event_id.as_ref().map(|id| id.as_str())))
             };
-            self.step(supersede).await?;
+            self.renew_and_run(supersede).await?;
         }
         Ok(())
     }
@@ -174,7 +181,7 @@ impl VerificationRun for Run {
         &mut self,
     ) -> Result<(DatabaseInstant, Vec<UnmatchedEvent>), StoreError> {
         let page = || self.query(include_str!("unmatched.sql")).bind(self.unmatched_to);
-        let (now, page) = self.step(page).await?;
+        let (now, page) = self.renew_and_run(page).await?;
         let events = page.each(unmatched)?;
         self.unmatched_to = events.last().map_or(self.unmatched_to, |last| last.position);
         Ok((now, events))
@@ -186,12 +193,12 @@ impl VerificationRun for Run {
                 .bind(column(absences, |(position, _)| *position))
                 .bind(column(absences, |(_, absence)| absence.as_str()))
         };
-        self.step(record).await.map(drop)
+        self.renew_and_run(record).await.map(drop)
     }
 
     async fn record_unknown(&mut self, positions: &[i64]) -> Result<(), StoreError> {
         let remove = || sqlx::query(include_str!("unknown.sql")).bind(self.number).bind(positions);
-        self.step(remove).await.map(drop)
+        self.renew_and_run(remove).await.map(drop)
     }
 
     async fn cleanup_rules(
@@ -200,9 +207,10 @@ impl VerificationRun for Run {
         filled: &[i32],
     ) -> Result<Vec<CleanupRule>, StoreError> {
         if let Some(facts) = facts {
-            self.step(|| cleanup_rules::record_verified(&self.report, facts, filled)).await?;
+            self.renew_and_run(|| cleanup_rules::record_verified(&self.report, facts, filled))
+                .await?;
         }
-        let (_, rules) = self.step(|| cleanup_rules::select(&self.report)).await?;
+        let (_, rules) = self.renew_and_run(|| cleanup_rules::select(&self.report)).await?;
         Ok(rules.each(cleanup_rules::decode)?)
     }
 
@@ -212,7 +220,7 @@ impl VerificationRun for Run {
 
     async fn has_unmatched(&mut self) -> Result<bool, StoreError> {
         let any = "SELECT FROM countersign.outbox_verification_expected WHERE run = $1 LIMIT 1";
-        let (_, rows) = self.step(|| sqlx::query(any).bind(self.number)).await?;
+        let (_, rows) = self.renew_and_run(|| sqlx::query(any).bind(self.number)).await?;
         Ok(!rows.is_empty())
     }
 
@@ -233,7 +241,7 @@ impl VerificationRun for Run {
             .bind(column(records, |item| item.timestamp))
             .bind(fingerprints)
         };
-        self.step(record).await.map(drop)
+        self.renew_and_run(record).await.map(drop)
     }
 
     async fn end(&mut self, end: RunEnd<'_>) -> Result<(), StoreError> {
@@ -249,7 +257,7 @@ impl VerificationRun for Run {
                 .bind(error)
                 .bind(topic_exists)
         };
-        self.step(end).await?;
+        self.renew_and_run(end).await?;
         self.discard().await
     }
 }
@@ -262,7 +270,7 @@ impl Run {
 
     /// Renews the lease and runs one statement.
     /// Returns the database's time and the statement's rows.
-    async fn step<'q>(
+    async fn renew_and_run<'q>(
         &self,
         statement: impl Fn() -> Statement<'q> + Sync,
     ) -> Result<(DatabaseInstant, Rows), StoreError> {
@@ -302,13 +310,14 @@ fn column<'a, T, V>(items: &'a [T], value: impl Fn(&'a T) -> V) -> Vec<V> {
 }
 
 fn content_hash(digest: &RecordDigest) -> &[u8] {
-    &digest.content.as_bytes()[..16]
+    &digest.content.as_bytes()[..CONTENT_HASH_BYTES]
 }
 
 fn key_hash(digest: &RecordDigest) -> Option<&[u8]> {
-    digest.key.as_ref().map(|key| &key.as_bytes()[..8])
+    digest.key.as_ref().map(|key| &key.as_bytes()[..KEY_HASH_BYTES])
 }
 
+/// Decodes a row of `delivered.sql`, which also returns events that this run does not verify.
 fn delivered(row: Columns<'_>) -> Result<Option<DeliveredEvent>, Fault> {
     let wanted: bool = row.get("wanted")?;
     if !wanted {

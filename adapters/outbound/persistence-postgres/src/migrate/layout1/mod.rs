@@ -1,6 +1,11 @@
 //! Imports layout 1, the tables of the first prototype, from the schema in which its migrations
 //! created them.
 //!
+//! The import first stops the old relay's claims and waits for it (`DRAINING`). It then *fences*
+//! the old tables, which makes their states final, checks them again (`PLANNING`), copies them
+//! (`INBOX`, `EVENTS` and `AUDIT`), and switches over (`DONE`). Each step's SQL file stores the
+//! next phase.
+//!
 //! Invariant: every step is one transaction that also records the import's progress, and all rows
 //! are copied inside the server. Ids, envelopes, hashes and keys do not change, and nothing is
 //! fenced until every row has been checked.
@@ -110,11 +115,11 @@ pub(super) async fn step(connection: &mut Connection, from: &Layout1) -> sqlx::R
         return source.advance(connection).await;
     }
 
-    let new: Vec<_> = sources.iter().filter(|source| source.phase.is_none()).collect();
-    match (from, new.as_slice()) {
+    let unstarted: Vec<_> = sources.iter().filter(|source| source.phase.is_none()).collect();
+    match (from, unstarted.as_slice()) {
         (Layout1::Detect, [source]) => return source.begin(connection).await,
         (Layout1::Detect, [_, _, ..]) => {
-            let names: Vec<_> = new.iter().map(|source| source.name.as_str()).collect();
+            let names: Vec<_> = unstarted.iter().map(|source| source.name.as_str()).collect();
             return Ok(Step::Rejected(format!(
                 "the schemas {} each hold a layout 1 outbox; choose one with `countersign migrate --import-from \
                  SCHEMA`, or none with --skip-import",
@@ -132,8 +137,9 @@ pub(super) async fn step(connection: &mut Connection, from: &Layout1) -> sqlx::R
         _ => {}
     }
 
+    // The remaining schemas were not chosen. Remember them, so that they are no longer reported.
     let mut changes = Vec::new();
-    for source in new {
+    for source in unstarted {
         let skip = "INSERT INTO layout1_import (source, phase) VALUES ({name}, 'SKIPPED') \
                     RETURNING format('left the layout 1 outbox in schema %I alone', source)";
         changes.extend(connection.texts(&source.sql(skip)).await?.into_iter().map(Notice));
@@ -147,7 +153,7 @@ impl Source {
     }
 
     async fn begin(&self, connection: &mut Connection) -> sqlx::Result<Step> {
-        match self.check(connection, "nothing was imported").await? {
+        match self.find_obstacle(connection, "nothing was imported").await? {
             Some(refusal) => Ok(refusal),
             None => self.apply(connection, include_str!("stop_claims.sql")).await,
         }
@@ -171,7 +177,7 @@ impl Source {
                 include_str!("fence.sql")
             }
             // The first check did not see the rows that were written before the fence.
-            "PLANNING" => match self.check(connection, INTERRUPTED).await? {
+            "PLANNING" => match self.find_obstacle(connection, INTERRUPTED).await? {
                 Some(refusal) => return Ok(refusal),
                 None => include_str!("plan.sql"),
             },
@@ -184,7 +190,7 @@ impl Source {
     }
 
     /// Checks every row. `consequence` tells the user what state a refusal leaves.
-    async fn check(
+    async fn find_obstacle(
         &self,
         connection: &mut Connection,
         consequence: &str,
@@ -228,7 +234,7 @@ impl Source {
     }
 
     /// Fills in a template. The schema's name goes in last and in one pass, so that it is never
-    /// read as a placeholder.
+    /// read as a placeholder. `{old}` is that name as an identifier, and `{name}` as a literal.
     fn sql(&self, template: &str) -> String {
         let sql = template
             .replace("{next}", include_str!("batch.sql"))

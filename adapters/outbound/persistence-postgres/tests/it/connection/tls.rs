@@ -21,9 +21,12 @@ type Case = (&'static str, &'static str, Result<(), &'static str>);
 const UNTRUSTED: Result<(), &str> = Err("failed verification");
 const UNVERIFIABLE: Result<(), &str> = Err("postgres.server-certificate = \"unverified\"");
 
-/// Cases by server certificate. `public-ca` is the only system CA.
+/// Cases by server certificate. `certificates.sh` creates the files. `public-ca` is the only system
+/// CA, and `bundle.crt` has both it and `private-ca`. The user `certified` needs a client
+/// certificate.
 #[rustfmt::skip]
 const CASES: &[(&str, &[Case])] = &[
+    // Issued by `public-ca` for `localhost`.
     ("public", &[
         ("localhost", "require&sslrootcert=private-ca.crt", UNTRUSTED),
         ("localhost", "verify-ca&sslrootcert=private-ca.crt", UNTRUSTED),
@@ -48,21 +51,25 @@ const CASES: &[(&str, &[Case])] = &[
         ("localhost", "verify-full", Err("sslrootcert")),
         ("localhost", "verify-ca", UNVERIFIABLE),
     ]),
+    // `private-ca` has issued the rest. This one has only the common name 127.0.0.1.
     ("common-name", &[
         ("127.0.0.1", "verify-full&sslrootcert=private-ca.crt", Ok(())),
         ("localhost", "verify-full&sslrootcert=private-ca.crt", Err("hostname mismatch")),
     ]),
-    // Cloud SQL names an instance like this.
+    // Only the common name `shop:orders`. Cloud SQL names an instance like this.
     ("instance", &[
         ("", "verify-full&sslrootcert=private-ca.crt&host=shop:orders&hostaddr=127.0.0.1", Ok(())),
         ("", "verify-full&sslrootcert=private-ca.crt&host=Shop:Orders&hostaddr=127.0.0.1", Ok(())),
         ("", "verify-full&sslrootcert=private-ca.crt&host=shop:other&hostaddr=127.0.0.1", Err("hostname mismatch")),
         ("", "verify-full&sslrootcert=public-ca.crt&host=shop:orders&hostaddr=127.0.0.1", UNTRUSTED),
     ]),
+    // The same common name, which the alternative name `my_db.test` overrides.
     ("both", &[
         ("my_db.test", "verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1", Ok(())),
         ("", "verify-full&sslrootcert=private-ca.crt&host=shop:orders&hostaddr=127.0.0.1", Err("hostname mismatch")),
     ]),
+    // Issued through an intermediate CA for `*.db.test` and 127.0.0.1. Its common name is
+    // localhost.
     ("chained", &[
         ("db.test", "verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1", Err("hostname mismatch")),
         ("127.0.0.1", "verify-full&sslrootcert=private-ca.crt", Ok(())),
@@ -100,7 +107,7 @@ fn with_certificates(name: &str, test: impl Future<Output = ()>) {
 }
 
 /// Restarts the server with a certificate. It then accepts only TLS.
-async fn present(server: &mut Server, certificate: &str) {
+async fn restart_with_certificate(server: &mut Server, certificate: &str) {
     let data = server.folder.join("data");
     let owner = fs::metadata(&data).expect("the data directory").uid();
     for (from, to) in [
@@ -120,7 +127,7 @@ async fn present(server: &mut Server, certificate: &str) {
     server.restart().await;
 }
 
-/// Checks every kind of connection.
+/// Asserts the case's outcome for every kind of connection, and returns the URL that it used.
 async fn assert_outcome(server: &Server, case @ (host, query, expected): Case) -> String {
     let url = server
         .url(&format!("{host}:{}", server.port), &format!("connect_timeout=30&sslmode={query}"));
@@ -153,16 +160,17 @@ fn trusts_the_same_certificates_as_psql() {
         .await;
 
         for (certificate, cases) in CASES {
-            present(&mut server, certificate).await;
+            restart_with_certificate(&mut server, certificate).await;
             for case in *cases {
                 let url = assert_outcome(&server, *case).await;
                 let output = psql().arg(url).output().expect("psql");
-                assert_eq!(output.status.success(), case.2.is_ok(), "{case:?}: {output:?}");
+                let (_, _, expected) = case;
+                assert_eq!(output.status.success(), expected.is_ok(), "{case:?}: {output:?}");
             }
         }
 
         // libpq refuses to try these; the store uses the system CAs.
-        present(&mut server, "public").await;
+        restart_with_certificate(&mut server, "public").await;
         for query in ["verify-full", "verify-ca", "require&sslrootcert=system"] {
             assert_outcome(&server, ("localhost", query, Ok(()))).await;
         }
@@ -178,7 +186,7 @@ fn production_verifies_the_server_unless_the_profile_says_otherwise() {
         let mut server = Server::start("production").await;
         migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
 
-        present(&mut server, "public").await;
+        restart_with_certificate(&mut server, "public").await;
         for case in [
             ("localhost", "require", Ok(())),
             ("127.0.0.1", "require", UNVERIFIABLE),
@@ -188,11 +196,12 @@ fn production_verifies_the_server_unless_the_profile_says_otherwise() {
             assert_outcome(&server, case).await;
         }
 
-        present(&mut server, "self-signed").await;
+        restart_with_certificate(&mut server, "self-signed").await;
         for query in ["require", "require&channel_binding=require"] {
             assert_outcome(&server, ("localhost", query, UNVERIFIABLE)).await;
         }
 
+        // A profile that allows an unverified server selects `TlsPolicy::Encrypted`.
         for (query, connects) in [("require", true), (MISSING_CA, false), ("verify-full", false)] {
             let url = server.url(&server.address(), &format!("connect_timeout=30&sslmode={query}"));
             let result = PostgresStore::try_out(&url, TlsPolicy::Encrypted).await;
@@ -209,8 +218,9 @@ fn matches_the_same_names_as_psql() {
     with_certificates("matches_the_same_names_as_psql", async {
         let mut server = Server::start("names").await;
         let mut differences = Vec::new();
+        // The names of the first two certificates end with a dot, and `odd` has unusual wildcards.
         for certificate in ["dotted", "dotted-common-name", "odd", "chained"] {
-            present(&mut server, certificate).await;
+            restart_with_certificate(&mut server, certificate).await;
             let url = |host: &str| {
                 let query = "connect_timeout=30&sslmode=verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1";
                 server.url(&format!(":{}", server.port), &format!("{query}&host={host}"))
@@ -241,7 +251,7 @@ fn verifies_each_connection_and_rereads_the_root_file() {
     with_certificates("verifies_each_connection_and_rereads_the_root_file", async {
         let mut server = Server::start("rotation").await;
         migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
-        present(&mut server, "chained").await;
+        restart_with_certificate(&mut server, "chained").await;
         fs::copy("private-ca.crt", "root.crt").expect("copied");
         let url = server.url(&server.address(), "sslmode=verify-ca&sslrootcert=root.crt");
         let store = PostgresStore::new(url.parse().expect("a URL"), 1);
@@ -259,7 +269,7 @@ fn verifies_each_connection_and_rereads_the_root_file() {
         let inbox = store.inbox(consumer("a"), echo, 1, 100);
         apply(&inbox, "e-1").await.expect("applied");
 
-        present(&mut server, "public").await;
+        restart_with_certificate(&mut server, "public").await;
         let error = message(&apply(&inbox, "e-2").await.expect_err("an untrusted server"));
         assert!(error.contains("failed verification against sslrootcert"), "{error}");
 
@@ -277,7 +287,7 @@ fn new_connections_present_a_renewed_client_certificate() {
         let mut server = Server::start("renewal").await;
         migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
         server.run("CREATE ROLE certified LOGIN SUPERUSER").await;
-        present(&mut server, "public").await;
+        restart_with_certificate(&mut server, "public").await;
         let install = |name: &str| {
             fs::copy(format!("{name}.crt"), "current.crt").expect("copied");
             fs::copy(format!("{name}.key"), "current.key").expect("copied");
@@ -311,7 +321,7 @@ fn dials_the_hostaddr_of_an_applications_pool_and_verifies_its_host() {
     with_certificates("dials_the_hostaddr_of_an_applications_pool_and_verifies_its_host", async {
         let mut server = Server::start("hostaddr").await;
         migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
-        present(&mut server, "chained").await;
+        restart_with_certificate(&mut server, "chained").await;
 
         let connect_beside = async |host: &str| {
             let query = "sslmode=verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1";
@@ -333,7 +343,7 @@ fn ignores_other_libraries_openssl_errors() {
     with_certificates("ignores_other_libraries_openssl_errors", async {
         let mut server = Server::start("stale").await;
         migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
-        present(&mut server, "chained").await;
+        restart_with_certificate(&mut server, "chained").await;
 
         let url = server.url(&server.address(), "sslmode=verify-ca&sslrootcert=private-ca.crt");
         let store = PostgresStore::new(url.parse().expect("a URL"), 1);

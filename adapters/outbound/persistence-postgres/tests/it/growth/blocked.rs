@@ -7,10 +7,13 @@ use crate::test_db::{Login, TestDatabase, run};
 use sqlx::PgConnection;
 use testkit::postgres::buffers;
 
+/// The query that consumers run every second. Its digest changes whenever their stored records do.
 const HEARTBEAT: &str = "SELECT digest FROM inbox_heartbeat('{a}')";
 const COUNTS_ARE_RIGHT: &str =
     "SELECT (SELECT sum(records) FROM inbox_hold_count) = (SELECT count(*) FROM inbox_hold)";
 
+/// A session with the store's planner settings, and two of its statements prepared: `hold` stores a
+/// record, and `state` reads a subscription's state for its progress report.
 async fn session(test_db: &TestDatabase, login: Login) -> PgConnection {
     let mut session = test_db.session(login).await;
     let prepare = format!(
@@ -22,7 +25,8 @@ async fn session(test_db: &TestDatabase, login: Login) -> PgConnection {
     session
 }
 
-/// The statement that stores a record of key `k`, unless `limit` records are stored already.
+/// The statement that stores a blocked record of key `k` for consumer `a`, in partition 0 of topic
+/// `t`, unless `limit` records are stored already. The other arguments are placeholders.
 fn hold(offset: u32, limit: u32) -> String {
     format!(
         "EXECUTE hold('a', 0, 't', 0, {offset}, 'k', 'k', 'v', 'e', NULL, NULL, NULL, NULL, NULL, NULL, {limit}, 'h', 'system', NULL, NULL)"
@@ -39,7 +43,8 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
         execute(&mut owner, subscribe).await;
 
         // Its plans are made while the table is nearly empty.
-        let (mut consumer, mut costs) = (session(test_db, Login::Consumer).await, Vec::new());
+        let mut consumer = session(test_db, Login::Consumer).await;
+        let mut costs = Vec::new();
         let steps = |offset| {
             [
                 hold(offset, 50_000),
@@ -48,6 +53,8 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
             ]
         };
 
+        // Measure with 2 blocked records, and then with about 20,000. Seeding bypasses the triggers
+        // and recounts afterwards.
         for (first, last) in [(1, 2), (10, 20_000)] {
             let seed = format!(
                 "SET session_replication_role = replica;
@@ -60,13 +67,19 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
             )
             .await;
 
+            // Run the steps once to warm the caches.
             execute(&mut consumer, &steps(last + 1).join(";")).await;
             for step in steps(last + 2) {
                 costs.push(buffers(&mut consumer, &step).await);
             }
         }
 
-        assert!((0..3).all(|step| costs[step + 3] <= costs[step] + 20), "{costs:?}");
+        // The margin allows for deeper indexes, but not for reading the records.
+        const EXTRA_BUFFERS: i64 = 20;
+        let (with_few, with_many) = costs.split_at(costs.len() / 2);
+        for (few, many) in with_few.iter().zip(with_many) {
+            assert!(*many <= few + EXTRA_BUFFERS, "{costs:?}");
+        }
         assert_true(&mut owner, COUNTS_ARE_RIGHT).await;
     });
 }
@@ -81,6 +94,8 @@ fn counts_concurrent_changes_without_waiting_or_failing() {
         };
         execute(&mut other, "SET lock_timeout = '1s'").await;
 
+        // Each round stores three records and deletes one. `other` writes while `open` has an
+        // uncommitted write, and its digest must change only when `open` commits.
         for (round, level) in (0..20).zip(["READ COMMITTED", "REPEATABLE READ"].iter().cycle()) {
             execute(&mut open, &format!("BEGIN ISOLATION LEVEL {level}; {}", hold(3 * round, 100)))
                 .await;
@@ -100,10 +115,12 @@ fn counts_concurrent_changes_without_waiting_or_failing() {
         }
 
         assert_true(&mut other, COUNTS_ARE_RIGHT).await;
+        // The 20 rounds leave 40 records, whose count is spread over only a few rows.
         assert_true(&mut other, "SELECT count(*) <= 8 AND sum(records) = 40 FROM inbox_hold_count")
             .await;
 
-        // TRUNCATE fires none of the triggers.
+        // TRUNCATE fires none of the triggers, so the count is then too high. With a limit of 1,
+        // the first record must be stored nevertheless, and the second must not.
         execute(&mut test_db.session(Login::Owner).await, "TRUNCATE countersign.inbox_hold").await;
         execute(
             &mut other,

@@ -12,7 +12,9 @@ use testkit::postgres::buffers_of_one_run;
 
 /// More than the largest page, which is retention's.
 const EVENTS: u32 = 5_400;
-/// The states of the events from `e-100` onwards.
+/// Repeating a step that reads more buffers than this would only slow a failing test down.
+const MAX_REPEATED_BUFFERS: i64 = 50_000;
+/// The states that `seed.sql` gives the events `e-100` to `e-108`, at positions 100 to 108.
 const STATES: [&str; 9] = [
     "DELIVERY_RECORDED",
     "READY",
@@ -53,30 +55,34 @@ enum Statistics {
     OfEmptyTables,
 }
 
+/// Fills the outbox, and returns the owner's session.
 async fn seed(test_db: &TestDatabase, events: u32, statistics: Statistics) -> PgConnection {
     let mut session = test_db.session(Login::Owner).await;
-    let seed = |events: u32, analyze| {
+    let seed_sql = |events: u32, analyze| {
         let seed = include_str!("seed.sql").replace("{events}", &events.to_string());
         seed.replace("{analyze}", analyze)
     };
     execute(&mut session, "SET search_path = countersign").await;
     if statistics == Statistics::Current {
-        execute(&mut session, &seed(events, "ANALYZE")).await;
+        execute(&mut session, &seed_sql(events, "ANALYZE")).await;
         return session;
     }
 
+    // Write a few rows to each table and roll them back, so that ANALYZE finds used, empty tables.
     let discrepancy = "INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id) \
                        VALUES (1, 'shop-events', '', 'NOT_PUBLISHED', 'e-1')";
-    let dead_rows = format!("BEGIN; {}; {discrepancy}; ROLLBACK", seed(120, ""));
-    for sql in [NO_AUTOVACUUM, &dead_rows, "VACUUM ANALYZE", &seed(events, "")] {
+    let dead_rows = format!("BEGIN; {}; {discrepancy}; ROLLBACK", seed_sql(120, ""));
+    for sql in [NO_AUTOVACUUM, &dead_rows, "VACUUM ANALYZE", &seed_sql(events, "")] {
         execute(&mut session, sql).await;
     }
     session
 }
 
-/// The queries of `status` after a bad deploy, in the format of `cases.sql`.
+/// The queries of `status` after a bad deploy, in the format of `cases.sql`. The setup fails one
+/// event of nearly every aggregate, and parks none behind it. Counts stop at their limits: the 200
+/// that is passed here, and 1,000 for the blocked aggregates (`scopes`).
 fn status_cases() -> String {
-    let paused_by = include_str!("../../../src/jobs/sql/kept_back.sql").replace("$1", "200");
+    let parked_counts = include_str!("../../../src/jobs/sql/kept_back.sql").replace("$1", "200");
     let backlog = include_str!("../../../src/operator/sql/backlog.sql").replace("$1", "200");
     format!(
         "-- case: counting parked events after many failures\n\
@@ -84,7 +90,7 @@ fn status_cases() -> String {
          SELECT position, 'EXHAUSTED', contract_id, 'shop-events', 'system', event_id FROM outbox_event \
           WHERE position % 5 = 1 AND position > 110 ORDER BY position DESC; \
          INSERT INTO outbox_parked SELECT partition_key_text, position, true FROM outbox_event WHERE position % 5 = 1 AND position > 110;\n\
-         -- step\nSELECT parked = 0 FROM ({paused_by}) AS counts\n\
+         -- step\nSELECT parked = 0 FROM ({parked_counts}) AS counts\n\
          -- case: the backlog after many failures\n\
          -- step\nSELECT exhausted = 200 AND scopes = 1000 FROM ({backlog}) AS backlog\n"
     )
@@ -102,7 +108,8 @@ fn lookups() -> String {
         let status = status.replace("$1", &format!("'e-{position}'"));
         let attempts =
             attempts.replace("$1", "s.lane").replace("$2", "s.position").replace("$3", "10");
-        let sends = 1 + u32::from(state == "CLAIMED");
+        // Every event was sent once, and the claimed one is in flight again.
+        let sends = if state == "CLAIMED" { 2 } else { 1 };
         format!(
             "-- case: looking up a {state} event\n-- step\n\
              SELECT state = '{state}' AND (SELECT count(*) FROM ({attempts}) AS a) = {sends} FROM ({status}) AS s\n"
@@ -138,24 +145,30 @@ fn measure(events: u32, statistics: Statistics) -> Vec<(String, i64)> {
                 }
             }
 
-            execute(session, "BEGIN").await;
-            assert_true(session, step).await;
-            // DDL in any database can reset the catalog cache, and refilling it would dominate a
-            // small step.
-            let mut least = i64::MAX;
-            for _ in 0..5 {
-                execute(session, "ROLLBACK; BEGIN").await;
-                least = least.min(buffers_of_one_run(session, step).await);
-                if least > 50_000 {
-                    break;
-                }
-            }
-
-            execute(session, "ROLLBACK").await;
-            costs.push((name.to_owned(), least));
+            costs.push((name.to_owned(), step_buffers(session, step).await));
         }
     });
     costs
+}
+
+/// Asserts that the step returns true, and returns the fewest buffers that it reads in five runs.
+/// Every run is rolled back. One run is not enough, because DDL in any database can reset the
+/// catalog cache, and refilling it would dominate a small step.
+async fn step_buffers(session: &mut PgConnection, step: &str) -> i64 {
+    execute(session, "BEGIN").await;
+    assert_true(session, step).await;
+
+    let mut least = i64::MAX;
+    for _ in 0..5 {
+        execute(session, "ROLLBACK; BEGIN").await;
+        least = least.min(buffers_of_one_run(session, step).await);
+        if least > MAX_REPEATED_BUFFERS {
+            break;
+        }
+    }
+
+    execute(session, "ROLLBACK").await;
+    least
 }
 
 #[test]
@@ -179,12 +192,14 @@ fn assert_no_growth(statistics: Statistics) {
     assert!(grown.is_empty(), "{grown:?}");
 }
 
+/// Retention's cursor must move past events that it may not delete, and come back to them later.
 #[test]
 fn retention_passes_kept_events_and_returns_for_them() {
     run(async |test_db| {
         let session = &mut seed(test_db, 600, Statistics::Current).await;
         let relay = test_db.store(Login::Relay);
-        // A second process with a longer period shares the cursors.
+        // The events are two days old, so only the short period deletes any. A second process with
+        // the long period shares the cursors.
         let [short, long] = [10, 100_000]
             .map(|minutes| Retention { older_than: Duration::from_mins(minutes), limit: 50 });
         let round = async || {
@@ -193,6 +208,7 @@ fn retention_passes_kept_events_and_returns_for_them() {
             }
         };
 
+        // Legal holds keep the first 400 of the 600 events.
         execute(session, "INSERT INTO outbox_legal_hold SELECT generate_series(1, 400)").await;
         round().await;
         assert_true(session, "SELECT (count(*), max(position)) = (400, 400) FROM outbox_event")
@@ -203,11 +219,13 @@ fn retention_passes_kept_events_and_returns_for_them() {
             round().await;
         }
 
+        // Only the eight events that `seed.sql` gave another state than delivered remain.
         let unresolved = "(count(*), min(position), max(position)) = (8, 101, 108)";
         for table in ["outbox_event", "outbox_retention_due"] {
             assert_true(session, &format!("SELECT {unresolved} FROM {table}")).await;
         }
 
+        // So do the batches that contain them, which start between positions 100 and 106.
         let batches =
             "SELECT (min(first_position), max(first_position)) = (100, 106) FROM outbox_window";
         assert_true(session, batches).await;

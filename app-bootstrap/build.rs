@@ -1,8 +1,12 @@
-//! Records the client crate versions, which evidence is bound to, and a source digest, which a
-//! stamp is bound to.
+//! Gives the binary two facts about its build, as environment variables.
 //!
-//! Invariant: what can change a release is in the digest; tests, documentation and the evidence
-//! itself are not.
+//! `COUNTERSIGN_CLIENTS` has the versions of the Kafka and PostgreSQL client crates, which are
+//! compared with the *evidence*: the list of versions that CI has qualified. `COUNTERSIGN_SOURCES`
+//! is a digest of the sources, which a release's *stamp* must match. A stamp ties a binary to one
+//! CI run.
+//!
+//! Invariant: the digest covers every file that can change a release, and no tests, documentation
+//! or evidence.
 
 use sha2::{Digest as _, Sha256};
 use std::fs;
@@ -21,8 +25,8 @@ const CRATES: &[&str] = &[
     "adapters",
     "app-bootstrap",
 ];
-/// What lies beside a crate's sources and is in no release.
-const OTHERS: &[&str] =
+/// Folders within a crate that are not part of a release.
+const UNRELEASED: &[&str] =
     &["tests", "benches", "browser", "examples", "conformance", "clients", "golden"];
 
 fn main() -> io::Result<()> {
@@ -35,13 +39,13 @@ fn main() -> io::Result<()> {
     );
 
     for folder in CRATES {
-        find(&root, Path::new(folder), &mut sources)?;
+        collect_sources(&root, Path::new(folder), &mut sources)?;
     }
 
     let mut digest = Sha256::new();
     for source in &sources {
         println!("cargo::rerun-if-changed={}", root.join(source).display());
-        add(&root, source, &mut digest)?;
+        add_to_digest(&root, source, &mut digest)?;
     }
 
     let hex: String = digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -69,29 +73,29 @@ fn locked_versions(lock: &str, name: &str) -> String {
     versions.collect::<Vec<_>>().join(" and ")
 }
 
-/// Collects what crates in and below a folder are built from.
-fn find(root: &Path, folder: &Path, sources: &mut Vec<PathBuf>) -> io::Result<()> {
+/// Collects the files and folders of each crate in or below `folder`.
+fn collect_sources(root: &Path, folder: &Path, sources: &mut Vec<PathBuf>) -> io::Result<()> {
     let is_crate = root.join(folder).join("Cargo.toml").exists();
-    for name in names(&root.join(folder))? {
+    for name in sorted_names(&root.join(folder))? {
         let path = folder.join(&name);
-        if OTHERS.contains(&name.as_str()) || name.ends_with(".md") {
+        if UNRELEASED.contains(&name.as_str()) || name.ends_with(".md") {
             continue;
         }
         if is_crate {
             sources.push(path);
         } else {
-            find(root, &path, sources)?;
+            collect_sources(root, &path, sources)?;
         }
     }
     Ok(())
 }
 
 /// Adds a file, or every file of a folder, with its path and length.
-fn add(root: &Path, path: &Path, digest: &mut Sha256) -> io::Result<()> {
+fn add_to_digest(root: &Path, path: &Path, digest: &mut Sha256) -> io::Result<()> {
     let full = root.join(path);
     if full.is_dir() {
-        for name in names(&full)? {
-            add(root, &path.join(name), digest)?;
+        for name in sorted_names(&full)? {
+            add_to_digest(root, &path.join(name), digest)?;
         }
         return Ok(());
     }
@@ -102,14 +106,14 @@ fn add(root: &Path, path: &Path, digest: &mut Sha256) -> io::Result<()> {
     Ok(())
 }
 
-/// Sorted, so that every machine reads them alike.
-fn names(folder: &Path) -> io::Result<Vec<String>> {
-    let mut names: Vec<_> = fs::read_dir(folder)?
+/// A folder's entries, sorted so that the digest is the same on every machine.
+fn sorted_names(folder: &Path) -> io::Result<Vec<String>> {
+    let mut entries: Vec<_> = fs::read_dir(folder)?
         .map(|entry| Ok(entry?.file_name().into_string()))
         .collect::<io::Result<Vec<_>>>()?
         .into_iter()
         .flatten()
         .collect();
-    names.sort();
-    Ok(names)
+    entries.sort();
+    Ok(entries)
 }

@@ -30,6 +30,7 @@ async fn main() {
     }
 
     if runs("backlog") {
+        // The receivers are down, so each subscription buffers as much of the backlog as it may.
         for (name, subscriptions, partitions, bytes, compression) in [
             ("backlog", 6, 12, 2_000, "none"),
             ("backlog_60_partitions", 6, 60, 2_000, "none"),
@@ -47,7 +48,7 @@ async fn main() {
     }
 
     if runs("relay") {
-        report.value("relay_1_mb_events_300_partitions", relay().await, "MiB");
+        report.value("relay_1_mb_events_300_partitions", relay_peak_mib().await, "MiB");
     }
     if runs("drain") {
         let backlog = Backlog::new("key", 0..12, 3_000);
@@ -56,6 +57,7 @@ async fn main() {
         report.ratio("drain_beside_vs_alone", beside / alone);
     }
 
+    // One partition has a large backlog: its rate, and how long it delays the other partitions.
     if runs("busy") {
         let backlog =
             Backlog { keys: 1_200, compression: "zstd", ..Backlog::new("key", 0..1, 72_000) };
@@ -80,15 +82,17 @@ async fn main() {
         idle(&mut report).await;
     }
     if runs("blocked") {
-        let (few, many) = tokio::join!(blocked(200), blocked(20_000));
+        let ((few_app, _few_serving), (many_app, _many_serving)) =
+            tokio::join!(blocked(200), blocked(20_000));
         let ([_, few], [_, many]) =
-            tokio::join!(database_load(&few.0, IDLE_TIME), database_load(&many.0, IDLE_TIME));
+            tokio::join!(database_load(&few_app, IDLE_TIME), database_load(&many_app, IDLE_TIME));
         report.value("idle_with_200_blocked_records", few, "buffers/s");
         report.value("idle_with_20000_blocked_records", many, "buffers/s");
     }
     report.write("memory");
 }
 
+/// Addresses of webhook receivers on which nothing listens.
 fn dead_receivers(count: usize) -> Vec<SocketAddr> {
     let [port] = testkit::ports::reserve();
     vec![([127, 0, 0, 1], port).into(); count]
@@ -147,7 +151,8 @@ impl AnonymousPeak {
     }
 }
 
-async fn relay() -> f64 {
+/// The peak MiB while the relay sends 600 events of 1 MB to a topic of 300 partitions.
+async fn relay_peak_mib() -> f64 {
     let app = TestApp::new().await;
     app.kafka().grow(300).await;
     app.prepare();
@@ -163,7 +168,8 @@ async fn relay() -> f64 {
     peak.mib()
 }
 
-/// Starts on a backlog in a topic of 12 partitions. Returns the healthy receiver's rate.
+/// Starts `serve` on a backlog in a topic of 12 partitions, with one healthy subscription and
+/// `dead` others whose receivers are down. Returns the healthy receiver's rate.
 async fn drain(report: &mut Report, name: &str, dead: usize, backlog: &Backlog) -> f64 {
     let (receiver, mut addresses) = (Receiver::start(Duration::ZERO), dead_receivers(dead));
     addresses.push(receiver.address);
@@ -185,13 +191,24 @@ async fn drain(report: &mut Report, name: &str, dead: usize, backlog: &Backlog) 
     rate
 }
 
+/// The cost of an idle `serve`.
+struct IdleCost {
+    transactions_per_second: f64,
+    threads: f64,
+    files: f64,
+}
+
 async fn idle(report: &mut Report) {
     let measure = async |(app, serving): &(TestApp, Serving)| {
         let [transactions, _] = database_load(app, IDLE_TIME).await;
         let count = |folder| {
             std::fs::read_dir(format!("/proc/{}/{folder}", serving.id())).unwrap().count() as f64
         };
-        (transactions, count("task"), count("fd"))
+        IdleCost {
+            transactions_per_second: transactions,
+            threads: count("task"),
+            files: count("fd"),
+        }
     };
 
     // They start one at a time, because 71 subscriptions that start together overload a small
@@ -201,19 +218,24 @@ async fn idle(report: &mut Report) {
 
     // The apps outlive the measurements, because dropping a database blocks this task until the
     // others' logins have ended.
-    let [one, few, many, most] = running.each_ref().map(measure);
-    let (one, few, many, (_, threads, files)) = tokio::join!(one, few, many, most);
-    report.value("idle_1_subscription", one.0, "transactions/s");
-    report.value("idle_20_subscriptions_12_partitions", few.0, "transactions/s");
-    report.value("idle_20_subscriptions_60_partitions", many.0, "transactions/s");
-    report.value("idle_30_subscriptions_threads", threads, "");
-    report.value("idle_30_subscriptions_files", files, "");
+    let [one, twenty, twenty_wide, thirty] = running.each_ref().map(measure);
+    let (one, twenty, twenty_wide, thirty) = tokio::join!(one, twenty, twenty_wide, thirty);
+    for (name, cost) in [
+        ("idle_1_subscription", one),
+        ("idle_20_subscriptions_12_partitions", twenty),
+        ("idle_20_subscriptions_60_partitions", twenty_wide),
+    ] {
+        report.value(name, cost.transactions_per_second, "transactions/s");
+    }
+    report.value("idle_30_subscriptions_threads", thirty.threads, "");
+    report.value("idle_30_subscriptions_files", thirty.files, "");
 }
 
 /// Returns once the records wait behind one held record in each of four partitions.
 async fn blocked(records: usize) -> (TestApp, Serving) {
     let app = app(4, &dead_receivers(1), "", "record-bytes = 8192").await;
     let blocked = Backlog { keys: 1, bytes: 100, ..Backlog::new("key", 0..4, records / 4) };
+    // Each partition's first record exceeds `record-bytes`, so it is held and blocks its key.
     Backlog { records: 1, bytes: 10_000, ..blocked.clone() }.write(&app);
     blocked.write(&app);
     let serving = app.serve();

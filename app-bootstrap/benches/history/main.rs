@@ -1,4 +1,5 @@
-//! Event search on a large outbox, and the cost of its index to writers.
+//! Measures event search on a large outbox, and the cost of its index to writers. The index is a
+//! table that `serve` fills in the background. `seed.sql` gives each aggregate ten events.
 //! `--events N` sets the size.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
@@ -20,8 +21,8 @@ const SEED_BATCH: i64 = 250_000;
 #[tokio::main]
 async fn main() {
     let arguments: Vec<_> = std::env::args().collect();
-    let quick = arguments.iter().any(|one| one == "--quick");
-    let given = arguments.iter().skip_while(|one| *one != "--events").nth(1);
+    let quick = arguments.iter().any(|item| item == "--quick");
+    let given = arguments.iter().skip_while(|item| *item != "--events").nth(1);
     let events: i64 = match given {
         Some(events) => events.parse().expect("--events takes a number"),
         None if quick => 5_000,
@@ -42,18 +43,18 @@ async fn main() {
 
     let mut report = Report::default();
     let relay = app.serve();
-    build(&mut database, events, &mut report).await;
+    time_index_build(&mut database, events, &mut report).await;
 
     let line = eventually("the operator token is printed", async || {
         let log = relay.log();
-        let line = log.lines().find(|one| one.starts_with("COUNTERSIGN_SERVER="));
+        let line = log.lines().find(|item| item.starts_with("COUNTERSIGN_SERVER="));
         line.map(str::to_owned)
     });
-    search(&line.await, events, if quick { 3 } else { 200 }, &mut report).await;
+    time_searches(&line.await, events, if quick { 3 } else { 200 }, &mut report).await;
     relay.stop().await;
 
     let (turns, appends) = if quick { (1, 1_000) } else { (20, 4_800) };
-    append(&app, turns, appends, &mut report).await;
+    time_appends_and_indexing(&app, turns, appends, &mut report).await;
     report.write("history");
 
     let server = environment("COUNTERSIGN_TEST_POSTGRES_URL");
@@ -63,12 +64,14 @@ async fn main() {
 }
 
 /// Waits while `serve` indexes the existing events. A writer keeps appending.
-async fn build(database: &mut PgConnection, events: i64, report: &mut Report) {
+async fn time_index_build(database: &mut PgConnection, events: i64, report: &mut Report) {
     let (start, mut slowest) = (Instant::now(), Duration::ZERO);
     within(Duration::from_hours(1), "the index is built", async || {
         let before = Instant::now();
         database.execute(APPEND).await.unwrap();
         slowest = slowest.max(before.elapsed());
+
+        // Events are indexed in blocks of 960 positions, and the last block may be incomplete.
         let done = "SELECT EXISTS (SELECT FROM countersign.outbox_history_progress \
                     WHERE indexed_below > $1 - 960)";
         let done = sqlx::query_scalar::<_, bool>(done).bind(events);
@@ -79,12 +82,13 @@ async fn build(database: &mut PgConnection, events: i64, report: &mut Report) {
     report.value("index_build", start.elapsed().as_secs_f64(), "s");
     report.value("slowest_append_during_build", millis(slowest), "ms");
     let size = "SELECT pg_total_relation_size('countersign.outbox_history_index')::float8";
-    let size = number(database, size).await;
+    let size = query_number(database, size).await;
     report.value("index_size", size / f64::from(1 << 20), "MiB");
 }
 
 /// Times whole HTTP requests, each on a new connection and for another aggregate or time.
-async fn search(credentials: &str, events: i64, requests: i64, report: &mut Report) {
+/// `credentials` is the line that `serve` prints: the server's URL and a token, as `NAME=VALUE`.
+async fn time_searches(credentials: &str, events: i64, requests: i64, report: &mut Report) {
     let values = credentials.split(' ');
     let values: Vec<_> = values.map(|pair| pair.split_once('=').unwrap().1).collect();
     let (address, token) = (values[0].trim_start_matches("http://"), values[1]);
@@ -112,6 +116,8 @@ async fn search(credentials: &str, events: i64, requests: i64, report: &mut Repo
         let (took, found) = get(format!("aggregate={aggregate}")).await;
         assert_eq!(found.len(), 10, "{aggregate}");
         by_aggregate.push(took);
+
+        // A search from the time of a middle event returns a full page that starts with it.
         let since = found[5]["appendedAt"].as_str().unwrap();
         let (took, later) = get(format!("contract=shop.order.placed&since={since}")).await;
         assert_eq!((later.len(), &later[0]), (100, &found[5]));
@@ -130,27 +136,30 @@ async fn search(credentials: &str, events: i64, requests: i64, report: &mut Repo
 /// Appends in turns, one event per transaction, and indexes each turn's events afterwards. The
 /// index does no work in a writer's transaction, so running it in series is its worst case: a
 /// server with no idle processor.
-async fn append(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
+async fn time_appends_and_indexing(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
     let mut database = app.connect().await;
     // Waiting for the disk would hide the index's share.
     database.execute("SET synchronous_commit = off").await.unwrap();
 
     let wal = "SELECT (pg_current_wal_insert_lsn() - '0/0')::float8";
+    // The totals of each phase.
+    const APPENDING: usize = 0;
+    const INDEXING: usize = 1;
     let (mut time, mut bytes) = ([Duration::ZERO; 2], [0.0; 2]);
     for _ in 0..turns {
-        for phase in [0, 1] {
-            let (before, start) = (number(&mut database, wal).await, Instant::now());
-            if phase == 0 {
+        for phase in [APPENDING, INDEXING] {
+            let (before, start) = (query_number(&mut database, wal).await, Instant::now());
+            if phase == APPENDING {
                 for _ in 0..appends {
                     sqlx::query(APPEND).execute(&mut database).await.unwrap();
                 }
             } else {
                 let step = "SELECT countersign.index_history(25)::integer::float8";
-                while number(&mut database, step).await > 0.0 {}
+                while query_number(&mut database, step).await > 0.0 {}
             }
 
             time[phase] += start.elapsed();
-            bytes[phase] += number(&mut database, wal).await - before;
+            bytes[phase] += query_number(&mut database, wal).await - before;
         }
     }
 
@@ -161,7 +170,7 @@ async fn append(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
         report.value(&format!("{name}_wal_per_event"), bytes[phase] / events, "B");
     }
 
-    let share = time[1].as_secs_f64() / time[0].as_secs_f64();
+    let share = time[INDEXING].as_secs_f64() / time[APPENDING].as_secs_f64();
     report.ratio("append_time_with_indexing", 1.0 + share);
 }
 
@@ -170,7 +179,7 @@ async fn pace() {
     tokio::time::sleep(Duration::from_millis(20)).await;
 }
 
-async fn number(database: &mut PgConnection, query: &'static str) -> f64 {
+async fn query_number(database: &mut PgConnection, query: &'static str) -> f64 {
     sqlx::query_scalar(query).fetch_one(database).await.unwrap()
 }
 

@@ -1,4 +1,5 @@
-//! The import of legacy rows: a polled table through `adopt apply`, and layout 1 through `migrate`.
+//! Measures two imports of existing rows: an outbox table that another publisher polls, through
+//! `adopt apply`, and *layout 1*, the tables of Countersign's first prototype, through `migrate`.
 //! Each runs at two sizes, to show that memory does not grow with the table. `--rows N` sets the
 //! larger size.
 #![forbid(unsafe_code)]
@@ -39,8 +40,8 @@ async fn main() {
         for rows in [largest / 10, largest] {
             let app = TestApp::ready().await;
             let cost = match source {
-                "polled" => polled(&app, rows).await,
-                _ => layout1(&app, rows).await,
+                "polled" => import_polled_table(&app, rows).await,
+                _ => import_layout1(&app, rows).await,
             };
 
             let mut value =
@@ -67,7 +68,7 @@ async fn main() {
 
 /// Rows of 300 bytes for 10,000 keys: the newest tenth pending, the rest published.
 /// An application keeps inserting.
-async fn polled(app: &TestApp, rows: u32) -> Cost {
+async fn import_polled_table(app: &TestApp, rows: u32) -> Cost {
     let (mut database, topic) = (app.connect().await, format!("{}.polled", app.topic));
     app.create_topic(&topic, PARTITIONS).await;
     let table = include_str!("../../tests/it/poller/table.sql").replace("TOPIC", &topic);
@@ -87,7 +88,7 @@ async fn polled(app: &TestApp, rows: u32) -> Cost {
     cost
 }
 
-async fn layout1(app: &TestApp, rows: u32) -> Cost {
+async fn import_layout1(app: &TestApp, rows: u32) -> Cost {
     let mut database = app.connect().await;
     let migrations = include_str!("../../tests/compat/layout1/13cdc63/postgres/migrations.sql");
     execute(&mut database, "CREATE TABLE countersign_migration ()").await;
@@ -135,7 +136,7 @@ async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32
     cost
 }
 
-/// A figure of a local process in MiB, or zero if no such program has this id.
+/// A memory field of `/proc/PID/status` in MiB, or zero if no such program has this id.
 fn memory(pid: i32, program: &str, field: &str) -> f64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let value = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);

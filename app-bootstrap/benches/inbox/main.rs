@@ -17,9 +17,14 @@ use std::time::{Duration, Instant};
 use testkit::report;
 use testkit::service::{app, receiver};
 
-const LATENCY: Duration = Duration::from_millis(200);
+/// How long the receiver takes to answer.
+const RECEIVER_LATENCY: Duration = Duration::from_millis(200);
 
-/// How 500 failing events of 200 keys arrive.
+const WARM_UP_EVENTS: usize = 30;
+const FAILING_EVENTS: usize = 500;
+const FAILING_KEYS: usize = 200;
+
+/// How the events that the receiver fails on arrive among the healthy ones.
 #[derive(Clone, Copy)]
 enum Arrival {
     Never,
@@ -32,6 +37,7 @@ enum Arrival {
 async fn main() {
     let has = |flag: &str| std::env::args().any(|argument| argument == flag);
     let (quick, peers) = (has("--quick"), has("--peers"));
+    // `--quick` only checks that the benchmark works. `--peers` adds River and pg-boss.
     let (turns, https_events) = if quick { (1, 5) } else { (3, 500) };
     let (backlog, latency_samples) = if quick { (5_000, 100) } else { (30_000, 1_500) };
     let size = brokers::Size { turns, backlog, latency_samples };
@@ -59,27 +65,32 @@ async fn main() {
     report.write("webhooks");
 }
 
+/// Measures throughput and memory, and how much failing keys delay the healthy ones.
 async fn slow_receiver(report: &mut Report, quick: bool) {
     // Events to deliver per concurrent request, events in the backlog, and latency samples.
     let (rounds, backlog, samples) = if quick { (2, 512, 10) } else { (50, 30_000, 1_000) };
-    let small = throughput(report, 32, rounds, backlog).await;
+    let memory_mib = throughput(report, 32, rounds, backlog).await;
     if !quick {
         throughput(report, 256, rounds, backlog).await;
-        let large = throughput(report, 32, rounds, backlog * 10).await;
-        report.ratio("memory_at_ten_times_the_backlog", large / small);
+        let memory_mib_at_ten_times = throughput(report, 32, rounds, backlog * 10).await;
+        report.ratio("memory_at_ten_times_the_backlog", memory_mib_at_ten_times / memory_mib);
     }
 
     let normal = healthy_p99(samples, "", Arrival::Never).await;
     report.value("p99", normal, "ms");
+    if quick {
+        return;
+    }
+
     let cases = [
         ("rejected_keys", "422 Rejected", Arrival::Spread),
         ("unavailable_keys", "503 Unavailable", Arrival::Spread),
         ("rejected_keys_at_once", "422 Rejected", Arrival::AtOnce),
     ];
 
-    for (name, status, arrival) in cases.into_iter().take(if quick { 0 } else { 3 }) {
-        let beside = healthy_p99(samples, status, arrival).await;
-        report.ratio(&format!("p99_beside_200_{name}"), beside / normal);
+    for (name, status, arrival) in cases {
+        let beside_failures = healthy_p99(samples, status, arrival).await;
+        report.ratio(&format!("p99_beside_200_{name}"), beside_failures / normal);
     }
 }
 
@@ -90,11 +101,11 @@ async fn app() -> (TestApp, Arc<Receiver>) {
     app.edit(&app.topic, &topic);
     app.edit("[kafka]", "[postgres]\nmax-connections = 10\n[kafka]");
     app.prepare();
-    (app, Receiver::start(LATENCY))
+    (app, Receiver::start(RECEIVER_LATENCY))
 }
 
 /// Delivers the start of a backlog that is already in the topic.
-/// Returns the peak resident memory in MiB.
+/// It times `rounds` events per concurrent request, and returns the peak resident memory in MiB.
 async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, backlog: usize) -> f64 {
     let (app, receiver) = app().await;
     append(&app, "order", backlog, 4_000).await;
@@ -122,10 +133,14 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
     receiver.assert_each_once_in_order();
 
     let requests = receiver.requests();
-    let rate = events as f64 / (requests[events - 1].at - requests[0].at + LATENCY).as_secs_f64();
+    let rate =
+        events as f64 / (requests[events - 1].at - requests[0].at + RECEIVER_LATENCY).as_secs_f64();
     let name = format!("concurrency_{concurrency}_backlog_{backlog}");
     report.value(&name, rate, "events/s");
-    report.ratio(&format!("{name}_vs_ideal"), rate * LATENCY.as_secs_f64() / concurrency as f64);
+    report.ratio(
+        &format!("{name}_vs_ideal"),
+        rate * RECEIVER_LATENCY.as_secs_f64() / concurrency as f64,
+    );
     report.value(&format!("{name}_connections"), connections as f64, "");
     report.value(&format!("{name}_memory"), memory, "MiB");
     memory
@@ -143,33 +158,37 @@ async fn healthy_p99(samples: usize, status: &'static str, arrival: Arrival) -> 
     );
 
     let _relay = app.serve();
-    append(&app, "warm", 30, 30).await;
-    receiver.accepts(30).await;
+    append(&app, "warm", WARM_UP_EVENTS, WARM_UP_EVENTS).await;
+    receiver.accepts(WARM_UP_EVENTS).await;
 
     let (mut database, mut committed) = (app.connect().await, HashMap::new());
     let mut tick = tokio::time::interval(Duration::from_millis(25));
     for number in 0..samples {
         tick.tick().await;
-        let one = r#"SELECT countersign.append('shop.order.placed', $1, '{"customer": "Ada", "total": "1", "lines": []}')"#;
+        let append_one = r#"SELECT countersign.append('shop.order.placed', $1, '{"customer": "Ada", "total": "1", "lines": []}')"#;
         match arrival {
-            Arrival::AtOnce if number == samples / 20 => append(&app, "bad", 500, 200).await,
+            Arrival::AtOnce if number == samples / 20 => {
+                append(&app, "bad", FAILING_EVENTS, FAILING_KEYS).await
+            }
             Arrival::Spread if number % 2 == 0 => {
-                let id = format!("bad-{}", number / 2 % 200);
-                sqlx::query(one).bind(id).execute(&mut database).await.unwrap();
+                let id = format!("bad-{}", number / 2 % FAILING_KEYS);
+                sqlx::query(append_one).bind(id).execute(&mut database).await.unwrap();
             }
             _ => {}
         }
 
         let id = format!("good-{number}");
-        sqlx::query(one).bind(&id).execute(&mut database).await.unwrap();
+        sqlx::query(append_one).bind(&id).execute(&mut database).await.unwrap();
         committed.insert(id, Instant::now());
     }
 
-    receiver.accepts(30 + samples).await;
+    receiver.accepts(WARM_UP_EVENTS + samples).await;
     let requests = receiver.requests();
     let mut took: Vec<_> = requests
         .iter()
-        .filter_map(|request| Some(request.at - *committed.get(&request.aggregate)? + LATENCY))
+        .filter_map(|request| {
+            Some(request.at - *committed.get(&request.aggregate)? + RECEIVER_LATENCY)
+        })
         .collect();
     took.sort();
     took[took.len() * 99 / 100].as_secs_f64() * 1_000.0

@@ -1,5 +1,6 @@
-//! A Go worker beside River. Both drain a backlog with one `INSERT` in each transaction. The events
-//! are already in the log in PostgreSQL, and the jobs in River's table.
+//! Compares a Countersign worker in Go with River, a Go job queue on PostgreSQL. Both drain a
+//! backlog with one `INSERT`, the *effect*, in each transaction. At the start, the events are
+//! already in Countersign's log in PostgreSQL, and the jobs in River's table.
 
 use crate::app::TestApp;
 use crate::receiver::append;
@@ -12,6 +13,7 @@ use testkit::service::billing::{await_row_count, query_column};
 use testkit::wait::pass;
 use tokio::process::{Child, Command};
 
+/// The number of events that each side handles at once.
 const SLOTS: usize = 8;
 const DRAIN_LIMIT: Duration = Duration::from_mins(10);
 const IDLE_TIME: Duration = Duration::from_secs(20);
@@ -49,8 +51,8 @@ pub(crate) async fn measure(report: &mut Report, turns: usize) {
             river.push(drain.with_river(&program).await);
         }
 
-        let worker = show(report, &format!("worker_{name}"), &worker);
-        let river = show(report, &format!("river_{name}"), &river);
+        let worker = report_medians(report, &format!("worker_{name}"), &worker);
+        let river = report_medians(report, &format!("river_{name}"), &river);
         report.ratio(&format!("worker_{name}_database_cpu_vs_river"), worker / river);
     }
 
@@ -58,7 +60,7 @@ pub(crate) async fn measure(report: &mut Report, turns: usize) {
 }
 
 /// Returns the median of the database's CPU time.
-fn show(report: &mut Report, name: &str, turns: &[Drained]) -> f64 {
+fn report_medians(report: &mut Report, name: &str, turns: &[Drained]) -> f64 {
     let rates = turns.iter().map(|turn| turn.events_per_second).collect();
     report.median(name, rates, "events/s");
     let times = turns.iter().map(|turn| turn.database_micros_per_event).collect();
@@ -75,6 +77,7 @@ impl Program {
         Self(binary)
     }
 
+    /// `number` is the count of jobs in the mode `enqueue`, and the count of slots in the others.
     fn start(&self, mode: &str, app: &TestApp, number: usize) -> Child {
         let mut command = Command::new(&self.0);
         command.args([mode, &app.url, &number.to_string()]).kill_on_drop(true).spawn().unwrap()
@@ -113,8 +116,9 @@ impl Drain {
             snapshot.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await.unwrap();
         }
 
-        // `within` slows its probes down, which would make the end late.
-        let mut reach = async |effects: usize| {
+        // Returns the number of effects, the time and the database's CPU seconds. It polls at a
+        // fixed interval, because a backoff would see the end late.
+        let mut wait_for_effects = async |effects: usize| {
             let deadline = Instant::now() + DRAIN_LIMIT;
             loop {
                 let last = sqlx::query_scalar("SELECT coalesce(max(number), 0) FROM public.effect");
@@ -127,8 +131,8 @@ impl Drain {
             }
         };
         let _running = start();
-        let (first, began, cpu_before) = reach(1).await;
-        let (last, ended, cpu_after) = reach(self.events).await;
+        let (first, began, cpu_before) = wait_for_effects(1).await;
+        let (last, ended, cpu_after) = wait_for_effects(self.events).await;
 
         let applied = query_column(app, "SELECT DISTINCT event FROM public.effect").await;
         assert_eq!(applied.len(), self.events);

@@ -23,7 +23,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
     let wanted = (WARM_UP + events) as usize;
 
     // A consumer sees a record as soon as the broker has acknowledged it.
-    let seen = std::thread::spawn(move || watch(&broker, &topic, &ends, wanted));
+    let watcher = std::thread::spawn(move || watch(&broker, &topic, &ends, wanted));
     let mut connection = bench.database.connect().await;
     let mut committed = HashMap::new();
     for number in 0..WARM_UP + events {
@@ -37,17 +37,12 @@ pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
         pause(IDLE).await;
     }
 
-    let mut done = Some(seen);
-    until("every record seen", Duration::from_millis(20), async || {
-        done.as_ref().is_some_and(std::thread::JoinHandle::is_finished)
-    })
-    .await;
-
-    let seen = done.take().expect("finished").join().expect("watched");
+    until("every record seen", Duration::from_millis(20), async || watcher.is_finished()).await;
+    let arrivals = watcher.join().expect("watched");
     kill_process(Pid::from_child(&relay), Signal::TERM).expect("a running process");
     relay.wait().expect("stopped");
 
-    let mut took: Vec<f64> = seen
+    let mut took: Vec<f64> = arrivals
         .into_iter()
         .filter_map(|(id, at)| {
             let (number, committed) = committed[&id];
@@ -56,8 +51,8 @@ pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
         })
         .collect();
     took.sort_by(f64::total_cmp);
-    let rank = |share: f64| took[((took.len() - 1) as f64 * share).round() as usize];
-    [0.5, 0.99].map(rank)
+    let percentile = |share: f64| took[((took.len() - 1) as f64 * share).round() as usize];
+    [0.5, 0.99].map(percentile)
 }
 
 /// The ids of the next records after `ends`, and when each arrived.
@@ -83,16 +78,18 @@ pub(crate) fn watch(
     }
 
     consumer.assign(&all).expect("assigned");
-    let mut seen = Vec::new();
-    while seen.len() < wanted {
+    let mut arrivals = Vec::new();
+    while arrivals.len() < wanted {
         let Some(record) = consumer.poll(Duration::from_secs(60)) else {
-            panic!("{} of {wanted} records came", seen.len());
+            panic!("{} of {wanted} records came", arrivals.len());
         };
         let at = Instant::now();
         let record = record.expect("a record");
         let document = std::str::from_utf8(record.payload().expect("a document")).expect("UTF-8");
+        // An envelope starts with `{"envelopeVersion":1,"eventId":"`, so the id follows the fifth
+        // quotation mark.
         let id = document.split('"').nth(5).expect("an event id");
-        seen.push((id.to_owned(), at));
+        arrivals.push((id.to_owned(), at));
     }
-    seen
+    arrivals
 }

@@ -27,18 +27,28 @@ use std::time::Duration;
 use testkit::report;
 
 /// Delivered events already in the table during the large drain.
-const RECORDED: u32 = 10_000_000;
+const DELIVERED_EVENTS: u32 = 10_000_000;
 /// The fewest stored events in the part `--large`. Retention never takes it below five million.
-const LARGE: u32 = 5_100_000;
+const LARGE_OUTBOX_EVENTS: u32 = 5_100_000;
+
+/// The writers of the append measurements that do not vary their number.
+const CONCURRENT_WRITERS: usize = 16;
 
 /// The sizes and parts that the command line selects.
-struct Sizes {
+struct Options {
+    /// A backlog is drained once for each of these numbers of aggregates.
     aggregates: Vec<u32>,
+    /// Appends are measured once for each of these numbers of concurrent writers.
     writers: Vec<usize>,
+    /// The events of a backlog.
     events: u32,
+    /// Delivered events in the table during the large drain. 0 skips the adverse conditions.
     recorded: u32,
-    single: u32,
+    /// Events whose latency is measured, one at a time.
+    latency_samples: u32,
+    /// How long the writers run one variant of the append benchmark before the next has its turn.
     turn: Duration,
+    /// The Kafka Connect worker that runs Debezium.
     worker: Option<Worker>,
     /// Measure only the cost of running without `TRUNCATE`.
     truncation: bool,
@@ -59,14 +69,14 @@ struct Sizes {
     baseline: Option<String>,
 }
 
-impl Sizes {
+impl Options {
     fn from_arguments() -> Self {
-        let mut sizes = Self {
+        let mut options = Self {
             aggregates: vec![1, 100, 4_000, 100_000],
             writers: vec![1, 16, 64],
             events: 400_000,
-            recorded: RECORDED,
-            single: 400,
+            recorded: DELIVERED_EVENTS,
+            latency_samples: 400,
             turn: Duration::from_millis(500),
             worker: None,
             truncation: false,
@@ -91,44 +101,45 @@ impl Sizes {
 
             match argument.as_str() {
                 "--formats" | "--scheduled" | "--large" | "--appends" => {
-                    sizes.part = Some(argument)
+                    options.part = Some(argument)
                 }
                 "--baseline" => {
                     let path = arguments.next().filter(|path| path.starts_with('/'));
-                    sizes.baseline =
+                    options.baseline =
                         Some(path.expect("--baseline needs the absolute path of a binary"));
                 }
-                "--live" => sizes.live = true,
-                "--case" => sizes.cases.push(arguments.next().expect("--case needs a name")),
-                "--rate" => sizes.rate = Some(number()),
-                "--partitions" => sizes.topology.partitions = number().cast_signed(),
+                "--live" => options.live = true,
+                "--case" => options.cases.push(arguments.next().expect("--case needs a name")),
+                "--rate" => options.rate = Some(number()),
+                "--partitions" => options.topology.partitions = number().cast_signed(),
                 "--round-trip" => {
-                    sizes.topology.round_trip = Duration::from_millis(number().into())
+                    options.topology.round_trip = Duration::from_millis(number().into())
                 }
-                "--short" => sizes.length = Length::Short,
-                "--turns" => sizes.length = Length::Turns(number()),
-                "--relays" => sizes.relays = number(),
-                "--stored" => sizes.stored = number(),
+                "--short" => options.length = Length::Short,
+                "--turns" => options.length = Length::Turns(number()),
+                "--relays" => options.relays = number(),
+                "--stored" => options.stored = number(),
                 "--quick" => {
-                    sizes.length = Length::Quick;
-                    sizes.aggregates = vec![4_000];
-                    sizes.writers = vec![16];
-                    (sizes.events, sizes.recorded, sizes.single) = (2_000, 2_000, 20);
-                    sizes.turn = Duration::from_millis(30);
+                    options.length = Length::Quick;
+                    options.aggregates = vec![4_000];
+                    options.writers = vec![16];
+                    (options.events, options.recorded, options.latency_samples) =
+                        (2_000, 2_000, 20);
+                    options.turn = Duration::from_millis(30);
                 }
-                "--events" => sizes.events = number(),
+                "--events" => options.events = number(),
                 // Measures only the drains, over this many aggregates.
                 "--scopes" => {
-                    sizes.aggregates = vec![number()];
-                    sizes.writers.clear();
-                    sizes.recorded = 0;
+                    options.aggregates = vec![number()];
+                    options.writers.clear();
+                    options.recorded = 0;
                 }
                 "--truncation" => {
-                    sizes.aggregates.clear();
-                    sizes.writers.clear();
-                    sizes.truncation = true;
+                    options.aggregates.clear();
+                    options.writers.clear();
+                    options.truncation = true;
                 }
-                "--recorded" => sizes.recorded = number(),
+                "--recorded" => options.recorded = number(),
                 "--connect" => address = arguments.next(),
                 "--connect-pid" => pid = Some(number()),
                 // Cargo adds this argument.
@@ -137,73 +148,80 @@ impl Sizes {
             }
         }
 
-        sizes.worker = address.zip(pid).map(|(address, pid)| Worker { address, pid });
-        sizes
+        options.worker = address.zip(pid).map(|(address, pid)| Worker { address, pid });
+        options
     }
 }
 
 #[tokio::main]
 async fn main() {
-    let sizes = Sizes::from_arguments();
+    let options = Options::from_arguments();
     let mut report = Report::default();
     setup::describe(&mut report).await;
-    match sizes.part.as_deref() {
-        Some("--formats") => return formats::measure(sizes.events, &mut report).await,
+    match options.part.as_deref() {
+        Some("--formats") => return formats::measure(options.events, &mut report).await,
         Some("--scheduled") => return scheduled::measure(&mut report).await,
         Some("--large") => {
-            let (stored, second) = match sizes.length {
-                Length::Quick => (sizes.recorded, Duration::from_millis(10)),
-                _ => (LARGE.max(sizes.stored), Duration::from_secs(1)),
+            let (stored, second) = match options.length {
+                Length::Quick => (options.recorded, Duration::from_millis(10)),
+                _ => (LARGE_OUTBOX_EVENTS.max(options.stored), Duration::from_secs(1)),
             };
             live::large::measure(stored, second, &mut report).await;
             return report.write("large");
         }
-        Some(_) => return appends(&sizes, 16, &mut report).await,
+        // `--appends`
+        Some(_) => return appends(&options, CONCURRENT_WRITERS, &mut report).await,
         None => {}
     }
 
-    let baseline = sizes.baseline.as_deref().map(Path::new);
-    if let Some(baseline) = baseline.filter(|_| !sizes.live) {
+    let baseline = options.baseline.as_deref().map(Path::new);
+    if let Some(baseline) = baseline.filter(|_| !options.live) {
         let binaries = [&testkit::binary(), baseline];
-        return drain::compare(binaries, sizes.topology, sizes.events, &mut report).await;
+        return drain::compare(binaries, options.topology, options.events, &mut report).await;
     }
 
-    if let Some(rate) = sizes.rate {
-        let (topology, relays) = (sizes.topology, sizes.relays as usize);
-        let stored = sizes.stored;
+    if let Some(rate) = options.rate {
+        let (topology, relays) = (options.topology, options.relays as usize);
+        let stored = options.stored;
         return live::measure_rate(rate, topology, relays, stored, &mut report).await;
     }
 
-    if sizes.live || sizes.length == Length::Quick {
-        live::measure(sizes.length, &sizes.cases, sizes.worker.as_ref(), baseline, &mut report)
-            .await;
+    if options.live || options.length == Length::Quick {
+        live::measure(
+            options.length,
+            &options.cases,
+            options.worker.as_ref(),
+            baseline,
+            &mut report,
+        )
+        .await;
     }
-    if sizes.live {
+    if options.live {
         return report.write("live");
     }
 
-    for writers in &sizes.writers {
-        appends(&sizes, *writers, &mut report).await;
+    for writers in &options.writers {
+        appends(&options, *writers, &mut report).await;
     }
 
     let mut memory = Vec::new();
-    for aggregates in &sizes.aggregates {
-        memory.extend(drains(&sizes, *aggregates, &mut report).await);
+    for aggregates in &options.aggregates {
+        memory.extend(drains(&options, *aggregates, &mut report).await);
     }
 
     if let Some(worst) = memory.into_iter().reduce(f64::max) {
         report.ratio("memory_vs_debezium", worst);
     }
-    if sizes.recorded > 0 {
-        adverse_conditions(&sizes, &mut report).await;
+    if options.recorded > 0 {
+        adverse_conditions(&options, &mut report).await;
     }
     report.write("outbox");
 }
 
 /// A business transaction with our event, with a hand-written one, and with none.
-async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
+async fn appends(options: &Options, writers: usize, report: &mut Report) {
     let bench = BenchOutbox::create().await;
-    let rates = append::measure(&bench, writers, sizes.turn).await;
+    let rates = append::measure(&bench, writers, options.turn).await;
     bench.remove().await;
 
     for (name, value, unit) in [
@@ -220,12 +238,12 @@ async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
 
 /// Drains the same events with the relay, the bare producer and Debezium. Returns the relay's
 /// memory relative to Debezium's.
-async fn drains(sizes: &Sizes, aggregates: u32, report: &mut Report) -> Option<f64> {
-    let load = Load { events: sizes.events, aggregates };
+async fn drains(options: &Options, aggregates: u32, report: &mut Report) -> Option<f64> {
+    let load = Load { events: options.events, aggregates };
     let bench = BenchOutbox::create().await;
     bench.fill(load).await;
 
-    // The first one warms the broker up.
+    // The bare producer runs twice, because its first run warms the broker up.
     let bare = producer::rate(&bench).await.max(producer::rate(&bench).await);
     let copy = producer::copy_rate(&bench).await;
     let drained = drain::measure(&bench, load).await;
@@ -239,7 +257,7 @@ async fn drains(sizes: &Sizes, aggregates: u32, report: &mut Report) -> Option<f
     report.value(&format!("bare_copy_{aggregates}"), copy, "records/s");
     report.ratio(&format!("drain_vs_bare_copy_{aggregates}"), drained.rate / copy);
 
-    let peer = debezium::measure(sizes.worker.as_ref()?, load).await;
+    let peer = debezium::measure(options.worker.as_ref()?, load).await;
     let name = format!("debezium_{aggregates}");
     report.value(&name, peer.rate, "events/s");
     report.value(&format!("{name}_memory"), peer.resident_mib, "MiB");
@@ -251,43 +269,47 @@ async fn drains(sizes: &Sizes, aggregates: u32, report: &mut Report) -> Option<f
 /// large tables. Each measurement sees the dead rows of the earlier ones. The worst open writer is
 /// older than the backlog, because the `outbox_waiting` partition whose truncation it prevents has
 /// filled up while no relay ran.
-async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
+async fn adverse_conditions(options: &Options, report: &mut Report) {
     const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM pg_class";
     const WRITER: &str =
         "BEGIN; SELECT countersign.append('bench.order.placed', 'another', '{}', 1)";
-    let load = Load { events: sizes.events, aggregates: 4_000 };
+    let load = Load { events: options.events, aggregates: 4_000 };
 
+    // Each row has the suffix of its figures' names, the delivered events in the table, and the SQL
+    // that opens a transaction before or after the backlog is appended. The first row is the
+    // undisturbed one, with which the others are compared.
     let mut plain = None;
-    for (beside, recorded, before_backlog, after_backlog) in [
+    for (suffix, recorded, before_backlog, after_backlog) in [
         ("", 0, "", ""),
         ("_old_snapshot", 0, SNAPSHOT, ""),
         ("_no_truncate", 0, "", ""),
         ("_no_truncate_old_snapshot", 0, SNAPSHOT, ""),
         ("_open_writer", 0, "", WRITER),
         ("_older_writer", 0, WRITER, ""),
-        ("_recorded", sizes.recorded, "", ""),
+        ("_recorded", options.recorded, "", ""),
     ] {
-        if sizes.truncation && (recorded > 0 || [before_backlog, after_backlog].contains(&WRITER)) {
+        if options.truncation && (recorded > 0 || [before_backlog, after_backlog].contains(&WRITER))
+        {
             continue;
         }
 
         let bench = BenchOutbox::create().await;
         // The default cadence would hide the cost of a poll in the latency.
         bench.configure("[relay]\npoll-interval = \"4ms\"\n");
-        if beside.starts_with("_no_truncate") {
+        if suffix.starts_with("_no_truncate") {
             bench.configure("[postgres]\ntruncate = \"never\"\n");
         }
 
         bench.add_recorded(recorded).await;
-        let mut held = bench.database.connect().await;
-        held.execute(before_backlog).await.expect("held");
+        let mut open_transaction = bench.database.connect().await;
+        open_transaction.execute(before_backlog).await.expect("held");
         bench.fill(load).await;
-        held.execute(after_backlog).await.expect("held");
+        open_transaction.execute(after_backlog).await.expect("held");
 
         let drained = drain::measure(&bench, load).await;
-        let [p50, p99] = latency::measure(&bench, sizes.single).await;
-        let rates = append::measure(&bench, 16, sizes.turn).await;
-        drop(held);
+        let [p50, p99] = latency::measure(&bench, options.latency_samples).await;
+        let rates = append::measure(&bench, CONCURRENT_WRITERS, options.turn).await;
+        drop(open_transaction);
         bench.remove().await;
 
         let figures = [
@@ -300,9 +322,9 @@ async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
         let plain = *plain.get_or_insert(figures);
 
         for ((name, value, unit), (_, plain, _)) in figures.into_iter().zip(plain) {
-            report.value(&format!("{name}{beside}"), value, unit);
-            if !beside.is_empty() {
-                report.ratio(&format!("{name}{beside}_vs_plain"), value / plain);
+            report.value(&format!("{name}{suffix}"), value, unit);
+            if !suffix.is_empty() {
+                report.ratio(&format!("{name}{suffix}_vs_plain"), value / plain);
             }
         }
     }

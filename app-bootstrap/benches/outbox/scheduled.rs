@@ -8,34 +8,37 @@ use crate::report::Report;
 use crate::setup::{BenchOutbox, PAYLOAD, bootstrap, pause, settle, terminate};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-const ORDINARY: usize = 1_000;
+/// The events that are appended directly, while the scheduled ones become due.
+const ORDINARY_EVENTS: usize = 1_000;
 
 pub(crate) async fn measure(report: &mut Report) {
+    // The first event is due after `lead_ms`, which leaves time to schedule them all. The others
+    // follow `gap_ms` apart.
     for (name, events, lead_ms, gap_ms) in
         [("steady", 3_000, 5_000, 10), ("burst", 100_000, 40_000, 0)]
     {
         let bench = BenchOutbox::create().await;
         let mut relay = bench.command(&["serve"]).spawn().expect("a relay");
-        let (origin, start) = (Instant::now(), now_ms());
-        let first = start + lead_ms;
+        let (origin, start_ms) = (Instant::now(), now_ms());
+        let first_due_ms = start_ms + lead_ms;
         bench.database.run(format!(
             "SELECT count(countersign.schedule(to_timestamp(due / 1000.0), 'bench.order.placed', 'order-' || n, '{PAYLOAD}', \
                                                event_id => concat('scheduled-', due, '-', n))) \
-               FROM generate_series(1, {events}) AS n, CAST({first} + n * {gap_ms} AS bigint) AS due")).await;
+               FROM generate_series(1, {events}) AS n, CAST({first_due_ms} + n * {gap_ms} AS bigint) AS due")).await;
 
         settle();
         let (topic, ends) = (bench.topic.name.clone(), bench.topic.ends());
         let consumer = tokio::task::spawn_blocking(move || {
-            watch(&bootstrap(), &topic, &ends, events + ORDINARY)
+            watch(&bootstrap(), &topic, &ends, events + ORDINARY_EVENTS)
         });
 
         let mut writer = bench.database.connect().await;
         pause(Duration::from_millis(
-            first.checked_sub(now_ms()).expect("scheduling ends before the due time"),
+            first_due_ms.checked_sub(now_ms()).expect("scheduling ends before the due time"),
         ))
         .await;
 
-        for number in 0..ORDINARY {
+        for number in 0..ORDINARY_EVENTS {
             let append = sqlx::query(
                 "SELECT countersign.append('bench.order.placed', $1, $2, event_id => $1)",
             );
@@ -48,7 +51,7 @@ pub(crate) async fn measure(report: &mut Report) {
         for kind in ["scheduled", "ordinary"] {
             let lateness = |(id, at): &(String, Instant)| {
                 let due: u64 = id.strip_prefix(kind)?.split('-').nth(1)?.parse().ok()?;
-                Some((*at - origin).as_secs_f64() * 1_000.0 - (due - start) as f64)
+                Some((*at - origin).as_secs_f64() * 1_000.0 - (due - start_ms) as f64)
             };
 
             let mut late: Vec<_> = arrivals.iter().filter_map(lateness).collect();

@@ -23,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(600);
 /// The interval between polls of a topic's end offsets.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The payload of every event: some 330 bytes, as an order has them.
+/// The payload of every event: a typical order of about 300 bytes.
 pub(crate) const PAYLOAD: &str = r#"{"id":"0193d2c3-aaaa-7000-8000-000000000001","customer":"someone@example.org","total":"129.90","lines":[{"sku":"ABC-1","quantity":2,"price":"19.95"},{"sku":"ABC-2","quantity":1,"price":"90.00"}],"note":"leave it at the door, please, and do not ring the bell","createdAt":"2026-12-17T16:00:00Z"}"#;
 
 const SCHEMA: &str = r#"{
@@ -90,7 +90,7 @@ pub(crate) fn bootstrap() -> String {
     environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
 }
 
-fn unique() -> String {
+fn unique_name() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let nanos = UNIX_EPOCH.elapsed().expect("after 1970").as_nanos();
     format!("bench_{nanos}_{}", NEXT.fetch_add(1, Ordering::Relaxed))
@@ -120,7 +120,7 @@ pub(crate) struct BenchDatabase {
 
 impl BenchDatabase {
     pub(crate) async fn create() -> Self {
-        let name = unique();
+        let name = unique_name();
         maintain(format!("CREATE DATABASE {name}")).await;
         Self { name }
     }
@@ -176,7 +176,7 @@ pub(crate) async fn maintain(statement: String) {
 pub(crate) struct Topic {
     pub(crate) name: String,
     partitions: i32,
-    watch: BaseConsumer,
+    offsets_client: BaseConsumer,
 }
 
 impl Topic {
@@ -185,15 +185,15 @@ impl Topic {
     }
 
     pub(crate) async fn with_partitions(partitions: i32) -> Self {
-        let name = unique().replace('_', ".");
+        let name = unique_name().replace('_', ".");
         let new = NewTopic::new(&name, partitions, TopicReplication::Fixed(1));
         let created = admin().create_topics([&new], &AdminOptions::new()).await;
         assert_eq!(created.expect("a response"), [Ok(name.clone())]);
 
         let mut settings = ClientConfig::new();
         settings.set("bootstrap.servers", bootstrap());
-        let watch = settings.create().expect("a client");
-        let topic = Self { name, partitions, watch };
+        let offsets_client = settings.create().expect("a client");
+        let topic = Self { name, partitions, offsets_client };
 
         // The broker creates many partitions in the background.
         until("every partition has a leader", POLL_INTERVAL, async || topic.is_ready()).await;
@@ -202,15 +202,19 @@ impl Topic {
 
     fn is_ready(&self) -> bool {
         let limit = Duration::from_secs(10);
-        (0..self.partitions)
-            .all(|partition| self.watch.fetch_watermarks(&self.name, partition, limit).is_ok())
+        (0..self.partitions).all(|partition| {
+            self.offsets_client.fetch_watermarks(&self.name, partition, limit).is_ok()
+        })
     }
 
     /// The next offset of each partition.
     pub(crate) fn ends(&self) -> Vec<i64> {
         let end = |partition| {
-            let offsets =
-                self.watch.fetch_watermarks(&self.name, partition, Duration::from_secs(10));
+            let offsets = self.offsets_client.fetch_watermarks(
+                &self.name,
+                partition,
+                Duration::from_secs(10),
+            );
             offsets.expect("end offsets").1
         };
         (0..self.partitions).map(end).collect()
@@ -246,7 +250,7 @@ impl BenchOutbox {
         Self::with_topology(Topology::LOCAL).await
     }
 
-    /// An outbox that has adopted [`ROUTER_TABLE`].
+    /// An outbox that has taken [`ROUTER_TABLE`] over, so that each insert becomes an event.
     pub(crate) async fn adopted(binary: &Path) -> Self {
         let bench = Self {
             database: BenchDatabase::create().await,
@@ -280,7 +284,8 @@ impl BenchOutbox {
         bench
     }
 
-    /// A migrated outbox, whose profile ends in its destination's table.
+    /// A migrated outbox whose contract is not published yet. Its profile ends in the destination's
+    /// table, so [`Self::configure`] can add keys to that.
     pub(crate) async fn unpublished(binary: &Path, topology: Topology) -> Self {
         let database = BenchDatabase::create().await;
         let topic = Topic::with_partitions(topology.partitions).await;
@@ -363,6 +368,8 @@ impl BenchOutbox {
             return;
         }
 
+        // Append one event as a template, and build a select list that copies its columns but makes
+        // the identifying ones unique.
         self.fill(Load { events: 1, aggregates: 1 }).await;
         let mut connection = self.database.connect().await;
         let columns: String = sqlx::query_scalar(
@@ -382,6 +389,8 @@ impl BenchOutbox {
         .await
         .expect("columns");
 
+        // The copies get no row in the queue, so they count as delivered. The template is removed,
+        // and reconciliation starts after the copies, because the topic does not have them.
         self.database
             .run(format!(
                 "INSERT INTO countersign.outbox_event SELECT {columns} \

@@ -1,9 +1,10 @@
 //! Reports a database that may be a copy, such as a staging clone, which would send production's
-//! events again. The store refuses it every lease. With Kafka, a database is also refused if its
-//! consumer groups have members of another one. Also reports subscriptions that no process serves.
+//! events again. Such a database is *refused*: it grants no relay a lease, so nothing is sent. With
+//! Kafka, a database is also refused if its consumer groups have members of another database, its
+//! *rival*. The same job reports subscriptions that no process serves.
 //!
 //! Invariant: the relay starts only after the consumer groups were inspected. From then on, the
-//! database itself closes the lanes while it is refused.
+//! database itself stops delivery while it is refused.
 
 use super::kafka::inspect_groups;
 use crate::runtime::database::Stores;
@@ -31,7 +32,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The interval otherwise.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-struct Watch {
+struct CopyWatch {
     profile: LiveProfile,
     store: Arc<PostgresStore>,
     health: Arc<HealthMonitor>,
@@ -47,7 +48,7 @@ pub(crate) fn spawn(
 ) -> oneshot::Receiver<()> {
     let profile = live.get();
     let topic = profile.destinations.first().map(|destination| destination.topic.as_str());
-    let watch = Watch {
+    let watch = CopyWatch {
         profile: live.clone(),
         store: stores.relay.clone(),
         health: runtime.health.clone(),
@@ -60,7 +61,7 @@ pub(crate) fn spawn(
     may_start
 }
 
-impl Watch {
+impl CopyWatch {
     async fn run(mut self, inspected: oneshot::Sender<()>) {
         let mut is_refused = self.first_check().await;
         let _ = inspected.send(());
@@ -85,7 +86,8 @@ impl Watch {
     async fn first_check(&mut self) -> bool {
         let job = self.health.watchdog().watch(JOB);
         loop {
-            match self.check(&job, true).await {
+            let must_inspect_groups = true;
+            match self.check(&job, must_inspect_groups).await {
                 Ok(is_refused) => return is_refused,
                 Err(error) => self.report_wait(&error),
             }
@@ -93,11 +95,16 @@ impl Watch {
         }
     }
 
-    /// Updates the finding, and returns whether the database is refused.
-    async fn check(&mut self, job: &Liveness, inspect: bool) -> Result<bool, SurveyError> {
+    /// Updates the finding, and returns whether the database is refused. Without
+    /// `must_inspect_groups`, the groups are inspected only while this database has not joined one.
+    async fn check(
+        &mut self,
+        job: &Liveness,
+        must_inspect_groups: bool,
+    ) -> Result<bool, SurveyError> {
         let refusal = match job.call(self.store.enter_service()).await? {
-            Some(sign) => Some(sign.to_string()),
-            None => self.rival(job, inspect).await?,
+            Some(sign_of_copy) => Some(sign_of_copy.to_string()),
+            None => self.refusal_by_rival(job, must_inspect_groups).await?,
         };
 
         let is_refused = refusal.is_some();
@@ -106,17 +113,17 @@ impl Watch {
     }
 
     /// The refusal, if another database has precedence in a consumer group.
-    async fn rival(
+    async fn refusal_by_rival(
         &mut self,
         job: &Liveness,
-        inspect: bool,
+        must_inspect_groups: bool,
     ) -> Result<Option<String>, SurveyError> {
         // Other brokers have no consumer groups, so a rival can only have been seen by a Kafka relay
         // on the same database.
         let profile = self.profile.get();
         let has_groups = profile.broker() == BrokerKind::Kafka;
-        if has_groups && (inspect || job.call(self.store.has_unjoined_group()).await?) {
-            // Its time grows with the number of groups.
+        if has_groups && (must_inspect_groups || job.call(self.store.has_unjoined_group()).await?) {
+            // The watchdog sets no limit here, because the time grows with the number of groups.
             job.unwatched(inspect_groups(&profile, &self.store, &mut self.survey)).await?;
         } else {
             self.survey.disconnect();
@@ -136,7 +143,8 @@ impl Watch {
         self.health.set_findings(COPIES, vec![finding]);
     }
 
-    /// The profile's own subscriptions have findings of their own when they cannot run.
+    /// Reports the subscriptions that no process serves. Those of this profile are left out,
+    /// because they have findings of their own when they cannot run.
     async fn report_unserved(&self) -> Result<(), StoreError> {
         let unserved = self.store.unserved_subscriptions().await?;
         let own = &self.profile.get().subscriptions;

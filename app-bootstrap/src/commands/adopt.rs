@@ -111,10 +111,10 @@ pub(super) fn procedure(
     parameters: &Value,
     store: &Arc<PostgresStore>,
 ) -> anyhow::Result<Box<dyn Procedure>> {
-    build(kind, serde_json::from_value(parameters.clone())?, store)
+    build_procedure(kind, serde_json::from_value(parameters.clone())?, store)
 }
 
-fn build(
+fn build_procedure(
     kind: &str,
     handover: Handover,
     store: &Arc<PostgresStore>,
@@ -132,6 +132,7 @@ fn build(
     })
 }
 
+/// A client for Kafka Connect.
 fn connect(url: &str) -> anyhow::Result<Arc<dyn KafkaConnect>> {
     let client = ConnectClient::new(url)?;
     let auth = Secret::Variable(AUTH_VARIABLE.to_owned()).read();
@@ -158,6 +159,7 @@ async fn plan(
     database: Option<Secret>,
     json: bool,
 ) -> anyhow::Result<Exit> {
+    // The reference to the database's URL, for a profile that `plan` has to create.
     let reference = match &database {
         Some(Secret::File(path)) => format!("secret://file{}", path.display()),
         Some(Secret::Variable(name)) => format!("secret://env/{name}"),
@@ -185,6 +187,7 @@ async fn plan(
          with --database",
     );
     let exit = arguments.run(&store, connect, &ProcessTimer, &files, &reference, json).await?;
+    // The profile that was written must be valid.
     if exit == Exit::Done {
         config::load(profile)?;
     }
@@ -194,7 +197,7 @@ async fn plan(
 impl Adoption {
     /// A table's qualified name. A table that was dropped or renamed is known by the name that
     /// `adopt status` shows.
-    async fn qualify(&self, table: &str) -> anyhow::Result<String> {
+    async fn qualified_name(&self, table: &str) -> anyhow::Result<String> {
         if let Some((adopted_as, _)) = self.store.renamed_table(table).await? {
             return Ok(adopted_as);
         }
@@ -208,7 +211,7 @@ impl Adoption {
     }
 
     async fn adopted(&self, table: &str) -> anyhow::Result<Status> {
-        let status = self.status(&self.qualify(table).await?).await?;
+        let status = self.status(&self.qualified_name(table).await?).await?;
         status.with_context(|| {
             format!("table {table} is not adopted; see `countersign adopt status`")
         })
@@ -230,21 +233,23 @@ impl Adoption {
         arguments: &AdoptHandover,
     ) -> anyhow::Result<Exit> {
         let deadline = arguments.deadline;
-        let procedure = build(kind, Handover { deadline, ..handover }, &self.store)?;
+        let procedure = build_procedure(kind, Handover { deadline, ..handover }, &self.store)?;
         let session = cutover::session(self.store.clone(), self.json)?;
         session.apply(procedure.as_ref(), &arguments.why).await
     }
 
+    /// Starts or resumes the takeover of a table. For an adopted table, it updates the mapping.
     async fn apply(
         &self,
         arguments: AdoptHandover,
         offset: Option<Map<String, Value>>,
     ) -> anyhow::Result<Exit> {
-        let table = self.qualify(&arguments.table).await?;
+        let table = self.qualified_name(&arguments.table).await?;
         let plan = files(&self.profile).read_plan(&table)?;
         let plan = plan.with_context(|| {
             format!("table {table} has no plan; run `countersign adopt plan` first")
         })?;
+        // Only a polled table is read through a view.
         let kind = match plan.mapping.view {
             Some(_) => PollerTakeover::KIND,
             None => Takeover::KIND,
@@ -290,6 +295,7 @@ impl Adoption {
         .map(drop)
     }
 
+    /// Stores a changed mapping of an adopted table, and restores its trigger if that is missing.
     async fn update(
         &self,
         plan: &Plan,
@@ -306,11 +312,13 @@ impl Adoption {
         if let Some(view) = &plan.mapping.view
             && let Some(found) = self.store.describe(table).await?
         {
-            let has =
+            // The id column may change only if the old one is gone, as after a rename.
+            let has_id_column =
                 |view: &View| found.columns.iter().any(|column| column.name == view.table_column);
             let mut old = status.mapping.view.iter();
             ensure!(
-                has(view) && old.all(|old| old.table_column == view.table_column || !has(old)),
+                has_id_column(view)
+                    && old.all(|old| old.table_column == view.table_column || !has_id_column(old)),
                 "adopted table {table} cannot change its id column; after a rename, run `adopt plan --rename-column OLD=NEW`"
             );
         }
@@ -318,7 +326,8 @@ impl Adoption {
         // A new table may number its rows from 1 again.
         let reused_ids = plan.mapping.id.kind == Kind::Number
             && self.store.lacks_adoption_trigger(table).await?;
-        let obstacles = self.store.obstacles(plan, false).await?;
+        let reads_slot = false;
+        let obstacles = self.store.obstacles(plan, reads_slot).await?;
         ensure!(obstacles.is_empty(), obstacles.join("\n"));
 
         if self.store.update(plan, action).await? == Lock::Busy {
@@ -327,7 +336,7 @@ impl Adoption {
             );
         }
 
-        let missed = if status.trigger_enabled {
+        let missed_rows = if status.trigger_enabled {
             None
         } else {
             Some(self.store.count_uncaptured_rows(table, reused_ids).await.with_context(|| {
@@ -339,9 +348,9 @@ impl Adoption {
             })?)
         };
 
-        match (self.json, missed) {
+        match (self.json, missed_rows) {
             (true, _) => print_line(
-                json!({ "updated": table, "triggerRestored": missed.is_some(), "uncapturedRows": missed }),
+                json!({ "updated": table, "triggerRestored": missed_rows.is_some(), "uncapturedRows": missed_rows }),
             )?,
             (false, None) => {
                 print_line(format_args!("updated {table} and queued its quarantined rows again"))?
@@ -362,7 +371,7 @@ impl Adoption {
         arguments: AdoptHandover,
         without_connector: bool,
     ) -> anyhow::Result<Exit> {
-        let table = self.qualify(&arguments.table).await?;
+        let table = self.qualified_name(&arguments.table).await?;
         let handover = match self.unfinished(Revert::KIND, &table).await? {
             Some(handover) => handover,
             None => {

@@ -1,4 +1,5 @@
-//! `countersign contracts`, whose check and publication `prepare` runs too.
+//! Runs `countersign contracts`. A *contract* is a versioned event type with a schema, and to
+//! *publish* it is to store it in the database. `prepare` uses the check and the publication too.
 
 use super::publish::{self, AddedPartitions};
 use super::registry::{self, PublishMode};
@@ -15,6 +16,7 @@ pub(super) struct Publish {
     pub(super) user: Database<Secret>,
     pub(super) mode: PublishMode,
     pub(super) added_partitions: AddedPartitions,
+    /// Whether the published versions are added to `contracts.lock`.
     pub(super) writes_lock: bool,
 }
 
@@ -69,12 +71,12 @@ pub(super) fn check(profile: &Profile) -> anyhow::Result<()> {
 /// Like [`check`], without the compatibility of the `published` versions.
 pub(super) fn check_beside(profile: &Profile, published: &[String]) -> anyhow::Result<()> {
     if profile.destinations.is_empty() {
-        return admit(profile);
+        return require_approved_features(profile);
     }
 
     publish::project(profile).check(Some(incompatibilities), published, || {
         registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
-        admit(profile)
+        require_approved_features(profile)
     })
 }
 
@@ -86,27 +88,28 @@ async fn lock(profile: &Profile) -> anyhow::Result<()> {
 }
 
 /// Fails if the profile uses a feature that is not approved for its environment.
-fn admit(profile: &Profile) -> anyhow::Result<()> {
+fn require_approved_features(profile: &Profile) -> anyhow::Result<()> {
     Ok(Tuple::of(profile).admit(profile.environment)?)
 }
 
 impl Publish {
     pub(super) async fn run(self, profile: &Profile) -> anyhow::Result<()> {
         if profile.destinations.is_empty() {
-            return admit(profile);
+            return require_approved_features(profile);
         }
 
-        let store = async |contracts: &[contracts::Contract]| {
+        let save = async |contracts: &[contracts::Contract]| {
             let store = operator::store(profile, &self.user)?;
             let existing = store.contract_retirements().await?;
             let bindings =
                 publish::publish(profile, &store, contracts, self.mode, self.added_partitions)
                     .await?;
 
+            // A version's stem is its `NAME.vN`. Only new versions get a warning.
             let earlier = Vec::from_iter(existing.iter().map(|(stem, _)| stem.clone()));
             incompatible::warn(profile, &earlier, Some(&store)).await;
             Ok((bindings, existing))
         };
-        publish::project(profile).publish(self.writes_lock, store).await
+        publish::project(profile).publish(self.writes_lock, save).await
     }
 }

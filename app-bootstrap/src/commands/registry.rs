@@ -1,5 +1,6 @@
-//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`. It reads the
-//! files and the profile for the rules in `application_core::catalog::registry`, which explains pins.
+//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`. Publishing
+//! *pins* a contract version: it stores the version's schema id in the database, so that the relay
+//! needs no registry. The rules are in `application_core::catalog::registry`.
 //!
 //! Invariant: the registry is called before the publishing transaction, and only `--register` looks
 //! a pinned version up.
@@ -83,6 +84,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
 /// The import reports a bad file.
 fn original_json_schema(profile: &Profile, add: &AddContract) -> Option<RegistrySchema> {
     let file = add.schema.as_ref()?;
+    // Without `--to`, a new version keeps the destination of the contract's earlier ones.
     let destination = add.to.clone().or_else(|| {
         let mut earlier = contracts::load(&profile.contracts).ok()?.into_iter();
         Some(
@@ -101,6 +103,7 @@ fn original_json_schema(profile: &Profile, add: &AddContract) -> Option<Registry
         .then(|| RegistrySchema::new(SchemaType::Json, text))
 }
 
+/// Whether every `$ref` points into the document itself.
 fn is_self_contained(schema: &Value) -> bool {
     let mut inner = schema
         .as_object()
@@ -114,7 +117,8 @@ fn is_self_contained(schema: &Value) -> bool {
 /// Gives the versions of a desired catalog their registry schemas.
 pub(super) fn add_schemas(catalog: &mut Catalog, registrations: &[Registration<'_>]) {
     for registration in registrations {
-        catalog.add_registry_schema(&key(registration.contract), registration.schema.clone());
+        catalog
+            .add_registry_schema(&version_key(registration.contract), registration.schema.clone());
     }
 }
 
@@ -153,7 +157,7 @@ pub(super) async fn new_pins(
         if pin.is_none() {
             registration.schema.subject = Some(registration.subject);
             let destination = new_pins.entry(registration.contract.destination.to_string());
-            let pin = SchemaPin::new(key(registration.contract), id, registration.schema);
+            let pin = SchemaPin::new(version_key(registration.contract), id, registration.schema);
             destination.or_default().push(pin);
         }
     }
@@ -175,9 +179,10 @@ pub(super) fn registrations<'c>(
         };
 
         let strategy = destination.records.subjects;
+        // A tombstone has no value, so it needs no schema.
         let terms = contracts::formats(&profile.contracts, contracts)?;
         for contract in contracts.iter().filter(|contract| {
-            contract.destination == destination.id && !terms[&key(contract)].tombstone
+            contract.destination == destination.id && !terms[&version_key(contract)].tombstone
         }) {
             let schema = match contracts::registry_schema(&profile.contracts, contract)? {
                 Some(schema) if schema.schema_type == wanted => schema,
@@ -209,7 +214,8 @@ pub(super) fn registrations<'c>(
 impl Registration<'_> {
     pub(super) fn pin_in<'p>(&self, pins: &'p [SchemaPin]) -> Option<&'p SchemaPin> {
         pins.iter().find(|pin| {
-            pin.contract == key(self.contract) && pin.schema.schema_type == self.schema.schema_type
+            pin.contract == version_key(self.contract)
+                && pin.schema.schema_type == self.schema.schema_type
         })
     }
 
@@ -247,7 +253,7 @@ impl Registration<'_> {
     }
 }
 
-fn key(contract: &Contract) -> (String, u32) {
+fn version_key(contract: &Contract) -> (String, u32) {
     (contract.id.to_string(), contract.version.value())
 }
 

@@ -63,14 +63,16 @@ impl Profile {
         bindings.collect()
     }
 
-    /// The contents of the credential files, which a connection reads again only after a refusal.
-    /// It reads the TLS files on each reconnect.
+    /// The concatenated contents of the files that a connection does not read again by itself, so
+    /// that a change can be detected. It reads the credential files again only after a refusal, and
+    /// never the TLS files that were preloaded.
     pub(crate) fn nats_credentials(&self) -> Vec<u8> {
         let tls = self.nats.read().ok().and_then(|settings| settings.preloaded_tls_files());
+        let tls_texts = tls.unwrap_or_default().into_iter().flatten();
         self.nats
             .credential_files()
             .flat_map(|path| library_input::CREDENTIALS.read(path).unwrap_or_default())
-            .chain(tls.into_iter().flatten().flatten().flat_map(String::into_bytes))
+            .chain(tls_texts.flat_map(String::into_bytes))
             .collect()
     }
 }
@@ -92,6 +94,8 @@ pub(super) fn replace_kafka_defaults(settings: &mut Vec<Setting>, problems: &mut
     let streams: BTreeSet<String> =
         destinations(Values(&*settings)).into_iter().map(str::to_owned).collect();
     let is_stream = |name: Option<&str>| name.is_some_and(|name| streams.contains(name));
+
+    // A missing key's problem has no line, and neither has a setting at its default.
     problems.retain(|problem| {
         let is_replaced = is_stream(keys::DESTINATION_TOPIC.entry_in(&problem.key))
             || keys::KAFKA_BROKERS.matches(&problem.key) && !streams.is_empty();
@@ -105,6 +109,7 @@ pub(super) fn replace_kafka_defaults(settings: &mut Vec<Setting>, problems: &mut
     }
 }
 
+/// Validates the JetStream destinations, and rejects everything beside them that needs Kafka.
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
     let streams = destinations(values);

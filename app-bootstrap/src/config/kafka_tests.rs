@@ -1,4 +1,5 @@
-//! Logins, declared settings and the documented profiles.
+//! Tests a profile's Kafka keys: the logins, the topic settings that a profile declares instead of
+//! having them verified, and the examples in the manual.
 
 use super::{LoginKind, Problem, Profile, parse};
 use std::path::Path;
@@ -17,9 +18,9 @@ fn profile(kafka: &str, subscription: &str) -> Result<Profile, Vec<Problem>> {
 
 #[test]
 fn infers_the_login_without_a_mechanism() {
-    let released = profile("username=$;password=$;ca=$", "").unwrap();
-    assert_eq!(released.relay_login().kind, LoginKind::ScramSha512);
-    assert!(!released.relay_login().uses_system_cas());
+    let with_password = profile("username=$;password=$;ca=$", "").unwrap();
+    assert_eq!(with_password.relay_login().kind, LoginKind::ScramSha512);
+    assert!(!with_password.relay_login().uses_system_cas());
     let mutual = profile("certificate=$;key=$", "").unwrap().relay_login();
     assert_eq!(mutual.kind, LoginKind::MutualTls);
     assert!(mutual.uses_system_cas() && mutual.secrets().any(|(key, ..)| key == "certificate"));
@@ -30,6 +31,7 @@ fn rejects_incomplete_and_unused_login_keys() {
     let user = "username=$;password=$";
     let oauth = "mechanism='OAUTHBEARER';oauth.client-id=$;oauth.client-secret=$";
 
+    // The keys of `[kafka]`, those of the subscription, and the only key that must be reported.
     for (kafka, subscription, key) in [
         ("", "", "kafka.username"),
         ("ca=$", "", "kafka.username"),

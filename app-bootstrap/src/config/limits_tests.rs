@@ -1,9 +1,12 @@
+//! Tests the limits on a profile's size, and the index that keeps a large profile fast to load.
+
 use super::index::{Index, Settings};
 use super::read::{MAXIMUM_ENTRIES, MAXIMUM_KEY_BYTES};
 use super::{Problem, Profile, Setting, parse};
 use std::path::Path;
 
-/// A profile with this many destinations, each with the line `extra`.
+/// A profile with this many destinations, each with the line `extra`. Three lines precede them and
+/// each has three, so the `extra` of destination `n` is on line `6 + 3 * n`.
 fn profile(destinations: usize, extra: &str) -> Result<Profile, Vec<Problem>> {
     let start =
         "environment = \"development\"\ndatabase = \"x\"\nkafka.brokers = [\"127.0.0.1:1\"]\n";
@@ -45,6 +48,7 @@ fn refuses_a_very_long_key_without_quoting_it() {
 
 #[test]
 fn the_index_finds_what_a_scan_finds() {
+    // With 12 destinations, `d1` is also a prefix of `d10` and `d11`.
     let settings = profile(12, "").unwrap().settings;
     let index = Index::new(&settings);
     let names = |found: Vec<&Setting>| Vec::from_iter(found.iter().map(|one| one.name.clone()));

@@ -14,7 +14,9 @@ use std::collections::BTreeSet;
 /// The tables whose keys all apply.
 const TABLES: [&str; 7] =
     ["postgres", "relay", "retention", "backlog", "metrics", "operators", "nats"];
+/// The keys of a destination that apply.
 const DESTINATION_KEYS: [&str; 4] = ["broker", "record-bytes", "unvalidated-payloads", "format"];
+/// The keys of a subscription that apply.
 const SUBSCRIPTION_KEYS: [&str; 16] = [
     "destination",
     "contracts",
@@ -87,6 +89,7 @@ fn applicable_keys(values: Values<'_>) -> BTreeSet<String> {
 pub(super) fn drop_kafka_requirements(values: Values<'_>, problems: &mut Vec<Problem>) {
     if first_destination(values).is_some() {
         problems.retain(|Problem { line, key, .. }| {
+            // A problem without a line is a missing key.
             let is_for_kafka =
                 keys::KAFKA_BROKERS.matches(key) || keys::DESTINATION_TOPIC.entry_in(key).is_some();
             line.is_some() || !is_for_kafka
@@ -94,6 +97,7 @@ pub(super) fn drop_kafka_requirements(values: Values<'_>, problems: &mut Vec<Pro
     }
 }
 
+/// Rejects a mix of brokers, and each written key that this broker would ignore.
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
     let Some(first) = first_destination(values) else {
@@ -176,7 +180,8 @@ mod tests {
         }
     }
 
-    /// The value is irrelevant, because an invalid one gets an error of its own.
+    /// Sets each key in turn, in the table where it belongs. The value is always 0, because an
+    /// invalid value only adds an error of its own.
     #[test]
     fn refuses_by_name_every_key_that_would_be_ignored() {
         let mut refused = BTreeSet::new();
@@ -203,6 +208,7 @@ mod tests {
             |name: &&str| ["kafka", "registry", "cdc"].iter().any(|part| name.contains(part));
         assert!(names.clone().filter(of_kafka).all(|name| refused.contains(name)));
 
+        // Of the keys of destinations and subscriptions, exactly these are accepted.
         let accepted = names.filter(|name| !refused.contains(name));
         let accepted =
             Vec::from_iter(accepted.filter(|name| name.contains(".*.")).filter_map(|name| {

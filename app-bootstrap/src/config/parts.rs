@@ -171,6 +171,8 @@ impl Profile {
             }
         }
 
+        // The list of settings must match the fields above. It keeps the login of a subscription
+        // that only one of the two profiles has.
         let is_in_both =
             |name: &str| self.subscription(name).and(newer.subscription(name)).is_some();
         let is_taken = |setting: &Setting| {
@@ -189,12 +191,12 @@ impl Profile {
     pub(crate) fn differences(&self, other: &Self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for (this, that) in [(self, other), (other, self)] {
-            let own = this
+            let only_in_this = this
                 .subscriptions
                 .iter()
                 .map(|subscription| subscription.consumer.as_str())
                 .filter(|name| that.subscription(name).is_none());
-            let tables = Vec::from_iter(own.map(|name| format!("subscriptions.{name}.")));
+            let tables = Vec::from_iter(only_in_this.map(|name| format!("subscriptions.{name}.")));
             let values = BTreeMap::from_iter(
                 that.settings.iter().map(|setting| (&setting.name, &setting.value)),
             );
@@ -220,7 +222,8 @@ mod tests {
     use super::*;
     use crate::config::{Delivery, Subscription};
 
-    /// Every address and secret contains `version`.
+    /// A profile with these subscriptions and the lines `more`. Every address and secret contains
+    /// `version`, which shows where a merged value came from.
     fn profile(version: &str, subscriptions: &[&str], more: &str) -> Profile {
         let mut text = format!(
             "environment = 'development'\ndatabase = 'postgres://{version}.invalid'\n\
@@ -259,9 +262,10 @@ mod tests {
             let subscription = merged.subscription(name).unwrap();
             let (url, secret) = endpoint(subscription);
             assert_eq!(url, format!("http://{version}.invalid"));
+            // The contracts belong to no part, so they are never reloaded.
             assert_eq!(subscription.contracts, ["shop.old.placed"]);
             let login = merged.subscription_login(subscription);
-            let password = login.secrets().find(|(key, ..)| *key == "password").unwrap().2;
+            let (.., password) = login.secrets().find(|(key, ..)| *key == "password").unwrap();
             assert_eq!(password.to_string(), format!("secret://env/{version}"));
             assert_eq!(secret, password);
         }

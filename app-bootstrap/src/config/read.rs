@@ -12,12 +12,12 @@ use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// The unknown keys that get a suggestion. Each is compared with every setting.
+/// Only this many unknown keys get a suggestion, because each is compared with every setting.
 const SUGGESTIONS: usize = 20;
-/// The entries of a table such as `destinations`.
+/// The most entries of a table such as `destinations`.
 /// Each becomes a setting for every key of the table.
 pub(super) const MAXIMUM_ENTRIES: usize = 10_000;
-/// The length of a key's full name.
+/// The longest full name of a key.
 pub(super) const MAXIMUM_KEY_BYTES: usize = 512;
 
 /// An error in a profile.
@@ -57,8 +57,8 @@ pub struct Setting {
 /// The profile exceeds a limit, and was not read further.
 pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Problem>> {
     let (table, errors) = DeTable::parse_recoverable(text);
-    let breaks: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
-    let line = |span: Range<usize>| 1 + breaks.partition_point(|at| *at < span.start);
+    let line_breaks: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
+    let line = |span: Range<usize>| 1 + line_breaks.partition_point(|at| *at < span.start);
 
     // Text pasted from a web page often has these, and they are invisible in an editor.
     let spaces = text.match_indices('\u{a0}');
@@ -110,6 +110,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         named.filter_map(|leaf| leaf.path.get(table.len()).copied()).collect()
     };
 
+    // A key with `*` gives one setting for each entry of its table, and any other key gives one.
     let mut settings = Vec::new();
     for key in KEYS {
         let table = key.name.split_once(".*.").map(|(table, _)| table);
@@ -127,7 +128,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         for name in names {
             let place: Vec<_> =
                 key.name.split('.').map(|part| if part == "*" { name } else { part }).collect();
-            settings.push(setting(key, &place, &by_name, production, line, &mut problems));
+            settings.push(read_setting(key, &place, &by_name, production, line, &mut problems));
         }
     }
 
@@ -143,13 +144,25 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         });
     }
 
+    report_unknown_keys(&leaves, &settings, line, &mut problems);
+    problems.sort_by_key(|problem| problem.line.unwrap_or(usize::MAX));
+    Ok((settings, problems))
+}
+
+/// Adds a problem for each value that belongs to no setting.
+fn report_unknown_keys(
+    leaves: &[Leaf<'_>],
+    settings: &[Setting],
+    line: impl Fn(Range<usize>) -> usize,
+    problems: &mut Vec<Problem>,
+) {
     let known: BTreeSet<&str> = settings.iter().map(|setting| setting.name.as_str()).collect();
     let mut unknown_keys = 0;
     for leaf in leaves.iter().filter(|leaf| leaf.value.is_some()) {
         let name = leaf.path.join(".");
         if !known.contains(name.as_str()) {
             unknown_keys += 1;
-            let candidates: &[Setting] = if unknown_keys <= SUGGESTIONS { &settings } else { &[] };
+            let candidates: &[Setting] = if unknown_keys <= SUGGESTIONS { settings } else { &[] };
             problems.push(Problem {
                 line: Some(line(leaf.span.clone())),
                 what: suggest::unknown_key(&name, candidates),
@@ -157,18 +170,17 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
             });
         }
     }
-
-    problems.sort_by_key(|problem| problem.line.unwrap_or(usize::MAX));
-    Ok((settings, problems))
 }
 
 /// A value somewhere in the profile, or a table's heading.
 struct Leaf<'t> {
     path: Vec<&'t str>,
+    /// `None` for a table.
     value: Option<&'t Spanned<DeValue<'t>>>,
     span: Range<usize>,
 }
 
+/// Collects the leaves of `table`, which is at `path`.
 /// Fails with the place of a key whose full name is too long.
 fn flatten<'t>(
     path: &mut Vec<&'t str>,
@@ -201,7 +213,8 @@ fn flatten<'t>(
     Ok(())
 }
 
-fn setting(
+/// Reads the key at the path `place`, or takes its default. An error is added to `problems`.
+fn read_setting(
     key: &'static Key,
     place: &[&str],
     leaves: &BTreeMap<String, Vec<&Leaf<'_>>>,
@@ -225,6 +238,7 @@ fn setting(
 
     let value = match (written.map(|leaf| &leaf.value), default) {
         (Some(Some(value)), _) => key.read(value.get_ref()).map(Some),
+        // The profile has a table where a value belongs.
         (Some(None), _) => Err(key.allowed()),
         (None, Some(text)) => key.kind.accept(text).map(Some),
         (None, None) => {

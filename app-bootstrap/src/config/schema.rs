@@ -169,8 +169,9 @@ impl<T, const ALWAYS_SET: bool> fmt::Display for TypedKey<'_, T, ALWAYS_SET> {
     }
 }
 
-/// A retry schedule and a table of headers are [`Kind::Names`] and checked here, since a new
-/// variant would break released programs. A header is kept as `NAME:VALUE`.
+/// A retry schedule and a table of headers are both declared as [`Kind::Names`], and are recognized
+/// here by name, because a new variant of that public enum would break programs that match on it.
+/// A header is kept as `NAME:VALUE`.
 impl Key {
     fn is_schedule(&self) -> bool {
         self.name.ends_with(".retry-schedule")
@@ -189,6 +190,7 @@ impl Key {
         }
     }
 
+    /// Converts a TOML value. The error describes the allowed values.
     pub(super) fn read(&self, value: &DeValue<'_>) -> Result<Value, String> {
         if self.is_headers() {
             let entries =
@@ -200,6 +202,7 @@ impl Key {
             return entries.collect::<Option<_>>().map(Value::Texts).ok_or_else(|| self.allowed());
         }
 
+        // A start time may also be written as a TOML date-time, without quotes.
         if self.name == "subscriptions.*.start" {
             let time = value.as_datetime().map(ToString::to_string);
             if let Some(text) = time.as_deref().or(value.as_str()) {
@@ -221,6 +224,7 @@ impl Key {
         }
     }
 
+    /// Describes the allowed values, to follow "must be".
     pub(super) fn allowed(&self) -> String {
         if self.is_schedule() {
             return "a non-empty list of durations from \"10ms\" to \"7d\"".to_owned();

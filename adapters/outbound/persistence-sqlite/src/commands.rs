@@ -1,5 +1,6 @@
-//! Stores idempotent commands as *updates*: the numbered entries of a session, from acceptance to
-//! outcome.
+//! Stores idempotent commands. A *session* is a log of numbered *updates*, whose last number is its
+//! `head`. To *admit* a command is to append its `ACCEPTED` update. A worker then leases the
+//! command, and reports further updates until one is an outcome.
 //!
 //! Invariant: SQLite has one writer at a time, so a later transaction sees every earlier admission.
 
@@ -32,6 +33,7 @@ impl CommandStore for SqliteStore {
 
         let head =
             "SELECT head FROM command_session WHERE session = $1 AND actor = $2 AND profile = $3";
+        // The query finds no row if the session exists with another actor or profile.
         let [open, head] = [open, head].map(|sql| {
             sqlx::query(sql)
                 .bind(session.id.as_str())
@@ -94,6 +96,8 @@ impl CommandStore for SqliteStore {
         report: &Report,
     ) -> Result<Reported, StoreError> {
         let mut tx = self.begin().await?;
+        // Only the worker that holds the command may report. A command that is no longer pending
+        // may have ended.
         let held = "SELECT session, owner IS $2 AS held FROM command_pending WHERE command_id = $1";
         let held = sqlx::query(held).bind(command.as_str()).bind(&worker.as_bytes()[..]);
         let held = fetch(&mut *tx, held).await?;
@@ -175,6 +179,7 @@ pub(crate) async fn admit(tx: &mut SqliteConnection, command: &Command) -> Resul
         return Ok(Receipt::Accepted(sequence));
     }
 
+    // Nothing was appended, so the session is either missing or full.
     let session = sqlx::query("SELECT 1 FROM command_session WHERE session = $1")
         .bind(command.session.as_str())
         .fetch_optional(tx)
@@ -193,7 +198,8 @@ pub(crate) async fn outcome(
     fetch(from, outcome).await?.first(rows::update)
 }
 
-/// Appends the session's next update. Returns `None` if the session is full.
+/// Appends the session's next update, and returns its number, or `None` if the session is full.
+/// `taken` is the used part of its capacity; an admission also reserves room for its outcome.
 pub(crate) async fn append(
     tx: &mut SqliteConnection,
     session: &SessionId,

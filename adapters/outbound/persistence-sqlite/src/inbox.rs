@@ -1,4 +1,10 @@
-//! The inbox. Events are applied in batches, and the handler runs in the batch's transaction.
+//! A consumer's inbox in SQLite, which applies each event once. Events are applied in batches, and
+//! the handler runs in the batch's transaction.
+//!
+//! `inbox_consumption` has an *inbox row* for each applied event. `inbox_hold` stores a *held*
+//! record, whose `trouble` is its failure class, and the later records of its ordering key
+//! (`scope`). An operator's retry marks the held record as `released`. Both tables are keyed by the
+//! consumer and its *effect generation*, which changes when events are to be applied again.
 //!
 //! Invariant: an event's inbox row is inserted before its effect, and both are committed together.
 
@@ -37,6 +43,7 @@ pub struct SqliteInbox {
     handler: Handler<Tx>,
     max_stored: i64,
     handler_timeout: Duration,
+    /// Events whose handler rolled back, and that the next `apply` holds instead of applying.
     pending_holds: PendingHolds,
     commit_warning: Once,
 }
@@ -82,6 +89,7 @@ impl SqliteInbox {
     /// held. A commit is harmless, because no later event has an inbox row yet.
     async fn handle(&self, mut tx: Tx, event: &Arc<Received>) -> Result<Option<Tx>, ApplyError> {
         let failed = |reason| ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason));
+        // The savepoint is gone afterwards if the handler has ended the transaction.
         tx.execute("SAVEPOINT countersign_guard").await.map_err(store_error)?;
         let limit = self.handler_timeout;
         let handled = tokio::time::timeout(limit, call_handler(&self.handler, tx, event))
@@ -100,6 +108,7 @@ impl SqliteInbox {
             // transaction depth correct again.
             drop(tx.execute("BEGIN").await);
 
+            // The inbox row has survived only if the handler committed.
             if self.applied_hash(&mut tx, event).await?.is_some() {
                 self.commit_warning.call_once(|| {
                     tracing::warn!(
@@ -150,6 +159,7 @@ impl SqliteInbox {
         let record = &event.record;
         self.vacate_offset(&mut tx, record).await.map_err(store_error)?;
 
+        // The key's oldest stored record: its partition, its offset, and whether it is still held.
         let first = format!(
             "SELECT partition, record_offset, trouble IS NOT NULL AND NOT released FROM inbox_hold WHERE {THIS_KEY} \
              ORDER BY rowid LIMIT 1"
@@ -162,9 +172,11 @@ impl SqliteInbox {
             .fetch_optional(&mut *tx)
             .await
             .map_err(store_error)?;
-        let released = first == Some((record.partition, record.offset, false));
+        let is_next_stored = first.is_some_and(|(partition, offset, is_held)| {
+            (partition, offset) == (record.partition, record.offset) && !is_held
+        });
 
-        if first.is_some() && !released {
+        if first.is_some() && !is_next_stored {
             let stored = self.store_record(record, None).execute(&mut *tx).await;
             return match stored.map_err(store_error)?.rows_affected() {
                 0 => Err(ApplyError::Full),
@@ -202,7 +214,7 @@ impl SqliteInbox {
             Answer::Duplicate
         };
 
-        if released {
+        if is_next_stored {
             let done = format!("DELETE FROM inbox_hold WHERE {THIS_RECORD}");
             let done = self.record_query(done, record);
             done.execute(&mut *tx).await.map_err(store_error)?;
@@ -220,7 +232,8 @@ impl SqliteInbox {
         rekey.execute(&mut **tx).await.map(drop)
     }
 
-    /// Fails if the record predates the purge horizon, because its inbox row may have been deleted.
+    /// Fails if the record predates the *purge horizon*, the time before which inbox rows may have
+    /// been deleted. `timestamp` is in milliseconds, and the stored horizon in microseconds.
     async fn check_purge_horizon(&self, tx: &mut Tx, timestamp: i64) -> Result<(), ApplyError> {
         let horizon = "SELECT before / 1000 FROM inbox_forgotten WHERE consumer_id = $1 AND effect_generation = $2";
         let horizon: Option<i64> = sqlx::query_scalar(horizon)
@@ -229,7 +242,7 @@ impl SqliteInbox {
             .fetch_optional(&mut **tx)
             .await
             .map_err(store_error)?;
-        if Some(timestamp) > horizon {
+        if horizon.is_none_or(|horizon| timestamp > horizon) {
             return Ok(());
         }
 
@@ -278,6 +291,7 @@ fn store_error(error: sqlx::Error) -> ApplyError {
 #[async_trait::async_trait]
 impl Inbox for SqliteInbox {
     async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
+        // An event whose handler rolled back ends the batch, and is held once it comes first.
         let Some(events) = self.pending_holds.screen(self, events).await? else {
             return Ok(vec![Answer::Stored]);
         };
@@ -286,6 +300,7 @@ impl Inbox for SqliteInbox {
         let mut answers = Vec::with_capacity(events.len());
         for event in events {
             let Some((returned, answer)) = self.apply_one(tx, event).await? else {
+                // The handler has rolled the batch back, so start again.
                 return self.apply(events).await;
             };
             tx = returned;
@@ -312,6 +327,7 @@ impl Inbox for SqliteInbox {
     }
 
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
+        // The records with no held one at or before them in their key. The keys take turns.
         let released = "SELECT * FROM inbox_hold h \
              WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 \
                AND NOT EXISTS (SELECT 1 FROM inbox_hold t WHERE t.consumer_id = $1 AND t.effect_generation = $2 \
@@ -356,18 +372,16 @@ impl Inbox for SqliteInbox {
                     ON CONFLICT DO UPDATE SET before = max(before, excluded.before)";
 
         let mut tx = self.store.begin().await?;
-        let mut purged = u64::from(limit);
-        for sql in [forget, save_horizon] {
-            let done = self
-                .query(sql)
-                .bind(i64::try_from(older_than.as_micros()).unwrap_or(i64::MAX))
-                .bind(i64::try_from(purged).unwrap_or(i64::MAX))
-                .execute(&mut *tx);
-            let done = done.await.map_err(Fault::from)?.rows_affected();
-            if sql == forget {
-                purged = done;
-            }
-        }
+        let age_micros = i64::try_from(older_than.as_micros()).unwrap_or(i64::MAX);
+        let forget = self.query(forget).bind(age_micros).bind(i64::from(limit));
+        let purged = forget.execute(&mut *tx).await.map_err(Fault::from)?.rows_affected();
+
+        // The purge horizon moves only if rows were deleted.
+        let save_horizon = self
+            .query(save_horizon)
+            .bind(age_micros)
+            .bind(i64::try_from(purged).unwrap_or(i64::MAX));
+        save_horizon.execute(&mut *tx).await.map_err(Fault::from)?;
 
         commit(tx).await?;
         Ok(purged)
@@ -376,6 +390,8 @@ impl Inbox for SqliteInbox {
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
         Ok(self.apply(std::slice::from_ref(event)).await?[0])
     }
+
+    // This store records no dead letters or erasures, so the remaining methods have nothing to do.
 
     async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
         Ok(())

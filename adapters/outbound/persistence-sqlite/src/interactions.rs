@@ -1,5 +1,9 @@
 //! Stores each NATS operation as a summary row and a log of entries, in a SQLite file that local
 //! processes can share.
+//!
+//! Each commit adds one entry and increments the operation's *revision*, and fails if that is not
+//! the expected one. A *snapshot* entry replaces the earlier ones. `closure_digest` identifies the
+//! operation's contract, and `due_ms` is when it next needs work, or null once it is settled.
 
 use crate::errors::{Fault, Result};
 use crate::store::{SqliteStore, commit};
@@ -43,6 +47,8 @@ impl SqliteInteractions {
         self.file.close().await;
     }
 
+    /// Reads the database's time, the operation's revision, and its entries after revision `after`.
+    /// The outer joins give one row even for an unknown operation, whose revision is 0.
     async fn read(&self, id: &str, after: u64) -> Result<Loaded> {
         let query = sqlx::query(concat!(
             "SELECT ",
@@ -109,6 +115,7 @@ impl SqliteInteractions {
         Ok(Committed::Saved)
     }
 
+    /// Returns the operations that are due, and postpones them so that no other process takes them.
     async fn postpone_due(
         &self,
         closure_digest: &str,

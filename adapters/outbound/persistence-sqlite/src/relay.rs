@@ -1,9 +1,10 @@
-//! Implements the relay's store on SQLite's single lane: leases it, fetches pending events and
-//! records batches. Operator actions increment the lane's *revision* (`Revision::acts`), which
-//! invalidates earlier fetches.
+//! Implements the relay's store on SQLite. All pending events are in one *lane*, a queue that one
+//! worker leases at a time. The worker fetches events, *opens* a batch before it sends them, and
+//! *settles* the batch with the broker's answer. Operator actions increment the lane's *revision*
+//! (`Revision::acts`), which invalidates earlier fetches.
 //!
-//! Invariant: repeating a stored write succeeds. Any other write needs the lease, and a write that
-//! is based on a fetch needs that fetch's revision (L2, L6).
+//! Invariant: repeating a stored write succeeds. Any other write needs the lease, or it is
+//! `Fenced`. A write that is based on a fetch needs that fetch's revision, or it is `Stale`.
 
 use crate::SqliteStore;
 use crate::errors::Fault;
@@ -60,12 +61,12 @@ async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, F
     let keeps_lane = !lease.leaving || !lease.busy.is_empty();
     let duration = if keeps_lane { lease.duration } else { Duration::ZERO };
     let mut tx = store.begin().await?;
-    let held = sqlx::query(include_str!("sql/lease.sql"))
+    let leased = sqlx::query(include_str!("sql/lease.sql"))
         .bind(lease.token.as_bytes().to_vec())
         .bind(&lease.worker)
         .bind(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX / 2))
         .bind(lease.leaving);
-    let held = held.fetch_all(&mut *tx).await?;
+    let leased = leased.fetch_all(&mut *tx).await?;
     commit(tx).await?;
 
     let lane = |row: &SqliteRow| {
@@ -75,10 +76,10 @@ async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, F
             partition: 0,
         })
     };
-    held.iter().map(lane).collect()
+    leased.iter().map(lane).collect()
 }
 
-/// Fetches in one statement, and so one snapshot, always from the first pending event (L3).
+/// Fetches in one statement, and so one snapshot, always from the first pending event.
 async fn read(store: &SqliteStore, request: &FetchRequest) -> Result<Vec<FetchedLane>, Fault> {
     let rows = sqlx::query(include_str!("sql/read.sql"))
         .bind(json_list(&request.in_flight))
@@ -133,11 +134,11 @@ async fn write(
     let mut tx = store.begin().await?;
     let lane = "SELECT revision, owner IS $1 AND lease_until > (SELECT now FROM outbox_clock) AS held FROM outbox_lane";
     let lane = sqlx::query(lane).bind(token.as_bytes().to_vec()).fetch_one(&mut *tx).await?;
-    let held = lane.try_get("held")?;
+    let has_lease = lane.try_get("held")?;
     let revision = lane.try_get("revision")?;
     let mut written = Vec::new();
     for entry in entries {
-        written.push(write_entry(&mut tx, entry, held, revision).await?);
+        written.push(write_entry(&mut tx, entry, has_lease, revision).await?);
     }
 
     commit(tx).await?;
@@ -147,14 +148,15 @@ async fn write(
 async fn write_entry(
     tx: &mut SqliteConnection,
     entry: &LaneWrite,
-    held: bool,
+    has_lease: bool,
     current_revision: i64,
 ) -> Result<WriteOutcome, Fault> {
     match entry {
         LaneWrite::Settle { batch_id, positions, offsets, producer, failure, .. } => {
             // A batch that is not recorded as opened predates a restore, and its positions may now
             // belong to other events.
-            let settles = held && is_opened(tx, *batch_id).await?;
+            let settles = has_lease && is_opened(tx, *batch_id).await?;
+            // A `LATE` result is recorded, but its events stay pending.
             let phase = if settles { "SETTLED" } else { "LATE" };
             let result = Some(BatchResult { offsets, producer, failure: failure.as_ref() });
 
@@ -163,9 +165,9 @@ async fn write_entry(
                 let dequeue = "DELETE FROM outbox_waiting WHERE position IN (SELECT value FROM json_each($1))";
                 sqlx::query(dequeue).bind(json_list(positions)).execute(tx).await?;
             }
-            return Ok(if held { WriteOutcome::Done } else { WriteOutcome::Fenced });
+            return Ok(if has_lease { WriteOutcome::Done } else { WriteOutcome::Fenced });
         }
-        _ if !held => return Ok(WriteOutcome::Fenced),
+        _ if !has_lease => return Ok(WriteOutcome::Fenced),
         LaneWrite::Open { batch_id, revision, .. } if revision.acts != current_revision => {
             return Ok(if is_opened(tx, *batch_id).await? {
                 WriteOutcome::Done
@@ -182,6 +184,7 @@ async fn write_entry(
             record_batch(tx, *batch_id, "OPENED", positions, None).await?;
         }
         LaneWrite::Park { positions, .. } => park(tx, positions).await?,
+        // The event has failed, and waits outside the lane for an operator.
         LaneWrite::Trouble { position, state, failure, .. } => {
             let mark_failed = sqlx::query(include_str!("sql/failed_events.sql"))
                 .bind(position)

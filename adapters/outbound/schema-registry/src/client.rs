@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The waits before a lookup is repeated, while a replica of the registry catches up.
 const REPLICA_LAGS: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1_500)];
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
@@ -80,6 +81,7 @@ struct Registered {
     rule_set: Option<RuleSet>,
 }
 
+/// A reference as the API has it: the name under which it is imported, and where it is registered.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Link {
     name: String,
@@ -146,12 +148,14 @@ impl Registry {
         schema: &RegistrySchema,
         register: bool,
     ) -> Result<(u32, RuleSet), RegistryError> {
-        let body = |text: &str, links: &[Link]| json!({ "schemaType": schema.schema_type, "schema": text, "references": links });
-        let select = |links: &[Link], imports: &[String]| -> Vec<Link> {
+        let request_body = |text: &str, links: &[Link]| json!({ "schemaType": schema.schema_type, "schema": text, "references": links });
+        let links_for = |links: &[Link], imports: &[String]| -> Vec<Link> {
             let find = |name: &String| links.iter().find(|link| link.name == *name).cloned();
             imports.iter().filter_map(find).collect()
         };
 
+        // A schema names its references by version, so each reference is resolved before those
+        // that import it.
         let mut links = Vec::new();
         let mut pending = Vec::from_iter(&schema.references);
         while !pending.is_empty() {
@@ -159,20 +163,24 @@ impl Registry {
                 pending.iter().any(|other| reference.imports.contains(&other.name))
             };
             let next = pending.iter().position(|reference| !has_pending_import(reference));
-            let one = pending.remove(next.unwrap_or(0));
-            let imports = select(&links, &one.imports);
+            let reference = pending.remove(next.unwrap_or(0));
+            let imports = links_for(&links, &reference.imports);
 
-            let own = one.registered.as_ref().map_or(&one.name, |(own, _)| own);
-            let qualified = in_context_of(subject, own);
+            let own_subject = reference
+                .registered
+                .as_ref()
+                .map_or(&reference.name, |(own_subject, _)| own_subject);
+            let qualified = in_context_of(subject, own_subject);
 
-            let version = match &one.registered {
+            // A reference that was copied from a registry keeps its version if that still fits.
+            let version = match &reference.registered {
                 Some((_, version))
-                    if self.is_version(&qualified, *version, one, &imports).await? =>
+                    if self.has_content(&qualified, *version, reference, &imports).await? =>
                 {
                     *version
                 }
                 _ => {
-                    let body = body(&one.schema, &imports);
+                    let body = request_body(&reference.schema, &imports);
                     match self.look_up(&qualified, &body, register).await?.version {
                         // Many registries answer a registration with the id alone.
                         0 => {
@@ -183,10 +191,14 @@ impl Registry {
                     }
                 }
             };
-            links.push(Link { name: one.name.clone(), subject: own.clone(), version });
+            links.push(Link {
+                name: reference.name.clone(),
+                subject: own_subject.clone(),
+                version,
+            });
         }
 
-        let body = body(&schema.schema, &select(&links, &schema.imports));
+        let body = request_body(&schema.schema, &links_for(&links, &schema.imports));
         let found = self.look_up(subject, &body, register).await?;
         let id = found
             .id
@@ -224,7 +236,7 @@ impl Registry {
 
     /// Whether `version` of `subject` has this reference's content.
     /// The number may have come from another registry.
-    async fn is_version(
+    async fn has_content(
         &self,
         subject: &str,
         version: u32,
@@ -246,6 +258,7 @@ impl Registry {
         self.call(&path, None).await
     }
 
+    /// Finds a schema under a subject. With `register`, an absent one is registered.
     async fn look_up(
         &self,
         subject: &str,
@@ -255,14 +268,15 @@ impl Registry {
         let path = subject_path(subject);
         match self.call(&path, Some(body)).await {
             Err(RegistryError::NotFound) if register => {
-                // The answer has the rules that the registry added.
-                // A replica might not find the schema yet.
+                // The registration's answer is used, because it has the rules that the registry
+                // added, and a second lookup might reach a replica that lacks the schema.
                 self.call(&format!("{path}/versions"), Some(body)).await
             }
             found => found,
         }
     }
 
+    /// Reads a schema and all of its references. `admit` enforces the size limits on the way.
     async fn fetch(&self, path: &str) -> Result<(RegistrySchema, RuleSet), RegistryError> {
         let names = |links: &[Link]| links.iter().map(|link| link.name.clone()).collect();
         let root = self.call(path, None).await?;
@@ -287,6 +301,7 @@ impl Registry {
         Ok((schema, root.rule_set.unwrap_or_default()))
     }
 
+    /// Sends a request about one schema, and classifies the answer.
     async fn call(&self, path: &str, body: Option<&Value>) -> Result<Registered, RegistryError> {
         let (status, answer) = self.send(path, body).await?;
         let message: String = answer["message"]
@@ -299,7 +314,7 @@ impl Registry {
 
         let has_own_code =
             answer["error_code"].as_u64().is_some_and(|code| code >= FIRST_OWN_ERROR_CODE);
-        let foreign = || {
+        let not_a_registry = || {
             RegistryError::Unavailable(format!(
                 "its answer with status {status} is not a registry's: {}",
                 self.diagnosis(Step::Protocol)
@@ -308,16 +323,14 @@ impl Registry {
 
         Err(match status {
             200 if answer.get("id").or(answer.get("schema")).is_some() => {
-                return serde_json::from_value(answer).map_err(|_| foreign());
+                return serde_json::from_value(answer).map_err(|_| not_a_registry());
             }
             401 | 403 => RegistryError::Configuration(format!(
                 "it refused the login with status {status}: {}",
                 self.diagnosis(Step::Login)
             )),
-            404 if has_own_code || self.send("/subjects?limit=1", None).await?.1.is_array() => {
-                RegistryError::NotFound
-            }
-            200 | 404 => foreign(),
+            404 if has_own_code || self.lists_subjects().await? => RegistryError::NotFound,
+            200 | 404 => not_a_registry(),
             409 => RegistryError::Rejected(format!(
                 "the schema is incompatible with an earlier version: {message}"
             )),
@@ -326,6 +339,12 @@ impl Registry {
             )),
             _ => RegistryError::Unavailable(format!("status {status} {message}")),
         })
+    }
+
+    /// Whether the URL answers like a registry, which gives a 404 without its own code a meaning.
+    async fn lists_subjects(&self) -> Result<bool, RegistryError> {
+        let (_, answer) = self.send("/subjects?limit=1", None).await?;
+        Ok(answer.is_array())
     }
 
     fn diagnosis(&self, step: Step) -> Diagnosis {

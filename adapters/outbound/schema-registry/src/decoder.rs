@@ -60,7 +60,7 @@ impl Decoder for Cache {
 
 impl Cache {
     fn decode_with(&self, key: Key, body: &[u8]) -> Result<String, DecodeError> {
-        let id = key.0;
+        let (id, _) = key;
         self.codec(key)?.decode(body).map_err(|reason| {
             DecodeError::Unreadable(format!("the record does not fit schema {id}: {reason}"))
         })
@@ -70,16 +70,16 @@ impl Cache {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The cached codec or failure. Starts a fetch if the key is new or its failure has expired. A
+    /// full cache evicts its least recently used entry that has no request in flight.
     fn codec(&self, key: Key) -> Result<Arc<Codec>, DecodeError> {
         let (mut entries, now) = (self.entries(), Instant::now());
         let is_new = !entries.contains_key(&key);
         if is_new && entries.len() >= MAX_SCHEMAS {
             let fetched = entries.iter().filter(|(_, entry)| entry.fetched_at.is_some());
-            let oldest = fetched
-                .min_by_key(|(_, entry)| entry.used_at)
-                .ok_or(DecodeError::Loading)?
-                .0
-                .clone();
+            let (oldest, _) =
+                fetched.min_by_key(|(_, entry)| entry.used_at).ok_or(DecodeError::Loading)?;
+            let oldest = oldest.clone();
             entries.remove(&oldest);
         }
 
@@ -90,10 +90,10 @@ impl Cache {
         });
         entry.used_at = now;
 
-        if is_new
-            || entry.codec.is_err()
-                && entry.fetched_at.take_if(|at| now - *at > FAILURE_LIFETIME).is_some()
-        {
+        let has_expired_failure =
+            entry.codec.is_err() && entry.fetched_at.is_some_and(|at| now - at > FAILURE_LIFETIME);
+        if is_new || has_expired_failure {
+            entry.fetched_at = None;
             // An outage stays reported during the next attempt, but an absent id may exist by now.
             if matches!(entry.codec, Err(DecodeError::Unreadable(_))) {
                 entry.codec = Err(DecodeError::Loading);
@@ -104,8 +104,8 @@ impl Cache {
     }
 
     async fn fetch(self, key: Key, is_new: bool) {
-        let id = key.0;
-        let subject = key.1.as_deref();
+        let (id, subject) = &key;
+        let (id, subject) = (*id, subject.as_deref());
         let look_up = || self.registry.by_id(id, subject);
         let found = if is_new { despite_lag(look_up).await } else { look_up().await };
 

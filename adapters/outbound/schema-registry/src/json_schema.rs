@@ -7,13 +7,17 @@ use serde_json::{Map, Value, json};
 
 /// Deeper values of an example are as small as their schema allows.
 const EXAMPLE_DEPTH: usize = 8;
+/// The same holds once an example has this many values.
 const EXAMPLE_VALUES: usize = 2_000;
+/// At this multiple of either limit, even a required value is cut off as null.
+const HARD_LIMIT_FACTOR: usize = 16;
 
 /// A schema document whose root is the definition `name`.
 pub(crate) fn document(name: &str, mut definitions: Map<String, Value>) -> Value {
     let mut root = definitions[name].clone();
-    let own = reference(name).to_string();
-    if !definitions.values().any(|definition| definition.to_string().contains(&own)) {
+    // The root stays in `$defs` only if a definition refers to it.
+    let root_reference = reference(name).to_string();
+    if !definitions.values().any(|definition| definition.to_string().contains(&root_reference)) {
         definitions.remove(name);
     }
 
@@ -43,11 +47,13 @@ pub(crate) fn float(maximum: f64) -> Value {
 
 /// A pattern for the decimal integers from `minimum` to `maximum`. The range must include 0.
 pub(crate) fn integer_pattern(minimum: i64, maximum: u64) -> String {
+    // The alternatives for 1 to `limit`: a shorter number, the limit, or a smaller one as long.
     let up_to = |limit: u64| {
         let digits = limit.to_string();
         let shorter = format!("[1-9][0-9]{{0,{}}}", digits.len() - 2);
         // A smaller number of the same length has a smaller digit at its first difference.
         let smaller = digits.bytes().enumerate().filter_map(|(place, digit)| {
+            // The first digit is never 0.
             let low = u8::from(place == 0);
             let high = (digit - b'0').checked_sub(1)?;
             let prefix = &digits[..place];
@@ -63,12 +69,14 @@ pub(crate) fn integer_pattern(minimum: i64, maximum: u64) -> String {
     }
 }
 
+/// A string that matches the whole of `pattern`.
 pub(crate) fn text(pattern: &str, example: &str) -> Value {
     json!({ "type": "string", "pattern": format!("^{pattern}$"), "examples": [example] })
 }
 
 /// Padded Base64 of any length, or of exactly `size` bytes.
 pub(crate) fn base64(size: Option<usize>) -> Value {
+    // The last group, by the number of bytes left over (0, 1 or 2). Its unused bits must be zero.
     const ENDINGS: [&str; 3] = ["", "[A-Za-z0-9+/][AQgw]==", "[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]="];
     let Some(size) = size else {
         return text(&format!("(?:[A-Za-z0-9+/]{{4}})*(?:{}|{})?", ENDINGS[1], ENDINGS[2]), "AQID");
@@ -80,7 +88,7 @@ pub(crate) fn base64(size: Option<usize>) -> Value {
     schema
 }
 
-/// A list of types gives better validation messages than `anyOf`.
+/// Allows null too. A list of types gives better validation messages than `anyOf`.
 pub(crate) fn nullable(mut schema: Value) -> Value {
     if !schema["type"].is_string() {
         return json!({ "anyOf": [schema, { "type": "null" }] });
@@ -94,7 +102,8 @@ pub(crate) fn example(contract: &Value) -> Value {
     sample(contract, contract, &mut Vec::new(), &mut 0)
 }
 
-/// `path` has the schemas around this one, so that a recursive type ends.
+/// An example of `schema`, which is a part of the document `root`. `path` has the schemas around
+/// this one, so that a recursive type ends, and `count` is the number of values so far.
 fn sample<'a>(
     schema: &'a Value,
     root: &'a Value,
@@ -102,7 +111,8 @@ fn sample<'a>(
     count: &mut usize,
 ) -> Value {
     *count += 1;
-    if path.len() > EXAMPLE_DEPTH * 16 || *count > EXAMPLE_VALUES * 16 {
+    if path.len() > EXAMPLE_DEPTH * HARD_LIMIT_FACTOR || *count > EXAMPLE_VALUES * HARD_LIMIT_FACTOR
+    {
         return Value::Null;
     }
 
@@ -116,6 +126,7 @@ fn sample<'a>(
     } else if let Some(target) = schema["$ref"].as_str().and_then(|name| root.pointer(&name[1..])) {
         inner(target)
     } else if let Some(branches) = schema["anyOf"].as_array() {
+        // A minimal example takes the null branch, and a full one any other.
         let preferred = branches.iter().find(|branch| (branch["type"] == "null") == is_minimal);
         preferred.or(branches.first()).map_or(Value::Null, inner)
     } else {
@@ -133,7 +144,8 @@ fn sample<'a>(
                 };
                 let properties = schema["properties"].as_object().into_iter().flatten();
 
-                // All but the first field of a oneof have a dependent schema.
+                // Only one field of a Protobuf oneof may be set. All but its first field have a
+                // dependent schema, so those are left out.
                 properties
                     .filter(|(name, _)| {
                         is_required(name)

@@ -1,4 +1,9 @@
-//! The codecs against golden bytes, `apache-avro`, their derived contracts and damaged input.
+//! Tests the Avro and Protobuf codecs against golden bytes, `apache-avro` and damaged input. The
+//! *contract* is the JSON Schema derived from a schema, and must accept what the encoder accepts.
+//!
+//! `AVRO` and `PROTOBUF` are the `Order` types of `golden/order.avsc` and `golden/order.proto`. A
+//! Protobuf body starts with Confluent's message indexes: `0202` selects `Order`, the file's second
+//! message, and `00` the first, `Refund`.
 
 mod any;
 mod bounds;
@@ -19,6 +24,7 @@ use std::sync::LazyLock;
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden");
 
+/// A schema with its codec, its contract and a generated example payload.
 struct Case {
     schema: RegistrySchema,
     codec: Codec,
@@ -65,16 +71,19 @@ fn bytes(hex: &str) -> Vec<u8> {
     hex::decode(hex.replace(' ', "")).unwrap()
 }
 
-/// Verification encodes stored events again, so these bytes never change.
+/// Topic verification encodes stored events again, so these bytes never change.
 #[test]
 fn golden_bytes_never_change() {
     let avro = json!({"id": "ä", "count": -65, "total": "1.28", "at": "1970-01-01T01:00:00.064+01:00", "tags": {"b": {"int": 1}, "a": null}});
+    // In order: id, count, total, at, the defaults of day and state, the tags (their count, `a`,
+    // `b` and the end), and the defaults of code, marks and next.
     assert_eq!(
         AVRO.encode(&avro).unwrap(),
         bytes("04c3a4 8101 040080 028001 02 02 04 026100 02620202 00 ff61 00 00")
     );
     let tags = json!({"d": 4, "b": 2, "c": 3, "a": 1});
     let protobuf = json!({"next": {"tags": tags}, "itemCount": "300", "total": {"cents": -1}});
+    // In order: the message indexes, itemCount, total, and next with its four tags sorted by key.
     let expected =
         "0202 10ac02 22020801 321c 1a050a01611001 1a050a01621002 1a050a01631003 1a050a01641004";
     assert_eq!(PROTOBUF.encode(&protobuf).unwrap(), bytes(expected));
@@ -91,6 +100,7 @@ fn each_avro_type_keeps_a_fitting_value_and_rejects_another() {
         good: Value,
         /// The encoding of `good`, in hexadecimal.
         golden: &'static str,
+        /// A value that does not fit. An error must not quote it, so some are the word `secret`.
         bad: Value,
     }
 
@@ -185,6 +195,7 @@ fn protobuf_fills_in_defaults_and_rejects_what_it_would_drop() {
     );
     assert_eq!(PROTOBUF.decode(&bytes("00 0a0161")), Ok(json!({"id": "a"})));
 
+    // Two fields of one oneof, an unknown field, and a string that is not a number.
     for bad in [
         json!({"card": "secret", "token": ""}),
         json!({"extra": 1}),
@@ -201,8 +212,12 @@ fn inlines_types_from_other_files() {
     let record = |name: &str| json!({"type": "record", "name": name, "fields": [{"name": "a", "type": "shop.State"}, {"name": "b", "type": "shop.Order"}]});
     std::fs::write(&own, record("app.Paid").to_string()).unwrap();
     let files = [order, own.clone()];
+
+    // The record needs the types of the first file. Given both, it is chosen as the event.
     assert!(read_avro(&files[1..], None).unwrap_err().contains("shop.State is not defined"));
     assert_eq!(Case::of(read_avro(&files, None).unwrap()).schema.message, "app.Paid");
+
+    // With two such records, one must be named.
     std::fs::write(&own, json!([record("app.Paid"), record("app.Sent")]).to_string()).unwrap();
     assert!(read_avro(&files, None).unwrap_err().contains("--message"));
     assert_eq!(Case::of(read_avro(&files, Some("Sent")).unwrap()).schema.message, "app.Sent");
@@ -258,7 +273,11 @@ fn refuses_schemas_that_are_unsupported_or_beyond_the_limits() {
 
 #[test]
 fn refuses_huge_lengths_and_deep_nesting() {
-    let (head, huge) = ("00 00 00 00 00 00 00 0000", "feffffffffffffff7f");
+    // An Avro `Order` up to its field `marks`, an array of nulls, which take no bytes.
+    let head = "00 00 00 00 00 00 00 0000";
+    // A varint near the largest 64-bit number.
+    let huge = "feffffffffffffff7f";
+    // A Protobuf `Order` nested 1,000 deep in its field `next`, which has number 6.
     let nested = (0..1_000).fold(Vec::new(), |inner: Vec<u8>, _| {
         let mut outer = Vec::new();
         prost_reflect::prost::encoding::bytes::encode(6, &inner, &mut outer);
@@ -266,9 +285,11 @@ fn refuses_huge_lengths_and_deep_nesting() {
     });
 
     for (case, body, expected) in [
+        // A huge string, a huge array, and a chain of `next` records.
         (&AVRO, bytes(huge), "truncated"),
         (&AVRO, bytes(&format!("{head} {huge}")), "exceeds the limit"),
         (&AVRO, bytes(&format!("{head} 00 02").repeat(10_000)), "64 levels"),
+        // A huge string, a huge count of message indexes, and a chain of `next` messages.
         (&PROTOBUF, bytes(&format!("00 0a {huge}")), "underflow"),
         (&PROTOBUF, bytes(huge), "message indexes"),
         (&PROTOBUF, [bytes("0202"), nested].concat(), "recursion limit"),
@@ -286,6 +307,7 @@ proptest! {
         id in any::<String>(),
         count in any::<i64>(),
         cents in -999_999..=999_999_i32,
+        // The years 1 to 9999.
         millis in -62_135_596_800_000..253_402_300_800_000_i64,
         tags in prop::collection::btree_map(".{0,5}", prop::num::f64::NORMAL, 0..4),
     ) {
@@ -301,10 +323,18 @@ proptest! {
         let Avro::Record(fields) = reader.read_value(&mut &body[..]).unwrap() else { panic!("not a record") };
         let branch = |index, value| Avro::Union(index, Box::new(value));
         let expected = [
-            Avro::String(id), Avro::Long(count), Avro::Decimal(apache_avro::Decimal::new(cents.to_be_bytes()).unwrap()), branch(1, Avro::TimestampMillis(millis)),
-            Avro::Date(1), Avro::Enum(1, "PAID".to_owned()),
+            Avro::String(id),
+            Avro::Long(count),
+            Avro::Decimal(apache_avro::Decimal::new(cents.to_be_bytes()).unwrap()),
+            branch(1, Avro::TimestampMillis(millis)),
+            // The defaults of `day` and `state`.
+            Avro::Date(1),
+            Avro::Enum(1, "PAID".to_owned()),
             Avro::Map(tags.into_iter().map(|(key, value)| (key, branch(2, Avro::Double(value)))).collect()),
-            Avro::Fixed(2, vec![0xFF, b'a']), Avro::Array(Vec::new()), branch(0, Avro::Null),
+            // The defaults of `code`, `marks` and `next`.
+            Avro::Fixed(2, vec![0xFF, b'a']),
+            Avro::Array(Vec::new()),
+            branch(0, Avro::Null),
         ];
         prop_assert_eq!(Vec::from_iter(fields.into_iter().map(|(_, value)| value)), expected);
         prop_assert_eq!(AVRO.encode(&AVRO.decode(&body).unwrap()), Ok(body));

@@ -63,7 +63,9 @@ pub struct HttpWebhook {
     keys: Vec<hmac::Key>,
     headers: HeaderMap,
     timeout: Duration,
+    /// The `logicalDestination` that is posted for a record that names none.
     destination: String,
+    /// The names of the record headers that are passed to the receiver.
     forwarded: Vec<String>,
 }
 
@@ -227,6 +229,7 @@ impl Webhook for HttpWebhook {
                 Err(error) => (error.diagnose(Service::Webhook, &self.url).to_string(), None),
             };
 
+        // Only a rejection of the event itself is its failure. Anything else is retried later.
         let error = match response.as_ref().map(|response| response.kind) {
             Some(FailureKind::Rejected) => {
                 ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason))
@@ -279,23 +282,24 @@ mod tests {
     #[test]
     fn signature_matches_the_reference_vector() {
         let key = key(SECRET).expect("a key");
-        let signed =
+        let signature =
             sign(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
-        assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+        assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
 
-        for (url, secret, wrong) in [
+        // The constructor rejects a URL that is not HTTP, and a secret that is not a key.
+        for (url, secret, expected_error) in [
             ("billing", SECRET, WebhookError::Url),
             ("ftp://billing/", SECRET, WebhookError::Url),
             ("http://billing/", "hunter2", WebhookError::Secret),
         ] {
-            assert_eq!(HttpWebhook::new(url, &secret.into()).err(), Some(wrong));
+            assert_eq!(HttpWebhook::new(url, &secret.into()).err(), Some(expected_error));
         }
     }
 
     #[test]
     fn signs_with_each_line_of_the_secret() {
         let newer = STANDARD.encode([7; 32]);
-        let signed = |secret: &str| {
+        let is_signed_by_both = |secret: &str| {
             let request =
                 HttpWebhook::new("http://billing/", &secret.into())?.request(&event("e-1", "k", 1));
             let header = |name| request.headers()[name].to_str().expect("ASCII").to_owned();
@@ -304,15 +308,16 @@ mod tests {
                 .map(|line| sign(&key(line).expect("a key"), "e-1", time, request.body()));
             Ok(header("webhook-signature") == expected.join(" "))
         };
-        assert_eq!(signed(&format!("{SECRET}\r\n\r\n {newer} \n")), Ok(true));
-        assert_eq!(signed(&format!("{SECRET}\nhunter2")), Err(WebhookError::Secret));
-        assert_eq!(signed("\n"), Err(WebhookError::Secret));
+        assert_eq!(is_signed_by_both(&format!("{SECRET}\r\n\r\n {newer} \n")), Ok(true));
+        assert_eq!(is_signed_by_both(&format!("{SECRET}\nhunter2")), Err(WebhookError::Secret));
+        assert_eq!(is_signed_by_both("\n"), Err(WebhookError::Secret));
     }
 
     /// Answers one request with a status; returns the request.
     async fn answer(listener: &TcpListener, status: u16) -> String {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         let (mut request, mut part) = (Vec::new(), [0; 4096]);
+        // The test event's body is its id and its key.
         while !request.ends_with(b"e-1 k") {
             let length = stream.read(&mut part).await.expect("a request");
             request.extend_from_slice(&part[..length]);
@@ -328,32 +333,34 @@ mod tests {
     #[tokio::test]
     async fn classifies_responses_and_connection_failures() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        // `hunter2` stands for a secret, which no error may quote.
         let url = format!("http://{}/events?token=hunter2", listener.local_addr().expect("bound"));
         let webhook = HttpWebhook::new(&url, &SECRET.into()).expect("a webhook");
 
         let event = event("e-1", "k", 1);
         struct Case {
             status: u16,
-            done: bool,
+            is_acknowledged: bool,
+            /// Whether the error asks for a later attempt, instead of rejecting the event.
             is_later: bool,
         }
 
-        for Case { status, done, is_later } in [
-            Case { status: 204, done: true, is_later: false },
-            Case { status: 302, done: false, is_later: true },
-            Case { status: 422, done: false, is_later: false },
-            Case { status: 401, done: false, is_later: true },
-            Case { status: 404, done: false, is_later: true },
-            Case { status: 407, done: false, is_later: true },
-            Case { status: 500, done: false, is_later: true },
-            Case { status: 503, done: false, is_later: true },
-            Case { status: 429, done: false, is_later: true },
+        for Case { status, is_acknowledged, is_later } in [
+            Case { status: 204, is_acknowledged: true, is_later: false },
+            Case { status: 302, is_acknowledged: false, is_later: true },
+            Case { status: 422, is_acknowledged: false, is_later: false },
+            Case { status: 401, is_acknowledged: false, is_later: true },
+            Case { status: 404, is_acknowledged: false, is_later: true },
+            Case { status: 407, is_acknowledged: false, is_later: true },
+            Case { status: 500, is_acknowledged: false, is_later: true },
+            Case { status: 503, is_acknowledged: false, is_later: true },
+            Case { status: 429, is_acknowledged: false, is_later: true },
         ] {
             let (delivered, request) =
                 tokio::join!(webhook.deliver(&event), answer(&listener, status));
             assert!(request.starts_with("POST /events?token=hunter2 "));
             assert!(request.contains("webhook-id: e-1"));
-            assert_eq!(delivered.is_ok(), done, "{status}");
+            assert_eq!(delivered.is_ok(), is_acknowledged, "{status}");
 
             if let Err(error) = delivered {
                 assert_eq!(error.is::<Later>(), is_later, "{status}");
@@ -377,6 +384,7 @@ mod tests {
         let (delivered, _stream) = tokio::join!(webhook.deliver(&event), endless);
         delivered.expect("the event is acknowledged");
 
+        // A connection that is closed without a response is retried, and so is a refused one.
         let closing = async { drop(listener.accept().await.expect("a connection")) };
         let (closed, ()) = tokio::join!(webhook.deliver(&event), closing);
         let closed = closed.expect_err("the connection was closed");

@@ -11,38 +11,47 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 const MAX_BYTES: usize = 4_096;
 /// As in the HTTP binding of `CloudEvents`. Bytes outside ASCII are always encoded.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
+/// The characters of a header's name that some servers drop or rewrite.
 const FRAGILE: [char; 2] = ['.', '_'];
 const STANDARD_ATTRIBUTES: [&str; 8] =
     ["id", "source", "specversion", "type", "datacontenttype", "dataschema", "subject", "time"];
 
-/// Adds the event's schema type, its standard attributes, and the `forwarded` headers and
-/// extensions.
+/// Adds the event's schema type, its standard `CloudEvents` attributes, and the `forwarded` record
+/// headers and extensions. Each is named `countersign-KIND-NAME`, where the kind is `schema`, `ce`
+/// (`CloudEvents`) or `header`.
 ///
 /// nginx and gunicorn drop names with dots or underscores, so such a header is repeated under an
 /// escaped name.
 pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String]) {
     let mut room = MAX_BYTES;
+    // Returns `None` if the header is invalid or does not fit.
     let mut insert = |name: String, value: &str| {
         let left = room.checked_sub(name.len() + value.len())?;
         headers.insert(name.parse::<HeaderName>().ok()?, value.parse::<HeaderValue>().ok()?);
         room = left;
         Some(())
     };
-    let (sent, omitted): (Vec<_>, Vec<_>) =
-        fields(event, forwarded).into_iter().partition(|(kind, name, value)| {
-            insert(format!("countersign-{kind}-{name}"), value).is_some()
-        });
 
-    let not_repeated = sent
-        .iter()
-        .filter(|(_, name, _)| needs_escaping(name, forwarded))
-        .filter(|(kind, name, value)| {
-            insert(format!("countersign-escaped-{kind}-{}", escape(name)), value).is_none()
-        })
-        .count();
+    let (mut sent, mut omitted) = (Vec::new(), 0_usize);
+    for (kind, name, value) in fields(event, forwarded) {
+        match insert(format!("countersign-{kind}-{name}"), &value) {
+            Some(()) => sent.push((kind, name, value)),
+            None => omitted += 1,
+        }
+    }
+
+    // The escaped copies get only the room that is left.
+    let mut not_repeated = 0_usize;
+    for (kind, name, value) in sent {
+        if needs_escaping(name, forwarded)
+            && insert(format!("countersign-escaped-{kind}-{}", escape(name)), &value).is_none()
+        {
+            not_repeated += 1;
+        }
+    }
 
     for (name, count) in [
-        ("countersign-omitted-headers", omitted.len()),
+        ("countersign-omitted-headers", omitted),
         ("countersign-omitted-escaped-headers", not_repeated),
     ] {
         if count > 0 {
@@ -83,6 +92,8 @@ fn fields<'a>(event: &Received, forwarded: &'a [String]) -> Vec<(&'static str, &
         }
     }
 
+    // A forwarded name can match an extension, a record header, or both. In a CloudEvent, a name
+    // with the attribute prefix means only the extension.
     for name in forwarded {
         let prefixed = name.strip_prefix(ATTRIBUTE_PREFIX).filter(|_| is_cloud_event);
         let extension = prefixed.unwrap_or(name);

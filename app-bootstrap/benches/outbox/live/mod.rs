@@ -3,6 +3,10 @@
 //!
 //! The systems take turns, with the same writers and consumer, so that a slow minute of the machine
 //! affects both. Only one publisher runs at a time.
+//!
+//! A *subject* is one system under load, and a *figure* is one named measurement of it. Besides
+//! direct appends, Countersign is measured with an *adopted* table: a Debezium outbox table whose
+//! inserts it captures with a trigger.
 
 pub(crate) mod large;
 mod subject;
@@ -12,12 +16,15 @@ mod usage;
 use crate::debezium::{Pipeline, Tuning, Worker};
 use crate::report::Report;
 use crate::setup::{BenchOutbox, Topology, settle};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 use subject::{Figures, Subject};
 use traffic::{APPEND, INSERT, Rate};
 
 const SECOND: Duration = Duration::from_secs(1);
+
+// The offered loads, each with the prefix of its figures' names.
 const IDLE: (&str, Rate) = ("idle", Rate::Idle);
 const SINGLE: (&str, Rate) = ("single", Rate::Single);
 const SPARSE: (&str, Rate) = ("20", Rate::PerSecond(20.0));
@@ -27,6 +34,8 @@ const SATURATED: (&str, Rate) = ("saturated", Rate::Saturated);
 /// The steady rate again, without a lead-in.
 const RECOVERY: (&str, Rate) = ("recovery", STEADY.1);
 const TPC_B: (&str, Rate) = ("tpcb", Rate::TpcB);
+
+/// The figures that are also reported as ratios to Debezium's and the baseline's.
 const COMPARED: [&str; 19] = [
     "20_p50_ms",
     "20_p99_ms",
@@ -62,6 +71,7 @@ pub(crate) enum Length {
 
 struct Comparison<'r> {
     length: Length,
+    /// The Kafka Connect worker, without which Debezium is not measured.
     worker: Option<&'r Worker>,
     /// Another build of Countersign, which takes its turns too.
     baseline: Option<&'r Path>,
@@ -161,6 +171,7 @@ const CASES: [Case; 8] = [
         ..LOCAL
     },
 ];
+/// The cases that also measure an adopted table.
 const WITH_ADOPTED_TABLE: [&str; 3] = ["local", "steady", "pair"];
 
 /// Measures the named cases, or all of them if there are none.
@@ -193,17 +204,18 @@ pub(crate) async fn measure(
 impl Comparison<'_> {
     async fn run(&mut self, case: &Case) {
         let Case { prefix, topology, relays, rounds, .. } = *case;
+        // All phases are timed in units of `second`, so a shorter one shortens the run.
         let (second, turns) = match self.length {
             Length::Quick => (SECOND / 100, 1),
             Length::Short => (SECOND * 2 / 3, 1),
             Length::Turns(turns) => (SECOND, turns),
         };
 
-        let connect = self.worker.map(|worker| worker.pid);
-        let thorough =
+        let connect_pid = self.worker.map(|worker| worker.pid);
+        let measures_extras =
             case.name == LOCAL.name && self.length != Length::Short && self.baseline.is_none();
         let mut outboxes = case.outboxes(&testkit::binary(), "").await;
-        let own = outboxes.len();
+        let own_outboxes = outboxes.len();
         if let Some(baseline) = self.baseline {
             outboxes.extend(case.outboxes(baseline, "baseline_").await);
         }
@@ -212,15 +224,17 @@ impl Comparison<'_> {
             Some(worker) => Some(Pipeline::start(worker, topology).await),
             None => None,
         };
+
+        // The subjects are this build's outboxes, then the baseline's, and then Debezium.
         let (mut subjects, mut labels) = (Vec::new(), Vec::new());
         for Outbox { bench, statement, build } in &outboxes {
-            let subject = Subject::countersign(bench, statement, relays, second, connect).await;
+            let subject = Subject::countersign(bench, statement, relays, second, connect_pid).await;
             labels.push(format!("{prefix}{build}{}", subject.name()));
             subjects.push(subject);
         }
 
-        if let Some((pipeline, connect)) = pipeline.as_ref().zip(connect) {
-            let subject = Subject::debezium(pipeline, second, connect).await;
+        if let Some((pipeline, connect_pid)) = pipeline.as_ref().zip(connect_pid) {
+            let subject = Subject::debezium(pipeline, second, connect_pid).await;
             labels.push(format!("{prefix}{}", subject.name()));
             subjects.push(subject);
         }
@@ -236,9 +250,9 @@ impl Comparison<'_> {
             if let Some(pipeline) = &pipeline {
                 pipeline.tune(case.tuning(rates)).await;
             }
-            let medians = take_turns(&mut subjects, rates, turns).await;
-            for (figures, medians) in figures.iter_mut().zip(medians) {
-                figures.extend(medians);
+            let round = take_turns(&mut subjects, rates, turns).await;
+            for (figures, of_round) in figures.iter_mut().zip(round) {
+                figures.extend(of_round);
             }
         }
 
@@ -248,20 +262,10 @@ impl Comparison<'_> {
         }
 
         let (countersign, debezium) = figures.split_at(outboxes.len());
-        let (ours, baseline) = countersign.split_at(own);
-        for (index, (ours, kind)) in ours.iter().zip(["", "adopted_"]).enumerate() {
-            let others = [("debezium", debezium.first()), ("baseline", baseline.get(index))];
-            for (other_name, other) in others {
-                let Some(other) = other else { continue };
-                for name in COMPARED.into_iter().filter(|name| other.contains_key(*name)) {
-                    let Some(own) = ours.get(name) else { continue };
-                    let label = format!("{prefix}{kind}{name}_vs_{other_name}");
-                    self.report.ratio(&label, own / other[name]);
-                }
-            }
-        }
+        let (ours, baseline) = countersign.split_at(own_outboxes);
+        self.report_ratios(prefix, ours, baseline, debezium.first());
 
-        if thorough {
+        if measures_extras {
             show(self.report, "countersign", &subjects[0].saturation(turns.min(3)).await);
             show(self.report, "countersign", &subjects[0].retention().await);
         }
@@ -273,6 +277,26 @@ impl Comparison<'_> {
 
         for outbox in outboxes {
             outbox.bench.remove().await;
+        }
+    }
+
+    /// `ours` and `baseline` have the figures of direct appends, and then of an adopted table.
+    fn report_ratios(
+        &mut self,
+        prefix: &str,
+        ours: &[Figures],
+        baseline: &[Figures],
+        debezium: Option<&Figures>,
+    ) {
+        for (index, (ours, kind)) in ours.iter().zip(["", "adopted_"]).enumerate() {
+            for (other_name, other) in [("debezium", debezium), ("baseline", baseline.get(index))] {
+                let Some(other) = other else { continue };
+                for name in COMPARED.into_iter().filter(|name| other.contains_key(*name)) {
+                    let Some(own) = ours.get(name) else { continue };
+                    let label = format!("{prefix}{kind}{name}_vs_{other_name}");
+                    self.report.ratio(&label, own / other[name]);
+                }
+            }
         }
     }
 }
@@ -295,7 +319,8 @@ pub(crate) async fn measure_rate(
         show(report, "countersign", &subject.saturation(5).await);
     } else {
         subject.start().await;
-        let figures = subject.phase(Rate::PerSecond(rate.into()), 15, 30).await;
+        let (lead_in, seconds) = (15, 30);
+        let figures = subject.phase(Rate::PerSecond(rate.into()), lead_in, seconds).await;
         show(report, "countersign", &figures);
         subject.stop().await;
     }
@@ -343,6 +368,7 @@ async fn take_turns(
             subject.start().await;
             settle();
             for (name, rate) in rates {
+                // A phase has an unmeasured lead-in and then a measured part, both in seconds.
                 let figures = match rate {
                     Rate::Idle => subject.idle().await,
                     Rate::Single => subject.phase(*rate, 5, 16).await,
@@ -355,23 +381,26 @@ async fn take_turns(
         }
     }
 
-    let medians = |mut samples: Vec<(String, f64)>| {
-        samples.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
-        let by_name = samples.chunk_by(|a, b| a.0 == b.0);
-        let mut figures = Figures::new();
-        for values in by_name {
-            let (name, median) = &values[values.len() / 2];
-            figures.insert(name.clone(), *median);
-            if COMPARED.contains(&name.as_str()) {
-                figures.extend([
-                    (format!("{name}_min"), values[0].1),
-                    (format!("{name}_max"), values[values.len() - 1].1),
-                ]);
-            }
-        }
-        figures
-    };
     samples.into_iter().map(medians).collect()
+}
+
+/// The median of each name's samples, and for a compared figure also their minimum and maximum.
+fn medians(samples: Vec<(String, f64)>) -> Figures {
+    let mut by_name = BTreeMap::<String, Vec<f64>>::new();
+    for (name, value) in samples {
+        by_name.entry(name).or_default().push(value);
+    }
+
+    let mut figures = Figures::new();
+    for (name, mut values) in by_name {
+        values.sort_by(f64::total_cmp);
+        if COMPARED.contains(&name.as_str()) {
+            figures.insert(format!("{name}_min"), values[0]);
+            figures.insert(format!("{name}_max"), values[values.len() - 1]);
+        }
+        figures.insert(name, values[values.len() / 2]);
+    }
+    figures
 }
 
 fn prefixed(prefix: &str, figures: Figures) -> Figures {

@@ -1,5 +1,6 @@
-//! One system under load, and the measurements of it. Each waits until all of its events have
-//! arrived, so a lost event fails the run.
+//! A *subject* is one publisher under load, Countersign's relay or Debezium, with its writers and
+//! its consumer. Each measurement waits until all of its events have arrived, so a lost event fails
+//! the run.
 
 use super::traffic::{INSERT, Ledger, Rate, Traffic};
 use super::usage::{GROUPS, Processes, Usage};
@@ -144,31 +145,33 @@ impl<'s> Subject<'s> {
         let (period, elapsed) = (before.at..after.at, (after.at - before.at).as_secs_f64());
         let cores = |group| (after.groups[group] - before.groups[group]) / elapsed;
         // The Connect worker also runs during Countersign's turn, with its connector stopped.
-        let unused = if self.relays.is_empty() { 0.0 } else { cores("connect") };
+        let idle_connect_cores = if self.relays.is_empty() { 0.0 } else { cores("connect") };
 
         let mut figures = vec![
-            ("cores", (after.machine - before.machine) / elapsed - unused),
+            ("cores", (after.machine - before.machine) / elapsed - idle_connect_cores),
             ("transactions_per_s", (after.transactions - before.transactions) / elapsed),
         ];
         if !self.relays.is_empty() {
-            let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
-            let share = (after.reconciliation - before.reconciliation) / elapsed / cores;
+            // Reconciliation is the relay's background check that no event is missing.
+            let machine_cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
+            let share = (after.reconciliation - before.reconciliation) / elapsed / machine_cores;
             figures.push(("reconciliation_percent", 100.0 * share));
         }
 
         let latencies = latencies(&ledger, |committed| period.contains(committed));
         if !latencies.is_empty() {
             let delivered = ledger.arrived.values().filter(|at| period.contains(*at));
-            let rank = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
+            let percentile =
+                |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
             figures.extend([
                 ("delivered_per_s", delivered.count() as f64 / elapsed),
                 (
                     "wal_bytes_per_event",
                     (after.wal_bytes - before.wal_bytes) / latencies.len() as f64,
                 ),
-                ("p50_ms", rank(0.5)),
-                ("p99_ms", rank(0.99)),
-                ("worst_ms", rank(1.0)),
+                ("p50_ms", percentile(0.5)),
+                ("p99_ms", percentile(0.99)),
+                ("worst_ms", percentile(1.0)),
             ]);
             figures.extend(tail(&ledger, |committed| period.contains(committed)));
         }
@@ -222,6 +225,7 @@ impl<'s> Subject<'s> {
     /// writers.
     pub(super) async fn retention(&mut self) -> Figures {
         let mut connection = self.database.connect().await;
+        // The events' count, last position and bytes, and the bytes of one row of the batch table.
         let stored = "SELECT count(*)::float8, max(position), pg_total_relation_size('countersign.outbox_event')::float8, \
                              (SELECT pg_total_relation_size('countersign.outbox_window') / count(*) FROM countersign.outbox_window)::float8 \
                         FROM countersign.outbox_event";
@@ -252,6 +256,7 @@ impl<'s> Subject<'s> {
         self.stop().await;
         Figures::from([
             ("stored_bytes_per_event".to_owned(), bytes / events),
+            // A batch has two rows: one from before it is sent, and one with the result.
             ("stored_bytes_per_batch".to_owned(), 2.0 * batch_row_bytes),
             ("retention_removed_per_s".to_owned(), events / elapsed),
             ("retention_appended_per_s".to_owned(), appended as f64 / elapsed),

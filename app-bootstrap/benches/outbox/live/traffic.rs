@@ -1,4 +1,5 @@
-//! The writers and the consumer.
+//! The load of the live benchmark: writers that commit business transactions with one event each,
+//! and a Kafka consumer that notes when each event arrives.
 //! Each event carries a serial number, which pairs its commit with its arrival.
 
 use crate::setup::{BenchDatabase, PAYLOAD, Topic, bootstrap, pause, until};
@@ -18,6 +19,8 @@ const AGGREGATES: u64 = 4_000;
 /// The payload's timestamp, which is replaced by `#` and a serial number of equal length.
 const SERIAL_FIELD: &str = "2026-12-17T16:00:00Z";
 
+/// How a writer adds an event, through Countersign or to Debezium's table. Both take the event id,
+/// the aggregate id and the payload.
 pub(super) const APPEND: &str =
     "SELECT countersign.append('bench.order.placed', $2, $3, event_id => $1)";
 pub(super) const INSERT: &str =
@@ -111,8 +114,7 @@ impl Traffic {
     pub(super) fn pad(&mut self, bytes: usize) {
         let mut lines = r#""lines":["#.to_owned();
         while lines.len() < bytes {
-            let (sku, quantity, price) =
-                (Uuid::new_v4().as_fields().0, random() * 20.0, random() * 200.0);
+            let (sku, quantity, price) = (random_u32(), random() * 20.0, random() * 200.0);
             lines +=
                 &format!(r#"{{"sku":"SKU-{sku}","quantity":{quantity:.0},"price":"{price:.2}"}},"#);
         }
@@ -127,6 +129,7 @@ impl Traffic {
             _ => WRITERS,
         };
 
+        // The time until a writer's next event. Exponential gaps give Poisson arrivals.
         let gap = move || match rate {
             Rate::Single => Some(second.mul_f64(1.5 + random() / 4.0)),
             Rate::PerSecond(rate) => {
@@ -193,7 +196,13 @@ impl Shared {
 
 /// A uniform number in (0, 1].
 fn random() -> f64 {
-    (f64::from(Uuid::new_v4().as_fields().0) + 1.0) / 2_f64.powi(32)
+    (f64::from(random_u32()) + 1.0) / 2_f64.powi(32)
+}
+
+/// The first 32 bits of a version 4 UUID are all random.
+fn random_u32() -> u32 {
+    let (first, ..) = Uuid::new_v4().as_fields();
+    first
 }
 
 async fn write(
@@ -206,7 +215,7 @@ async fn write(
     let serial = shared.serial.fetch_add(1, Ordering::Relaxed);
     let id = Uuid::now_v7().to_string();
     let mut tx = connection.begin().await.expect("a transaction");
-    let account = i64::from(Uuid::new_v4().as_fields().0);
+    let account = i64::from(random_u32());
     for sql in business {
         let done = sqlx::query(*sql).bind(account).execute(&mut *tx).await;
         done.expect("a business statement");
@@ -260,11 +269,12 @@ fn consume(consumer: &BaseConsumer, shared: &Shared) {
                 record.timestamp().to_millis().expect("a timestamp").unsigned_abs(),
             );
 
+        // Convert the record's wall-clock timestamp to an `Instant`.
+        let age = timestamp.elapsed().unwrap_or_default();
+        let sent = at.checked_sub(age).unwrap_or(at);
+
         let mut ledger = shared.ledger();
-        ledger
-            .sent
-            .entry(serial)
-            .or_insert(at.checked_sub(timestamp.elapsed().unwrap_or_default()).unwrap_or(at));
+        ledger.sent.entry(serial).or_insert(sent);
         ledger.arrived.entry(serial).or_insert(at);
     }
 }

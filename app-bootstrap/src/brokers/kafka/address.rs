@@ -40,6 +40,9 @@ pub(super) async fn check(
         if *active == new || !configured.any(|candidate| candidate.id.as_str() == destination) {
             continue;
         }
+
+        // A cluster that was refused before stays refused. Another is refused now only if this
+        // relay still reaches the destination's own cluster.
         if !recorded.refused_cluster_ids.contains(&new) {
             if old.as_ref() != Some(active) || current.reachable().is_err() {
                 continue;

@@ -1,5 +1,7 @@
-//! Decides whether a publication uses the partitions that were added to a topic. That moves most
-//! keys, so a lagging consumer could read a key's new events before its old ones.
+//! Decides whether `contracts publish` starts to use the partitions that were added to a topic.
+//! That moves most keys, so a lagging consumer could read a key's new events before its old ones.
+//! The *handover* prevents this for the consumer groups that the profile lists: delivery waits
+//! until they have read the old partitions.
 //!
 //! Invariant: a destination that has sent events keeps its partitions until an operator says so.
 
@@ -19,9 +21,11 @@ const CONCURRENT_GROUPS: usize = 8;
 /// What a publication does with the added partitions of a topic in use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AddedPartitions {
+    /// Keeps the partition count that is stored.
     Unused,
     /// Refuses while a group lags for which the handover would not wait.
     UsedUnlessLagging,
+    /// Uses them without checking any group.
     Used,
 }
 
@@ -56,7 +60,7 @@ pub(crate) async fn decide(
     listed: &BTreeMap<String, Vec<String>>,
     added: AddedPartitions,
 ) -> anyhow::Result<Vec<String>> {
-    // A connector partitions by the topic's actual count, whatever is published.
+    // A Debezium connector partitions by the topic's actual count, whatever is published.
     let connector = store.connector(ConnectorRole::Production).await?;
     if added == AddedPartitions::Used || connector.is_some_and(|connector| connector.active) {
         return Ok(Vec::new());
@@ -101,7 +105,8 @@ async fn lagging_groups(
     let inspector =
         |group: &str| Inspector::new(&login, &bound.topic, group).map_err(anyhow::Error::msg);
 
-    // A replay's group stops at the end of its range.
+    // Listing the groups needs no group of its own. A replay's group stops at the end of its range,
+    // so its lag does not matter.
     let mut groups = inspector("")?.groups().await.map_err(anyhow::Error::msg)?;
     groups.retain(|group| !listed.contains(group) && !group.contains(".replay."));
     groups.sort();

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
      To keep a default, write it in the profile",
     String::from_iter(.0.iter().map(|(topic, text)| format!("\n  topic {topic}: {text}")))
 )]
+// Each topic with the description of its mismatch.
 struct UnfitDefaults(Vec<(String, String)>);
 
 struct Warning<'p> {
@@ -39,8 +40,9 @@ pub(crate) async fn check(
     counts: &BTreeMap<String, i32>,
 ) -> anyhow::Result<Vec<(String, String)>> {
     let published = store.destinations().await?;
-    // An offline publication takes no sample, and assumes one partition.
-    let is_first = |new: &Destination| {
+    // `publish --offline` takes no sample and stores one partition. So a stored count of 1 that
+    // differs from the topic's shows that this is still the first real publication.
+    let is_first_publication = |new: &Destination| {
         !published.iter().any(|old| {
             (old.name.as_str(), &old.topic) == (new.id.as_str(), &new.topic)
                 && (old.partitions > 1 || counts.get(&old.name) == Some(&1))
@@ -48,8 +50,8 @@ pub(crate) async fn check(
     };
 
     let warnings = sample(profile, store).await.into_iter();
-    let (unfit, others): (Vec<_>, Vec<_>) =
-        warnings.partition(|warning| warning.is_unfit_default && is_first(warning.destination));
+    let (unfit, others): (Vec<_>, Vec<_>) = warnings
+        .partition(|warning| warning.is_unfit_default && is_first_publication(warning.destination));
     if !unfit.is_empty() {
         return Err(UnfitDefaults(unfit.into_iter().map(Warning::with_topic).collect()).into());
     }
@@ -62,6 +64,7 @@ impl Warning<'_> {
     }
 }
 
+/// Samples each topic that its destination has not written to yet.
 /// Other checks report an unusable database, login or topic.
 async fn sample<'p>(profile: &'p Profile, store: &PostgresStore) -> Vec<Warning<'p>> {
     let mut warnings = Vec::new();

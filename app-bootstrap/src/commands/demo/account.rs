@@ -50,6 +50,7 @@ impl Account {
         applied: u64,
         refusals: Vec<String>,
     ) -> anyhow::Result<Self> {
+        // Each error starts with `line N:`, and one line can have several.
         let mut lines: Vec<_> =
             refusals.iter().filter_map(|refusal| refusal.split(':').next()).collect();
         lines.dedup();
@@ -57,7 +58,9 @@ impl Account {
         let mut account = Self { applied, refused: lines.len() as u64, ..Self::default() };
         for id in business.committed().await? {
             account.committed += 1;
-            account.retried += u64::from(broker.get(&id).is_some_and(|times| *times > 1));
+            if broker.get(&id).is_some_and(|times| *times > 1) {
+                account.retried += 1;
+            }
             let details =
                 store.event_details(&EventId::parse(id.as_str())?).await?.with_context(|| {
                     format!("event {id} was committed but is missing from the outbox")
@@ -74,9 +77,10 @@ impl Account {
         }
 
         let found = account.recorded + account.exhausted + account.held + account.waiting;
+        // An event may still be pending only behind a failed one.
         let explained = account.waiting == 0 || account.exhausted + account.held > 0;
-        let applied = account.applied == account.recorded;
-        account.accounted = found == account.committed && explained && applied;
+        let all_applied = account.applied == account.recorded;
+        account.accounted = found == account.committed && explained && all_applied;
         account.refusals = refusals;
         Ok(account)
     }

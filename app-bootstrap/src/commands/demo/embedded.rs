@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
-    let passing = tempfile::tempdir()?;
-    let folder = demo.data_dir.unwrap_or_else(|| passing.path().to_owned());
+    let temporary = tempfile::tempdir()?;
+    let folder = demo.data_dir.unwrap_or_else(|| temporary.path().to_owned());
     std::fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create directory {}", folder.display()))?;
 
@@ -34,6 +34,7 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
     store.publish(&published, u32::try_from(MAX_ENVELOPE_BYTES)?, TenantMode::Optional).await?;
     let broker = Arc::new(crate::brokers::journal::open(&journal)?);
 
+    // Commit the input and relay its events. With `--failure`, a first relay fails one of them.
     let business = Business::in_file(&file).await?;
     let refusals = commit(&business, input).await?;
     let contracts = Arc::new(Published::from_catalog(store.clone()));
@@ -43,21 +44,23 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
         incident = failure::requeue(&business, &store).await?;
     }
 
-    let broken = async {
+    let journal_fails = async {
         while broker.journal().failure().is_none() {
             ProcessTimer.sleep(Duration::from_secs(1)).await;
         }
     };
     tokio::select! {
         relayed = relay(&store, broker.clone(), contracts) => relayed?,
-        () = broken => anyhow::bail!("cannot write to {}; check the disk and run the demo again", journal.display()),
+        () = journal_fails => anyhow::bail!("cannot write to {}; check the disk and run the demo again", journal.display()),
     }
 
-    let inbox = store.inbox(super::consumer()?, portfolio::effect_in_file(), 0);
+    // Consume the whole journal, and count how often each event is in it.
+    let max_stored = 0;
+    let inbox = store.inbox(super::consumer()?, portfolio::effect_in_file(), max_stored);
     let subscription = portfolio::subscription();
 
     let mut reader = broker.journal().reader()?;
-    let mut times = BTreeMap::new();
+    let mut copies_by_id = BTreeMap::new();
     for offset in 0.. {
         let Some(record) = reader.next_record()? else {
             break;
@@ -76,12 +79,12 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
             anyhow::bail!("journal record {offset} is not a demo event; use an empty --data-dir");
         };
 
-        *times.entry(event.event_id.to_string()).or_default() += 1;
+        *copies_by_id.entry(event.event_id.to_string()).or_default() += 1;
         inbox.apply(&[event]).await?;
     }
 
     let applied = business.applied().await?.unsigned_abs();
-    let account = Account::of(&business, &*store, &times, applied, refusals).await;
+    let account = Account::of(&business, &*store, &copies_by_id, applied, refusals).await;
     store.close().await;
     let mut account = account?;
     account.incident = incident;

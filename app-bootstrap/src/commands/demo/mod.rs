@@ -34,6 +34,9 @@ use std::time::Duration;
 /// How often the demo checks whether the relay has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// After a failure, the relay counts as finished once more polls than this have found nothing.
+const IDLE_POLLS: u32 = 20;
+
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
     /// Business commands to run, as JSON Lines [default: 12 built-in samples]
@@ -163,7 +166,7 @@ struct IdleObserver {
 impl IdleObserver {
     fn is_done(&self) -> bool {
         self.failed_events.load(Ordering::Relaxed) > 0
-            && self.idle_polls.load(Ordering::Relaxed) > 20
+            && self.idle_polls.load(Ordering::Relaxed) > IDLE_POLLS
     }
 }
 

@@ -19,13 +19,16 @@ use outbound_messaging_kafka::{Access, Configuration, Kafka, TopicBinding};
 use outbound_persistence_postgres::Destination;
 use std::collections::BTreeSet;
 
+/// Checks the destinations' topics, and each topic that is read or that takes dead letters. `bound`
+/// has the destinations as they are stored in the database, with their topics and partition counts.
 pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &mut Findings) {
     // Without bindings, the database is unavailable or empty.
     let under_cdc = !bound.is_empty() && is_under_cdc(profile).await;
     if !profile.destinations.is_empty() {
-        destinations(profile, bound, under_cdc, findings).await;
+        check_destinations(profile, bound, under_cdc, findings).await;
     }
 
+    // Each use of a topic is checked once per login.
     let mut checked = BTreeSet::new();
     if under_cdc {
         // The relay confirms the connector's events by reading its topics.
@@ -34,7 +37,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
             let label = format!("reading topic {}", destination.topic);
             checked.insert((label.clone(), login.table().to_owned()));
             let result = login::probe(profile, &login, &destination.topic, Access::Read).await;
-            record(findings, label, &login, result);
+            record_probe(findings, label, &login, result);
         }
     }
 
@@ -44,7 +47,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
         let label = format!("reading topic {topic}");
         if checked.insert((label.clone(), login.table().to_owned())) {
             let result = login::probe(profile, &login, topic, Access::Read).await;
-            record(findings, label, &login, result);
+            record_probe(findings, label, &login, result);
         }
 
         let Some(topic) = &subscription.dead_letter_topic else {
@@ -54,13 +57,13 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
         let login = profile.dead_letter_login(subscription);
         let label = format!("dead-letter topic {topic}");
         if checked.insert((label.clone(), login.table().to_owned())) {
-            let result = dead_letters(profile, &login, topic, findings).await;
-            record(findings, label, &login, result);
+            let result = probe_dead_letter_topic(profile, &login, topic, findings).await;
+            record_probe(findings, label, &login, result);
         }
     }
 }
 
-/// Whether a managed connector is the publication authority.
+/// Whether a managed Debezium connector publishes the events, instead of the relay.
 /// The database checks report a store that cannot tell.
 async fn is_under_cdc(profile: &Profile) -> bool {
     let Ok(store) = database::open(profile, DATABASE, &profile.database) else {
@@ -70,7 +73,7 @@ async fn is_under_cdc(profile: &Profile) -> bool {
     matches!(connector, Ok(Some(connector)) if connector.active)
 }
 
-fn record(
+fn record_probe(
     findings: &mut Findings,
     mut label: String,
     login: &Login,
@@ -87,7 +90,7 @@ fn record(
 }
 
 /// Probes the brokers, and every topic as the relay would. Under CDC the relay needs no Write ACL.
-async fn destinations(
+async fn check_destinations(
     profile: &Profile,
     bound: &[Destination],
     under_cdc: bool,
@@ -126,7 +129,7 @@ async fn destinations(
 
         let lane = first_lane(&destination.id);
         if !under_cdc && kafka.ready(&lane).is_ok() {
-            verifiable(profile, &destination.topic, findings).await;
+            warn_if_unreadable(profile, &destination.topic, findings).await;
             // Earlier stages print no warnings.
             if findings.stage.is_last() {
                 consumer_groups(profile, destination, findings).await;
@@ -159,7 +162,7 @@ async fn destinations(
 
 /// Warns if the relay cannot read the topic.
 /// Verification needs the Read ACL, but delivery does not.
-async fn verifiable(profile: &Profile, topic: &str, findings: &mut Findings) {
+async fn warn_if_unreadable(profile: &Profile, topic: &str, findings: &mut Findings) {
     let read = login::probe(profile, &profile.relay_login(), topic, Access::Read).await;
     if matches!(read, Ok(Err(failure)) if failure.class == FailureClass::Unauthorized) {
         let why = "the relay's principal lacks the Read ACL, so it cannot find lost events after a restart or restore of the \
@@ -200,7 +203,7 @@ async fn consumer_groups(
 
 /// Checks that a dead-letter topic is writable and keeps its records.
 /// The outer error is an unusable secret or name.
-async fn dead_letters(
+async fn probe_dead_letter_topic(
     profile: &Profile,
     login: &Login,
     topic: &str,
@@ -217,6 +220,7 @@ async fn dead_letters(
         evidence: None,
     };
     let kafka = Kafka::start(configuration, profile.kafka_options())?;
+    // This fetches the metadata. `ready` reports any failure below.
     let _ = kafka.partitions().await;
 
     if let Some(warning) = kafka.topic_warnings().remove(&id) {
@@ -229,6 +233,8 @@ fn with_advice(failure: &Failure) -> String {
     format!("{failure}. {}", BrokerKind::Kafka.advice(failure))
 }
 
+/// The producer reports readiness by lane, a destination's share for one partition. The first
+/// partition stands for the topic.
 fn first_lane(destination: &LogicalDestinationId) -> Lane {
     Lane { number: 0, destination: destination.clone(), partition: 0 }
 }

@@ -4,10 +4,11 @@ use super::findings::Findings;
 use crate::config::Profile;
 use std::path::Path;
 
-/// The relay with a backlog, and the rest of the process.
-const BASE: u64 = 256 << 20;
-/// A share should hold this many of the largest records. With fewer, deliveries stop overlapping.
-const RECORDS: u64 = 4;
+/// The bytes that the process needs besides its subscriptions, including a relay with a backlog.
+const BASE_BYTES: u64 = 256 << 20;
+/// Each subscription's share of the budget should hold this many of the largest records. With
+/// fewer, deliveries stop overlapping.
+const RECORDS_PER_SHARE: u64 = 4;
 
 pub(super) fn check(profile: &Profile, findings: &mut Findings) {
     let Some(largest) =
@@ -19,10 +20,10 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
     let key = profile.consumer_memory_key();
     let budget = profile.consumer_memory();
     let count = profile.subscriptions.len() as u64;
-    let needed = count * RECORDS * u64::from(largest.record_bytes);
+    let needed = count * RECORDS_PER_SHARE * u64::from(largest.record_bytes);
     if budget < needed {
         findings.warn(key, format!(
-            "each subscription's share is {} bytes, which is less than {RECORDS} of the largest records of {}, so a backlog \
+            "each subscription's share is {} bytes, which is less than {RECORDS_PER_SHARE} of the largest records of {}, so a backlog \
              may drain slowly; raise it to {needed}",
             budget / count, largest.consumer
         ));
@@ -50,7 +51,7 @@ fn container_warning(budget: u64, root: &Path, groups: &str) -> Option<String> {
     let limits =
         files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
     let limit = limits.min()?;
-    let needed = BASE + 2 * budget;
+    let needed = BASE_BYTES + 2 * budget;
 
     (limit < needed).then(|| {
         format!(
@@ -69,6 +70,8 @@ mod tests {
     #[test]
     fn warns_of_the_lowest_limit_in_either_interface() {
         let root = tempfile::tempdir().unwrap();
+        // Adds a limit file to those written so far. `groups` is the text of `/proc/self/cgroup`.
+        // The budget of 256 MiB needs a limit of 768 MiB.
         let warning = |file: &str, limit: &str, groups| {
             let file = root.path().join(file);
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();

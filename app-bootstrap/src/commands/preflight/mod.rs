@@ -1,5 +1,8 @@
 //! `countersign preflight`: checks a profile against its database, brokers and receivers.
 //!
+//! `countersign prepare` runs the same checks at each *stage* of a rollout. Only the last stage, or
+//! a standalone run, expects the schema to be migrated and the contracts to be published.
+//!
 //! Invariant: the checks change nothing.
 //! All problems are reported in one run, each with its remedy.
 
@@ -51,6 +54,8 @@ pub(super) async fn finish(
 /// Runs the checks of a stage. Prints their results if one has failed, or if the stage is the last.
 pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyhow::Result<bool> {
     let mut findings = Findings { stage, results: Vec::new() };
+    // A *card* is a capability with the tests that it must pass. Production accepts only a
+    // combination of database, broker and login that this build was tested with.
     match Tuple::of(profile).admit(profile.environment) {
         Ok(()) if json => findings.pass("cards", "this build supports the profile"),
         // A reader needs to know about cards only when they refuse the profile.
@@ -58,9 +63,9 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         Err(refused) => findings.fail("cards", refused.to_string()),
     }
 
-    production(profile, &mut findings);
+    check_production_safeguards(profile, &mut findings);
     memory::check(profile, &mut findings);
-    let bound = database(profile, &mut findings).await;
+    let bound = check_database(profile, &mut findings).await;
     receivers::check(profile, &mut findings).await;
 
     if let Some(authenticator) = profile.authenticator() {
@@ -83,6 +88,11 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         return Ok(true);
     }
 
+    print_results(findings, json)?;
+    Ok(ready)
+}
+
+fn print_results(findings: Findings, json: bool) -> anyhow::Result<()> {
     for (check, verdict) in findings.results {
         match (json, verdict) {
             (true, Verdict::Passed(_)) => print_line(json!({ "looked-at": check, "wrong": null }))?,
@@ -99,11 +109,11 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
             (false, Verdict::Failed(why)) => print_line(format_args!("! {check}: {why}"))?,
         }
     }
-    Ok(ready)
+    Ok(())
 }
 
 /// Warns about optional safeguards that a production profile lacks.
-fn production(profile: &Profile, findings: &mut Findings) {
+fn check_production_safeguards(profile: &Profile, findings: &mut Findings) {
     if profile.environment != Environment::Production {
         return;
     }
@@ -147,19 +157,25 @@ pub(super) fn database_users(profile: &Profile) -> Vec<(User<'_>, Vec<&'static s
 }
 
 /// Checks the database as each of the profile's users, and returns the published destinations.
-async fn database(profile: &Profile, findings: &mut Findings) -> Vec<Destination> {
-    let is_early = findings.stage == Stage::BeforeMigration;
+async fn check_database(profile: &Profile, findings: &mut Findings) -> Vec<Destination> {
+    let is_before_migration = findings.stage == Stage::BeforeMigration;
+    // The first user is the relay's, and its store runs the remaining checks.
     let mut relay = None;
     for (user, roles) in database_users(profile) {
-        let store =
-            check_connection(profile, user, if is_early { &[] } else { &roles }, findings).await;
+        let store = check_connection(
+            profile,
+            user,
+            if is_before_migration { &[] } else { &roles },
+            findings,
+        )
+        .await;
         relay.get_or_insert(store);
     }
 
     match relay.flatten() {
         // The schema may be absent, old or not yet readable.
-        Some(store) if is_early => store.destinations().await.unwrap_or_default(),
-        Some(store) => published(profile, &store, findings).await,
+        Some(store) if is_before_migration => store.destinations().await.unwrap_or_default(),
+        Some(store) => check_installation(profile, &store, findings).await,
         None => Vec::new(),
     }
 }
@@ -214,6 +230,7 @@ async fn check_connection(
         );
     }
 
+    // Storage that is declared durable replaces `fsync`, but not synchronous commits.
     fitness.durable |= profile.postgres.has_durable_storage && !platform.asynchronous_commit;
     let now = wall_clock();
     let user = store.quoted_user().await;
@@ -267,7 +284,8 @@ fn database_problems(
     problems.chain(missing).collect()
 }
 
-async fn schema(
+/// Checks that the schema is complete and current, and that this profile may use the database.
+async fn check_schema(
     profile: &Profile,
     store: &PostgresStore,
     are_tables_intact: bool,
@@ -313,7 +331,7 @@ async fn schema(
 
 /// Checks that the schema exists, and compares the contracts of the profile with the published
 /// ones.
-async fn published(
+async fn check_installation(
     profile: &Profile,
     store: &PostgresStore,
     findings: &mut Findings,
@@ -334,7 +352,7 @@ async fn published(
         return Vec::new();
     }
 
-    if let Err(error) = schema(profile, store, changes.is_empty(), findings).await {
+    if let Err(error) = check_schema(profile, store, changes.is_empty(), findings).await {
         findings.fail("schema", crate::chain(&error));
         return Vec::new();
     }
@@ -369,6 +387,7 @@ mod tests {
         };
 
         let roles = ["countersign_relay", "countersign_operator"];
+        // The clocks are 4 seconds apart, which is within the limit.
         assert!(database_problems(&fit, &roles[..1], "relay", at(14_000_000)).is_empty());
         assert!(
             database_problems(&fit, &roles, "relay", at(14_000_000))[0]
@@ -382,6 +401,7 @@ mod tests {
             durable: false,
             roles: Vec::new(),
         };
+        // A standby, unsafe commits, a skew of 6 seconds, and two missing roles.
         assert_eq!(database_problems(&unfit, &roles, "relay", at(6_000_000)).len(), 5);
     }
 }

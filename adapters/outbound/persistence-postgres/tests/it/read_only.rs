@@ -23,9 +23,12 @@ fn reports_read_only_exactly_when_a_new_session_cannot_append() {
         assert_eq!(older_store.append_obstacles().await.expect("read"), []);
 
         let mut stores = vec![older_store];
+        // The changes accumulate.
         for (target, value, is_read_only) in [
+            // This user does not append.
             (&reader, "on", false),
             (&database, "true", true),
+            // The writer's own setting overrides the database's, until it is removed.
             (&writer, "off", false),
             (&writer, "DEFAULT", true),
             (&database, "DEFAULT", false),

@@ -26,6 +26,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A database with one subscription: the consumer `a`, which reads partition 0 of the topic `t`.
 struct SampleDatabase {
     owner: PgConnection,
     operator: PostgresStore,
@@ -42,17 +43,19 @@ impl SampleDatabase {
             INSERT INTO inbox_pause (consumer_id) VALUES ('a')";
         owner.execute(subscribe).await.expect("subscribed");
 
+        let (connections, max_stored) = (1, 1);
         let inbox = test_db.store(Login::Consumer).inbox(
             consumer("a"),
             Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
-            1,
-            1,
+            connections,
+            max_stored,
         );
         Self { owner, operator: test_db.store(Login::Operator), inbox }
     }
 
-    /// Loads the store so that `now` is the present, and returns its health.
-    /// All statements share one timestamp.
+    /// Replaces the subscription's rows with those of the simulated `store`, and returns the health
+    /// figures that PostgreSQL computes from them. The simulated time `now` becomes the present.
+    /// The statements go in one query, so that they share one timestamp and the ages are exact.
     async fn load(&mut self, store: &Store, now: Duration) -> Value {
         let age = |at: Duration| now.as_micros() as i64 - at.as_micros() as i64;
         let rows = store.keys.iter().flat_map(|(key, rows)| rows.iter().map(move |row| (key, row)));
@@ -86,12 +89,14 @@ impl SampleDatabase {
         serde_json::from_str(found[0].get(0)).expect("JSON")
     }
 
+    /// The state of each stored record, in the order of insertion (`came`).
     async fn states(&mut self) -> Vec<String> {
         let states =
             sqlx::query_scalar("SELECT initcap(state) FROM inbox_stored_record ORDER BY came");
         states.fetch_all(&mut self.owner).await.expect("read")
     }
 
+    /// Asserts that each query about stored records gives the answer of the simulated `store`.
     async fn assert_readers_agree(&mut self, store: &Store) {
         let rows = || store.keys.values().flatten();
         assert_eq!(
@@ -101,6 +106,7 @@ impl SampleDatabase {
 
         let count = |state| rows().filter(|row| row.state == state).count() as u64;
         let (released, retrying) = (count(RecordState::Released), count(RecordState::Retrying));
+        // Operators still see a released record among the held ones.
         let held = count(RecordState::Held) + released;
 
         let status = self.operator.statuses().await.expect("read").remove(0);
@@ -122,6 +128,7 @@ impl SampleDatabase {
         );
         assert_eq!(self.inbox.outstanding("t", 0).await.expect("read"), store.outstanding(0));
 
+        // A key's first record has a successor if the key has more records. Two keys are a sample.
         for rows in store.keys.values().take(2) {
             let record = Record {
                 topic: "t".into(),
@@ -135,7 +142,7 @@ impl SampleDatabase {
 
 /// A store with `keys` records, each of its own key, that were held after an HTTP 422, `interval`
 /// apart.
-fn held(keys: usize, interval: Duration) -> Store {
+fn store_with_held_keys(keys: usize, interval: Duration) -> Store {
     let row = |key: usize| Row {
         event: key,
         state: RecordState::Held,
@@ -150,10 +157,14 @@ fn held(keys: usize, interval: Duration) -> Store {
 #[test]
 fn counts_lists_and_health_match_the_simulation() {
     run(async |test_db| {
-        let (mut database, mut states, mut has_held_keys) =
-            (SampleDatabase::new(test_db).await, BTreeSet::new(), false);
+        let mut database = SampleDatabase::new(test_db).await;
+        let mut states = BTreeSet::new();
+        let mut has_held_keys = false;
+        let is_verbose = false;
+
         for seed in 0..100 {
-            let samples = play(Plan::random(seed), false).samples.into_iter().rev().step_by(3);
+            // The last snapshot of the simulation, and every third one before it.
+            let samples = play(Plan::random(seed), is_verbose).samples.into_iter().rev().step_by(3);
             for (now, store) in samples.filter(|(_, store)| !store.keys.is_empty()) {
                 let found = database.load(&store, now).await;
                 for (name, expected) in store.health(now).as_object().unwrap() {
@@ -164,10 +175,15 @@ fn counts_lists_and_health_match_the_simulation() {
                 has_held_keys |= found["keys_held"] != 0;
             }
         }
+
+        // The snapshots must have covered all four states, and failing keys that are held.
         assert!(states.len() == 4 && has_held_keys, "{states:?}");
     });
 }
 
+/// Held keys count towards the alert figure `keys_failing_15m` only in a burst: ten keys that first
+/// failed within the same 15 minutes of the last day. Old poison messages then cannot add up to an
+/// alert.
 #[test]
 fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
     run(async |test_db| {
@@ -180,18 +196,24 @@ fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
         }
 
         for Case { keys, minutes_apart, hours_later, failing } in [
+            // A burst.
             Case { keys: 10, minutes_apart: 1, hours_later: 2, failing: 10 },
+            // One key too few.
             Case { keys: 9, minutes_apart: 1, hours_later: 2, failing: 0 },
+            // Any ten of these span at least 18 minutes.
             Case { keys: 30, minutes_apart: 2, hours_later: 2, failing: 0 },
+            // The burst is more than a day old.
             Case { keys: 10, minutes_apart: 1, hours_later: 25, failing: 0 },
         ] {
-            let found =
-                database.load(&held(keys, MINUTE * minutes_apart), HOUR * hours_later).await;
+            let found = database
+                .load(&store_with_held_keys(keys, MINUTE * minutes_apart), HOUR * hours_later)
+                .await;
             assert_eq!(found["keys_failing_15m"], failing, "{found}");
         }
 
+        // Only a handler's failures count. The column `trouble` is the failure class.
         for change in ["held_by_operator = true", "trouble = 'UNREADABLE'"] {
-            database.load(&held(10, MINUTE), HOUR).await;
+            database.load(&store_with_held_keys(10, MINUTE), HOUR).await;
             let query = format!(
                 "UPDATE inbox_hold SET {change}; SELECT subscription_health() -> 0 ->> 'keys_failing_15m'"
             );
@@ -204,7 +226,9 @@ fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
 #[test]
 fn a_reopened_record_is_retrying_unless_an_operator_held_it() {
     run(async |test_db| {
-        let (mut database, mut store) = (SampleDatabase::new(test_db).await, held(2, MINUTE));
+        let mut database = SampleDatabase::new(test_db).await;
+        // The record of key 0 is held after a failure, and that of key 1 by an operator.
+        let mut store = store_with_held_keys(2, MINUTE);
         store.keys.get_mut(&1).unwrap()[0].held_by_operator = true;
         database.load(&store, MINUTE).await;
         database.inbox.reopen("t", HOUR).await.unwrap();

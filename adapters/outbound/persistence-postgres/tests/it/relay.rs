@@ -1,5 +1,9 @@
-//! The relay's leases, fetches and writes, and the [`Worker`] that other tests use in place of a
-//! relay.
+//! Tests the relay's leases, fetches and writes, and provides the [`Worker`] that other tests use
+//! in place of a relay.
+//!
+//! A *lane* is the part of the outbox that goes to one partition. A worker leases lanes, fetches
+//! their pending events, *opens* a batch before it sends them, and *settles* it with the result.
+//! A fetch returns the lane's *revision*; a write that is based on an outdated one is `Stale`.
 
 mod plans;
 mod truncation;
@@ -26,6 +30,7 @@ const WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct Worker {
     pub(crate) store: PostgresStore,
     token: ClaimToken,
+    /// The number of batches so far, from which the next batch gets its id.
     batches: u8,
 }
 
@@ -35,6 +40,7 @@ impl Worker {
         Self { store, token, batches: 0 }
     }
 
+    /// Takes or renews the leases, and returns the numbers of the leased lanes.
     pub(crate) async fn lanes(&self) -> Vec<i32> {
         let lease = LeaseRequest {
             worker: "worker".to_owned(),
@@ -48,6 +54,7 @@ impl Worker {
         held.into_iter().map(|held| held.number).collect()
     }
 
+    /// Fetches up to 1,000 pending events of each lane. Lanes without any are omitted.
     pub(crate) async fn read(&self, lanes: &[i32]) -> Result<Vec<FetchedLane>, StoreError> {
         let request =
             |lane: &i32| FetchRequest { lane: *lane, records: 1_000, ..FetchRequest::default() };
@@ -67,6 +74,7 @@ impl Worker {
             revision: read.revision,
             positions: positions.clone(),
         };
+        // There is no broker, so the positions stand in for the offsets.
         let (offsets, producer) = (positions.clone(), "producer".into());
         [open, LaneWrite::Settle { batch_id, lane, positions, offsets, producer, failure: None }]
     }
@@ -84,7 +92,8 @@ impl Worker {
         reads.iter().map(positions).collect()
     }
 
-    /// Runs one relay cycle that parks blocked events.
+    /// Runs one relay cycle. It delivers the fetched events, except those whose aggregate is
+    /// blocked by a failed event or a pause. Those are *parked*: moved out of the lane.
     /// Returns the delivered positions and the number of parked events.
     pub(crate) async fn relay(&mut self) -> (Vec<i64>, usize) {
         let lanes = self.lanes().await;
@@ -114,7 +123,7 @@ impl Worker {
         (sent, parked)
     }
 
-    /// Marks the first fetched event EXHAUSTED.
+    /// Marks the first fetched event as failed (`EXHAUSTED`), as if the broker had rejected it.
     pub(crate) async fn exhaust_first(&self, read: &FetchedLane) {
         let fail = LaneWrite::Trouble {
             lane: read.lane,
@@ -164,12 +173,12 @@ fn a_transaction_with_many_events_is_relayed_in_order() {
         append(test_db, events).await;
 
         let mut worker = Worker::new(test_db.store(Login::Relay));
-        let mut seen = BTreeSet::new();
-        while seen.len() < events as usize {
-            for lane in worker.deliver_once().await {
-                assert!(lane.is_sorted());
-                for position in lane {
-                    assert!(seen.insert(position), "{position} was delivered twice");
+        let mut delivered = BTreeSet::new();
+        while delivered.len() < events as usize {
+            for batch in worker.deliver_once().await {
+                assert!(batch.is_sorted());
+                for position in batch {
+                    assert!(delivered.insert(position), "{position} was delivered twice");
                 }
             }
         }
@@ -228,6 +237,7 @@ fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
 fn new_lanes_start_when_the_old_ones_are_empty() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
+        // The fixture binds this destination with 12 partitions.
         let shop = |partitions| Destination {
             name: "shop-events".to_owned(),
             topic: "shop.events".to_owned(),
@@ -238,9 +248,12 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
 
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let old = BTreeSet::from_iter(worker.lanes().await);
+        // Positions 1 to 500 go to the old lanes, and the next 500 to the 17 new ones.
         append(test_db, 500).await;
         operator.publish(&[shop(17)], &[], WAIT).await.expect("published");
         append(test_db, 500).await;
+
+        // The count cannot be lowered while events are pending.
         let fewer = operator.publish(&[shop(12)], &[], WAIT).await;
         assert!(matches!(fewer, Err(StoreError::Refused { .. })), "{fewer:?}");
         assert!(worker.lanes().await.iter().all(|lane| old.contains(lane)));
@@ -252,6 +265,8 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
         assert_eq!(worker.deliver_once().await.concat().len(), 500);
 
         operator.publish(&[shop(12)], &[], WAIT).await.expect("no event is pending");
+
+        // The two accepted changes are audited, and the refused one is not.
         let bindings =
             AuditFilter { subject: Some("shop-events".to_owned()), ..AuditFilter::default() };
         let rows = operator.audit(&bindings, None, 10).await.expect("rows");
@@ -279,6 +294,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
         owner.execute(restore).await.expect("restored");
         append(test_db, 50).await;
 
+        // Every kind of write that is based on the old fetch is rejected.
         for read in &reads {
             let (lane, revision) = (read.lane, read.revision);
             let first = read.events[0].event.position;
@@ -297,6 +313,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
             assert_eq!(written.expect("a database response"), [WriteOutcome::Stale; 3]);
         }
 
+        // A fetch that continues the old one returns nothing, and a fresh one finds the new events.
         let next_request = |read: &FetchedLane| FetchRequest {
             lane: read.lane,
             in_flight: vec![read.events[0].event.position],
@@ -320,6 +337,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
 
 #[test]
 fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
+    // Characters that could end a quoted string or start an escape or a comment in SQL.
     const REASON: &str = "it's $$); \\' \\$ \\u0024 \"한\"\n--";
     run(async |test_db| {
         append(test_db, 1).await;
@@ -341,6 +359,7 @@ fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
     });
 }
 
+/// A fetch first *probes* for any pending event, with `any_pending()`, and stops if there is none.
 #[test]
 fn a_fetch_probes_once_whether_or_not_the_relay_is_idle() {
     run(async |test_db| {
@@ -357,6 +376,8 @@ fn a_fetch_probes_once_whether_or_not_the_relay_is_idle() {
                 AS $$ BEGIN RETURN nextval('countersign.probes') <= 2; END $$";
         test_db.session(Login::Owner).await.execute(count_probes).await.expect("replaced");
 
+        // With one probe per fetch, the first two fetches find the event's lane and the next two
+        // find nothing.
         for lanes_found in [1, 0] {
             let idle = worker.store.read(&requests, Activity::Idle).await.expect("a fetch").lanes;
             let active =
@@ -373,7 +394,8 @@ fn a_fetch_finds_the_same_events_among_many_idle_lanes() {
         let worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         let fetch = async |idle_lanes| {
-            // The first lane stands for another worker's.
+            // The first lane is left out, as if another worker had it. Lanes from number 1,000 on
+            // do not exist, so they are idle. Each lane returns two events and prefetches a third.
             let lanes = lanes[1..].iter().copied().chain((1_000..).take(idle_lanes));
             let request =
                 |lane| FetchRequest { lane, records: 2, ahead: 1, ..FetchRequest::default() };
@@ -387,6 +409,7 @@ fn a_fetch_finds_the_same_events_among_many_idle_lanes() {
             reads.expect("a fetch").lanes.into_iter().map(summary).collect::<BTreeSet<_>>()
         };
 
+        // The queue grows to 60 events, and then to 360.
         for events in [60, 300] {
             append(test_db, events).await;
             let expected = fetch(0).await;

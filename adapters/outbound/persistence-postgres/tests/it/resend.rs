@@ -1,6 +1,9 @@
 //! `countersign.resend` queues delivered events again, and `rebind` moves pending ones to the
 //! current lanes after partitions were added. Neither updates `outbox_event`, and retention must
 //! not delete an event that is queued again.
+//!
+//! The queue is `outbox_waiting`. A *lane* is the part of it that goes to one partition, and a
+//! change of the partition count creates new lanes, with a new `binding_revision`.
 
 use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, TestDatabase, destinations, run};
@@ -12,6 +15,7 @@ use std::time::Duration;
 const RESEND_ALL: &str =
     "SELECT countersign.resend(ARRAY(SELECT position FROM countersign.outbox_event))";
 
+/// Runs retention with a period of zero, and returns the number of deleted events.
 async fn remove_resolved(test_db: &TestDatabase) -> u64 {
     let retention = Retention { older_than: Duration::ZERO, limit: 100 };
     conformance::suite::remove_old(&test_db.store(Login::Relay), &retention)
@@ -19,6 +23,7 @@ async fn remove_resolved(test_db: &TestDatabase) -> u64 {
         .expect("retention runs")
 }
 
+/// Appends and delivers this many events, and returns the worker that has leased the lanes.
 async fn deliver(test_db: &TestDatabase, events: u32) -> Worker {
     let mut worker = Worker::new(test_db.store(Login::Relay));
     append(test_db, events).await;
@@ -33,14 +38,16 @@ fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_e
         deliver(test_db, 10).await;
         owner.execute("VACUUM ANALYZE").await.expect("vacuumed");
         append(test_db, 2_000).await;
-        let mut bound = destinations(TenantMode::Optional);
-        for destination in &mut bound {
+        let mut bindings = destinations(TenantMode::Optional);
+        for destination in &mut bindings {
             destination.partitions += 1;
         }
 
         let store = test_db.store(Login::Operator);
-        store.publish(&bound, &[], Duration::from_secs(30)).await.expect("rebound");
+        store.publish(&bindings, &[], Duration::from_secs(30)).await.expect("rebound");
 
+        // Move 100 events. The settings force nested loops over index scans, where a rescan of the
+        // queue for each event would read far more than the 5,000 rows that are allowed below.
         let rebind = "BEGIN; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;
                       SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; SET LOCAL enable_material = off;
                       SELECT countersign.rebind(destination, 100) FROM countersign.outbox_destination";
@@ -49,6 +56,7 @@ fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_e
         let read: i64 = scalar(&mut owner, read).await;
         assert!((100..5_000).contains(&read), "{read} rows were read");
 
+        // For each pending event, oldest first: whether it is in a current lane.
         let moved = "SELECT array_agg(l.binding_revision = d.binding_revision ORDER BY w.position) FROM countersign.outbox_waiting w
                        JOIN countersign.outbox_lane l USING (lane) JOIN countersign.outbox_destination d USING (destination)";
         let moved: Vec<bool> = scalar(&mut owner, moved).await;
@@ -64,12 +72,12 @@ fn resend_and_rebind_change_lanes_without_updating_events() {
                       EXECUTE FUNCTION countersign.refuse_change()";
         test_db.session(Login::Owner).await.execute(forbid).await.expect("a trigger");
 
-        let mut bound = destinations(TenantMode::Optional);
+        let mut bindings = destinations(TenantMode::Optional);
         let mut add_partition = async || {
-            bound.iter_mut().for_each(|destination| destination.partitions += 1);
+            bindings.iter_mut().for_each(|destination| destination.partitions += 1);
             test_db
                 .store(Login::Operator)
-                .publish(&bound, &[], Duration::from_secs(30))
+                .publish(&bindings, &[], Duration::from_secs(30))
                 .await
                 .expect("rebound");
         };
@@ -83,6 +91,7 @@ fn resend_and_rebind_change_lanes_without_updating_events() {
 
         add_partition().await;
         assert_eq!(count("SELECT sum(countersign.rebind(destination, 100))::bigint FROM countersign.outbox_destination").await, 20);
+        // A resent event is pending as its second delivery, and is kept until that is done.
         assert_eq!(count("SELECT count(*) FROM countersign.outbox_status WHERE state = 'READY' AND delivery_generation = 2").await, 20);
         assert_eq!(remove_resolved(test_db).await, 0);
         assert_eq!(worker.deliver_once().await.concat().len(), 20);
@@ -95,7 +104,8 @@ fn retention_yields_to_a_concurrent_resend() {
     run(async |test_db| {
         let mut worker = deliver(test_db, 3).await;
         let mut operator = test_db.session(Login::Operator).await;
-        // The first resend inserts the placement rows and the second updates them.
+        // A resend records where it has queued each event. The first one inserts those rows and the
+        // second updates them, and retention must wait for either.
         for _ in 0..2 {
             operator.execute("BEGIN").await.expect("begun");
             operator.execute(RESEND_ALL).await.expect("queued");
@@ -103,7 +113,8 @@ fn retention_yields_to_a_concurrent_resend() {
                 test_db.await_lock_wait().await;
                 operator.execute("COMMIT").await.expect("committed");
             };
-            assert_eq!(tokio::join!(remove_resolved(test_db), commit).0, 0);
+            let (removed, ()) = tokio::join!(remove_resolved(test_db), commit);
+            assert_eq!(removed, 0);
             assert_eq!(worker.deliver_once().await.concat().len(), 3);
         }
     });
@@ -131,6 +142,7 @@ fn retention_keeps_events_pending_in_any_lane_or_never_acknowledged() {
     });
 }
 
+/// The *authority* is the system that publishes events. Only the relay (`POLLING_V2`) can resend.
 #[test]
 fn resend_is_rejected_under_another_authority() {
     run(async |test_db| {

@@ -7,9 +7,11 @@ use crate::test_db::{Login, run};
 use serde_json::{Value, json};
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+/// Moves the scheduled events that are due to the outbox.
 const RELEASE: &str = "SELECT release_scheduled()";
 /// Every column of the event and its queue row.
-/// Values that depend on the position or the clock are checked and omitted.
+/// Values that depend on the position or the clock differ between routes, so they are left out,
+/// and `checks` has a condition on each that must be true.
 const ROWS: &str = r#"
     SELECT jsonb_build_object(
         'event', to_jsonb(e) - '{position,created_at,aggregate_sequence,aggregate_event_index,envelope_bytes,envelope_sha256}'::text[],
@@ -27,7 +29,8 @@ const ROWS: &str = r#"
       FROM outbox_event e JOIN outbox_waiting w USING (position), convert_from(envelope_bytes, 'UTF8') AS envelope, outbox_destination d
      WHERE d.destination = 'shop-events'"#;
 
-/// The routes that take `append`'s options. Each returns the event id.
+/// One SQL statement for each route that takes `append`'s options, which are given as names and SQL
+/// expressions. Each returns the event id.
 fn application_routes(payload: &str, options: &[(&str, &str)]) -> Vec<String> {
     let named: Vec<_> =
         options.iter().map(|(name, value)| format!(", {name} => {value}")).collect();
@@ -35,6 +38,8 @@ fn application_routes(payload: &str, options: &[(&str, &str)]) -> Vec<String> {
         options.iter().map(|(name, value)| format!(", '{name}', {value}")).collect();
     let (named, members) = (named.concat(), members.concat());
     let event = format!("'shop.order.placed', 'a', '{payload}'");
+    let tenant =
+        options.iter().find(|(name, _)| *name == "tenant_id").map_or("NULL", |(_, value)| value);
 
     vec![
         format!("SELECT append({event}{named})"),
@@ -45,12 +50,15 @@ fn application_routes(payload: &str, options: &[(&str, &str)]) -> Vec<String> {
         ),
         format!("SELECT schedule(now(), {event}{named})"),
         format!("SELECT schedule_by_key('k', now(), {event}{named})"),
-        format!("SELECT schedule_by_key('k', now(), 'shop.order.placed', 'b', '{{}}', tenant_id => {}); SELECT schedule_by_key('k', now(), {event}::jsonb{named})",
-            options.iter().find(|(name, _)| *name == "tenant_id").map_or("NULL", |(_, value)| value)),
+        // The event replaces another that was scheduled under the same key.
+        format!(
+            "SELECT schedule_by_key('k', now(), 'shop.order.placed', 'b', '{{}}', tenant_id => {tenant}); SELECT schedule_by_key('k', now(), {event}::jsonb{named})"
+        ),
     ]
 }
 
-/// The routes of an adopted table's row: at commit, and from the queue.
+/// The routes of an adopted table's row: appended directly, as at its commit, or released from the
+/// queue of captured rows. The mapping says which columns become which parts of the event.
 pub(crate) fn adoption_routes(body: &str) -> Vec<String> {
     let column = |name| json!({"column": name, "kind": "text"});
     let mapping = json!({
@@ -89,8 +97,10 @@ fn every_route_stores_the_same_rows() {
             ),
         ];
 
+        // The payload that an adopted row with this body becomes.
         let record =
             |body: &str| format!(r#"{{"key": "a", "value": {}, "headers": []}}"#, json!(body));
+        // Binds the destination to a topic of 7 partitions, with a payload limit in bytes.
         let publish = |limit, format| {
             format!(
                 "SELECT publish_binding('shop-events', 't-{format}', 7, {limit}, 'optional', '{format}', NULL)"
@@ -98,7 +108,7 @@ fn every_route_stores_the_same_rows() {
         };
 
         // Escaped, this body exceeds the destination's limit, and an adopted row then takes a path
-        // of its own.
+        // of its own. An `append` of the same event needs the limit raised from 5,000 bytes.
         let quotes = "\"".repeat(3000);
         let large = [
             adoption_routes(&quotes),
@@ -118,6 +128,8 @@ fn every_route_stores_the_same_rows() {
             ("record", large.concat()),
         ] {
             execute(&mut owner, &publish(5000, format)).await;
+
+            // Each route runs alone, is rolled back, and must store what the first one stored.
             let mut first = None;
             for route in routes {
                 execute(&mut owner, &format!("BEGIN; {route}")).await;
@@ -143,6 +155,7 @@ fn an_adopted_row_whose_id_is_scheduled_gets_another() {
         for route in adoption_routes("x") {
             execute(&mut owner, &route).await;
         }
+        // Both routes have stored their row, each under another id than `row-1`.
         let stored = "SELECT count(*) FROM outbox_event WHERE event_id <> 'row-1'";
         assert_eq!(text(&mut owner, stored).await, "2");
     });

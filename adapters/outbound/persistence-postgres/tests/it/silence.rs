@@ -1,4 +1,5 @@
-//! A server that stops answering, while its connections stay open, must cost a pool no capacity.
+//! A connection pool must regain its full capacity after the server has stopped answering while its
+//! connections stayed open. A TCP proxy simulates that silence.
 
 use crate::connection::apply;
 use crate::test_db::{Login, TestDatabase, run};
@@ -17,7 +18,8 @@ use tokio::time::timeout;
 /// A ping is a lone `Sync` message.
 const PING: &[u8] = b"S\0\0\0\x04";
 
-/// Cut the proxy at the end, because an unfinished login delays every `DROP DATABASE`.
+/// Starts a proxy, and returns it with the options that connect through it. The caller must cut the
+/// proxy at the end, because an unfinished login delays every `DROP DATABASE`.
 async fn behind_proxy(test_db: &TestDatabase) -> (TcpProxy, PgConnectOptions) {
     let options = test_db.options(Login::Owner);
     let proxy = TcpProxy::to(([127, 0, 0, 1], options.get_port()).into()).await;
@@ -43,6 +45,7 @@ fn the_stores_pool_regains_a_connection_that_was_being_returned() {
             _ = timeout(LIMIT, contend) => panic!("no connection was returned"),
         }
 
+        // The pool has one connection, so this fails if the silent one still occupies its place.
         eventually("the store answers", async || store.store_id().await.ok()).await;
         proxy.cut().await;
     });
@@ -53,8 +56,10 @@ fn the_handlers_pool_regains_a_connection_that_was_being_returned() {
     run(async |test_db| {
         let (mut proxy, options) = behind_proxy(test_db).await;
         let store = PostgresStore::new(options, 1);
-        let inbox =
-            store.inbox(consumer("a"), pairing_handler(), 2, 100).with_handler_timeout(2 * LIMIT);
+        let (connections, max_stored) = (2, 100);
+        let inbox = store
+            .inbox(consumer("a"), pairing_handler(), connections, max_stored)
+            .with_handler_timeout(2 * LIMIT);
         let apply_pair = async |[first, second]: [&str; 2]| {
             tokio::join!(
                 eventually(first, async || apply(&inbox, first).await.ok()),
@@ -63,14 +68,16 @@ fn the_handlers_pool_regains_a_connection_that_was_being_returned() {
         };
 
         // Each returned connection gets two pings, and only the first has a deadline.
-        let mut answered = 0..3;
+        // The silence starts at the last of the two connections' four pings.
+        let mut pings_to_answer = 0..3;
         proxy.start_outage_at(Outage::Silent, move |message| {
-            message == PING && answered.next().is_none()
+            message == PING && pings_to_answer.next().is_none()
         });
         apply_pair(["e-1", "e-2"]).await;
         timeout(LIMIT, proxy.outage_started()).await.expect("a fourth ping");
         proxy.end_outage();
 
+        // This completes only if the pool has both connections again.
         apply_pair(["e-3", "e-4"]).await;
         proxy.cut().await;
     });
@@ -88,6 +95,8 @@ fn pairing_handler() -> Handler<Transaction<'static, Postgres>> {
     })
 }
 
+/// A call that gets no connection searches for the primary server. Here its future is *parked*:
+/// kept alive, but no longer polled.
 #[test]
 fn a_parked_search_for_the_primary_does_not_block_other_calls_for_ever() {
     run(async |test_db| {

@@ -1,4 +1,5 @@
-//! The SQL function normalizes trace context, and never rejects it.
+//! `countersign.append` normalizes W3C trace context, and never rejects it. In each golden case,
+//! `given` and `stored` are pairs of a `traceparent` and a `tracestate`.
 
 use crate::test_db::{Login, run};
 use domain_core::trace::normalize;
@@ -9,8 +10,10 @@ use sqlx::Connection as _;
 fn stores_the_golden_trace_context() {
     let golden = include_str!("../../../../../shared-contract/golden/trace-context.json");
     let mut cases: Vec<Value> = serde_json::from_str(golden).expect("vectors");
+    // PostgreSQL's text cannot hold a NUL character.
     cases.retain(|case| !case["given"].to_string().contains("\\u0000"));
 
+    // Add headers of the maximum length and of one byte more, on which SQL must agree with Rust.
     let parent = cases[0]["given"][0].as_str().expect("a header").to_owned();
     for length in [32_768, 32_769] {
         let padded = |text: &str| text.to_owned() + &" ".repeat(length - text.len());

@@ -1,5 +1,9 @@
 //! Stores bulk actions, which apply one operator decision to a previewed set of events, at up to
-//! `rate` a second.
+//! `rate` a second (0 means no limit).
+//!
+//! In `outbox_bulk`, `done_to` is the position of the last processed event, `paced_to` is the time
+//! up to which the rate is used up, and `canary` counts the events left until an automatic pause.
+//! Times are in microseconds.
 
 use super::{Tx, view};
 use crate::columns::{Columns, fetch};
@@ -71,6 +75,7 @@ impl BulkTransaction for Tx<'_> {
     }
 
     async fn next_bulk(&mut self) -> Result<Option<RunningBulk>> {
+        // A bulk action is due once its rate allows at least one more event.
         let next = "SELECT *, (SELECT now FROM outbox_clock) - paced_to AS idle, false AS of_holds FROM outbox_bulk \
                      WHERE state = 'RUNNING' \
                        AND (rate = 0 OR rate * ((SELECT now FROM outbox_clock) - paced_to) >= 1000000) \
@@ -96,6 +101,8 @@ impl BulkTransaction for Tx<'_> {
     }
 
     async fn save_progress(&mut self, id: &CommandId, progress: &BulkProgress) -> Result<()> {
+        // Each processed event (`$7`) uses up `1 / rate` seconds. Idle time is credited up to
+        // `SAVED_UP` (`$8`).
         let write = "UPDATE outbox_bulk \
                         SET state = $2, done_to = $3, applied = applied + $4, conflicted = conflicted + $5, \
                             failed = failed + $6, canary = max(canary - $7, 0), \
@@ -113,6 +120,8 @@ impl BulkTransaction for Tx<'_> {
         self.change(write).await?;
         Ok(())
     }
+
+    // This store has no republishes, operator identities or bulk replacements of events.
 
     async fn republish_approval(
         &mut self,

@@ -13,6 +13,8 @@ impl EventTransaction for Tx<'_> {
         view::event(&mut *self.0, id).await
     }
 
+    /// Whether the event `id` can compensate `cause`: it names that as its cause, has the same
+    /// tenant, and has neither failed nor been abandoned.
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {
         let find = "SELECT 1 FROM outbox_event e JOIN outbox_head h USING (position) \
                      WHERE e.event_id = $1 AND h.head->>'causationId' = $2 \
@@ -33,6 +35,7 @@ impl EventTransaction for Tx<'_> {
 
     async fn set_status(&mut self, event: &StoredEvent, status: DeliveryStatus) -> Result<()> {
         let details = &event.details;
+        let (contract_id, _) = &details.contract;
         let write = sqlx::query(include_str!("../sql/dispose.sql"))
             .bind(details.position)
             .bind(status.state.as_str())
@@ -40,19 +43,21 @@ impl EventTransaction for Tx<'_> {
             .bind(status.row_version)
             .bind(&details.key)
             .bind(event.ordered)
-            .bind(&details.contract.0)
+            .bind(contract_id)
             .bind(details.destination.as_str())
             .bind(details.tenant.as_str())
             .bind(&event.aggregate_id);
         self.change(write).await?;
 
+        // Events are *parked* outside the queue while a failed event of their ordering key blocks
+        // them. This queues those that nothing blocks any more.
         let release = sqlx::query(include_str!("../sql/release_scope.sql"));
         self.change(release.bind(&details.key)).await?;
         Ok(())
     }
 
     async fn resend(&mut self, event: &StoredEvent, status: DeliveryStatus) -> Result<()> {
-        // `set_status` releases the parked event into the lane.
+        // Park the event, so that `set_status` queues it in order with the others of its key.
         let park =
             "INSERT INTO outbox_parked (partition_key_text, position, blocks) VALUES ($1, $2, $3)";
         let park = sqlx::query(park)

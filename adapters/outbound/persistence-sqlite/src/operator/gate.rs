@@ -1,7 +1,8 @@
-//! Pauses delivery, and updates the *gate*: the row with the epoch, its authority and whether
-//! appends are frozen.
+//! Pauses and resumes delivery (`outbox_fence`), and updates the single row of `outbox_gate`. That
+//! row has the *authority*, which is the system that publishes events; the *epoch*, which counts
+//! the changes of authority; and whether appends are *frozen*, which makes them fail.
 //!
-//! Invariant: the gate changes only while no open transaction has appended (A6), because such a
+//! Invariant: the gate changes only while no open transaction has appended, because such a
 //! transaction holds SQLite's only write lock.
 
 use super::Tx;
@@ -36,13 +37,16 @@ impl ControlTransaction for Tx<'_> {
 
         let changed = self.change(change.bind(pause.kind()).bind(pause.name())).await? > 0;
         if changed && let PauseTarget::Aggregate(key) = pause {
-            // A marker at position 0 parks all events of the aggregate.
+            // A parked row blocks the later events of its aggregate, so one at position 0 blocks
+            // them all.
             let park = sqlx::query(if paused {
                 "INSERT INTO outbox_parked (partition_key_text, position, blocks) VALUES ($1, 0, true)"
             } else {
                 "DELETE FROM outbox_parked WHERE partition_key_text = $1 AND position = 0"
             });
             self.change(park.bind(key.as_str())).await?;
+
+            // Queues the aggregate's parked events that nothing blocks any more.
             let release = sqlx::query(include_str!("../sql/release_scope.sql"));
             self.change(release.bind(key.as_str())).await?;
         }
@@ -65,13 +69,14 @@ impl ControlTransaction for Tx<'_> {
         self.invalidate_fetches_if(changed).await
     }
 
+    /// SQLite has a single lane, so there are no new lanes to move events to.
     async fn rebind(&mut self, _: &LogicalDestinationId) -> Result<Applied, Self::Error> {
         Ok(Err(Refusal::Unchanged))
     }
 }
 
 impl Tx<'_> {
-    /// If `changed`, increments the lane's revision, so that the relay must fetch again (L6).
+    /// If `changed`, increments the lane's revision, so that the relay must fetch again.
     /// Returns `changed`.
     async fn invalidate_fetches_if(&mut self, changed: bool) -> Result<bool> {
         if changed {

@@ -1,4 +1,8 @@
-//! Statements that list, retry and skip held records. No payload reaches the caller.
+//! Statements that list, retry and skip *held* records: those that a consumer could not apply, and
+//! that wait for an operator. No payload reaches the caller.
+//!
+//! In `inbox_hold`, `scope` is the ordering key and `trouble` the failure class, which is null for
+//! a record that only waits behind a held one. `released` means that an operator asked for a retry.
 
 use super::Tx;
 use crate::SqliteStore;
@@ -19,6 +23,7 @@ use domain_core::identity::CommandId;
 use domain_core::inbox::{Resume, TroubleClass};
 use sqlx::{QueryBuilder, Row as _};
 
+/// The oldest held records, or `only` one, each with the number of records behind it (up to 1,000).
 pub(super) async fn list(
     store: &SqliteStore,
     only: Option<&HeldRecord>,
@@ -45,6 +50,8 @@ pub(super) async fn list(
 #[async_trait::async_trait]
 impl InboxTransaction for Tx<'_> {
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
+        // A record that is already released can still be skipped (`$6`), or be retried by an
+        // operator who has seen its current version (`$7`).
         let held = "SELECT * FROM inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
                        AND partition = $4 AND record_offset = $5 AND trouble IS NOT NULL AND (NOT released OR $6 OR row_version = $7)";
         let held = partition_query(held, &request.record)
@@ -59,7 +66,7 @@ impl InboxTransaction for Tx<'_> {
 
         let held = held.ok_or(sqlx::Error::RowNotFound)?;
         let value: &[u8] = held.try_get("record_value")?;
-        let sha256 = application_core::inbox::ports::Record::sha256_of(value);
+        let sha256 = Record::sha256_of(value);
 
         let change = match request.how {
             Resume::Retry => {
@@ -98,6 +105,8 @@ impl InboxTransaction for Tx<'_> {
         }
         Ok(Ok(Some(outcome)))
     }
+
+    // This store does not support replays.
 
     async fn request_replay(
         &mut self,

@@ -99,6 +99,7 @@ impl OperatorStore for SqliteStore {
         Ok(Err(Rejection::NotAllowed(message.to_owned())))
     }
 
+    /// This store keeps no operator identities, so it never finds two names to be one person.
     async fn record_identity(&self, _: &OperatorIdentity) -> Result<(), StoreError> {
         Ok(())
     }
@@ -138,7 +139,8 @@ async fn perform(
     context: &ActionContext,
     action: &OperatorAction,
 ) -> Result<Result<ActionOutcome, Refusal>> {
-    // An open transaction that has appended holds the write lock, so BEGIN waits for it (A6).
+    // An open transaction that has appended holds the write lock, so BEGIN waits for it.
+    // Freezing appends and changing the publisher have their own limit for that wait.
     let wait = match action {
         OperatorAction::Admission { wait, .. } | OperatorAction::Epoch { wait, .. } => *wait,
         _ => LOCK_TIMEOUT,

@@ -156,6 +156,9 @@ impl OperatorView for SqliteStore {
         Ok(audit::read(self, filter, from, limit).await?)
     }
 
+    // This store has no notes, cutovers, CDC, failure statistics or reprocessing, so the queries
+    // about them return nothing.
+
     async fn notes(&self, _: i64) -> Result<EventNotes, StoreError> {
         Ok(EventNotes::default())
     }

@@ -26,10 +26,10 @@ impl Event for OrderPlaced {
     }
 }
 
-const GOOD: OrderPlaced = OrderPlaced { total: 42.5 };
+const VALID: OrderPlaced = OrderPlaced { total: 42.5 };
 /// NaN is serialized as null, which violates the schema, so the append fails before it reaches the
 /// database.
-const BAD: OrderPlaced = OrderPlaced { total: f64::NAN };
+const INVALID: OrderPlaced = OrderPlaced { total: f64::NAN };
 
 fn run<F: Future<Output = ()>>(test: impl FnOnce(TestDatabase) -> F) {
     database::run(&golden::contracts(), async |database| {
@@ -60,21 +60,22 @@ fn ignoring_a_failed_append_aborts_the_commit() {
         let (outbox, pool) = (Outbox::new(), &database.business);
         let mut tx = pool.begin().await.expect("begun");
         insert(&mut tx, "kept").await;
-        let id = outbox.append(&mut tx, "kept", 1, &GOOD).await.expect("appended");
+        let id = outbox.append(&mut tx, "kept", 1, &VALID).await.expect("appended");
         tx.commit().await.expect("committed");
-        let only = (vec!["kept".to_owned()], 1);
+        let committed_before = (vec!["kept".to_owned()], 1);
 
+        // An invalid payload, a blank aggregate id, and an event id that is already stored.
         for (outbox, aggregate, event) in [
-            (outbox.clone(), "a", &BAD),
-            (outbox.clone(), " ", &GOOD),
-            (outbox.event_id(id), "a", &GOOD),
+            (outbox.clone(), "a", &INVALID),
+            (outbox.clone(), " ", &VALID),
+            (outbox.event_id(id), "a", &VALID),
         ] {
             let mut tx = pool.begin().await.expect("begun");
             insert(&mut tx, "lost").await;
             outbox.append(&mut tx, aggregate, 1, event).await.expect_err("refused");
             insert(&mut tx, "lost too").await;
             assert!(tx.commit().await.is_err());
-            assert_eq!(committed_rows(pool).await, only);
+            assert_eq!(committed_rows(pool).await, committed_before);
         }
     });
 }
@@ -85,13 +86,14 @@ fn cancelled_append_never_commits_a_row_without_its_event() {
     run(async |database| {
         let (outbox, pool) = (Outbox::new(), &database.business);
         let mut appended = 0;
+        // Each round drops the append's future after one more poll than the round before.
         for steps in 1..20 {
             let mut tx = pool.begin().await.expect("begun");
             let order = format!("order-{steps}");
             insert(&mut tx, &order).await;
 
             {
-                let mut append = std::pin::pin!(outbox.append(&mut tx, &*order, 1, &GOOD));
+                let mut append = std::pin::pin!(outbox.append(&mut tx, &*order, 1, &VALID));
                 for _ in 0..steps {
                     if futures_util::poll!(append.as_mut()).is_ready() {
                         break;
@@ -101,10 +103,14 @@ fn cancelled_append_never_commits_a_row_without_its_event() {
                 }
             }
 
-            appended += usize::from(tx.commit().await.is_ok());
+            if tx.commit().await.is_ok() {
+                appended += 1;
+            }
             let (orders, events) = committed_rows(pool).await;
             assert_eq!((orders.len(), events as usize), (appended, appended));
         }
+
+        // Both outcomes must have occurred: a cancelled append, and a completed one.
         assert!((1..19).contains(&appended), "{appended} of 19 were not dropped");
     });
 }
@@ -118,20 +124,21 @@ fn savepoint_rollback_undoes_a_failed_append_with_its_row() {
 
         let mut inner = tx.begin().await.expect("a savepoint");
         insert(&mut inner, "inside").await;
-        outbox.append(&mut inner, "inside", 1, &BAD).await.expect_err("refused");
+        outbox.append(&mut inner, "inside", 1, &INVALID).await.expect_err("refused");
         inner.rollback().await.expect("rolled back to the savepoint");
-        outbox.append(&mut tx, "before", 1, &GOOD).await.expect("appended");
+        outbox.append(&mut tx, "before", 1, &VALID).await.expect("appended");
         tx.commit().await.expect("nothing refused is left in it");
-        let only = (vec!["before".to_owned()], 1);
-        assert_eq!(committed_rows(pool).await, only);
+        let committed_before = (vec!["before".to_owned()], 1);
+        assert_eq!(committed_rows(pool).await, committed_before);
 
+        // If the savepoint is released instead, the failed append still prevents the commit.
         let mut tx = pool.begin().await.expect("begun");
         let mut inner = tx.begin().await.expect("a savepoint");
         insert(&mut inner, "released").await;
-        outbox.append(&mut inner, "released", 1, &BAD).await.expect_err("refused");
+        outbox.append(&mut inner, "released", 1, &INVALID).await.expect_err("refused");
         inner.commit().await.expect("SQLite checks deferred constraints only at commit");
         assert!(tx.commit().await.is_err());
-        assert_eq!(committed_rows(pool).await, only);
+        assert_eq!(committed_rows(pool).await, committed_before);
     });
 }
 
@@ -139,15 +146,16 @@ fn savepoint_rollback_undoes_a_failed_append_with_its_row() {
 fn append_waits_for_the_write_lock() {
     run(async |database| {
         let options = SqliteConnectOptions::clone(&database.business.connect_options());
-        let mut hasty = SqliteConnection::connect_with(&options.busy_timeout(Duration::ZERO))
-            .await
-            .expect("connected");
-        let mut tx = hasty.begin().await.expect("begun");
+        let mut without_busy_timeout =
+            SqliteConnection::connect_with(&options.busy_timeout(Duration::ZERO))
+                .await
+                .expect("connected");
+        let mut tx = without_busy_timeout.begin().await.expect("begun");
         let mut other = database.business.begin().await.expect("begun");
         insert(&mut other, "other").await;
 
         let append = Outbox::new();
-        let append = append.append(&mut tx, "a", 1, &GOOD);
+        let append = append.append(&mut tx, "a", 1, &VALID);
         let release = async {
             // Long enough for the append to reach the lock.
             for _ in 0..100 {
@@ -165,6 +173,7 @@ fn append_waits_for_the_write_lock() {
     });
 }
 
+/// A failed append prevents the commit by violating a deferred foreign key, so those must be on.
 #[test]
 fn append_fails_without_foreign_keys() {
     run(async |database| {
@@ -172,7 +181,7 @@ fn append_fails_without_foreign_keys() {
         let mut connection =
             SqliteConnection::connect_with(&options.foreign_keys(false)).await.expect("connected");
         let mut tx = connection.begin().await.expect("begun");
-        let refused = Outbox::new().append(&mut tx, "a", 1, &GOOD).await;
+        let refused = Outbox::new().append(&mut tx, "a", 1, &VALID).await;
         assert!(
             matches!(&refused, Err(Error::Refused(found)) if found.to_string().contains("foreign keys")),
             "{refused:?}"

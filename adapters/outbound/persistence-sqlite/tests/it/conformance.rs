@@ -1,4 +1,4 @@
-//! Runs the store conformance suite.
+//! Runs the conformance suite, the tests that every outbox store must pass, against SQLite.
 
 use crate::database::{self, TestDatabase};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
@@ -13,6 +13,7 @@ use sqlx::{AssertSqlSafe, Sqlite, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The store under test, as the suite sees it.
 struct Subject(TestDatabase);
 
 #[async_trait::async_trait]
@@ -38,7 +39,8 @@ impl StoreSubject for Subject {
     }
 
     async fn begin(&self) -> Box<dyn Writer> {
-        Box::new(Business(self.0.business.begin().await.expect("begun"), 0))
+        let tx = self.0.business.begin().await.expect("begun");
+        Box::new(Business { tx, appends: 0 })
     }
 
     async fn publish(&self, tenants: TenantMode) {
@@ -46,6 +48,7 @@ impl StoreSubject for Subject {
         published.expect("published");
     }
 
+    /// Lets time pass, by moving the stored timestamps back.
     async fn pass(&self, time: Duration) {
         for (table, column) in [
             ("outbox_event", "created_at"),
@@ -64,6 +67,7 @@ impl StoreSubject for Subject {
         }
     }
 
+    /// The number of audited operator actions.
     async fn acts(&self) -> u64 {
         let acts =
             sqlx::query_scalar("SELECT count(*) FROM outbox_audit").fetch_one(&self.0.business);
@@ -76,19 +80,23 @@ impl StoreSubject for Subject {
 }
 
 /// A business service's transaction, and how many events it has appended.
-struct Business(Transaction<'static, Sqlite>, u32);
+struct Business {
+    tx: Transaction<'static, Sqlite>,
+    appends: u32,
+}
 
 #[async_trait::async_trait]
 impl Writer for Business {
     async fn append(&mut self, append: &Append) -> Result<String, AppendError> {
-        self.1 += 1;
-        let drawn =
-            || format!("{}-{}-{:?}", append.aggregate_id.trim(), self.1, std::time::Instant::now());
+        self.appends += 1;
+        // The writer needs an event id, so make up a unique one if the suite gives none.
         let event_id = append.event_id.clone().unwrap_or_else(|| {
-            let drawn = drawn();
-            Sha256Digest::of(drawn.as_bytes()).to_hex()
+            let now = std::time::Instant::now();
+            let unique = format!("{}-{}-{now:?}", append.aggregate_id.trim(), self.appends);
+            Sha256Digest::of(unique.as_bytes()).to_hex()
         });
 
+        // An append gives the schema's hash to declare that it has validated its payload.
         let schema =
             fixture::contract(&append.contract, append.version).filter(|_| append.prevalidated);
         let schema = schema.map(|contract| Sha256Digest::of(contract.schema.as_bytes()).to_hex());
@@ -103,9 +111,10 @@ impl Writer for Business {
             ..database::append(&append.contract, append.version.cast_signed(), &append.payload)
         };
 
-        match self.0.append(&event).await {
+        match self.tx.append(&event).await {
             Ok(()) => Ok(event_id),
             Err(Error::Refused(findings)) => {
+                // Each finding starts with the name of the invalid field.
                 let fields = findings
                     .0
                     .iter()
@@ -119,24 +128,24 @@ impl Writer for Business {
     }
 
     async fn commit(self: Box<Self>) -> Result<(), AppendError> {
-        self.0.commit().await.map_err(|_| AppendError::Spoilt)
+        self.tx.commit().await.map_err(|_| AppendError::Spoilt)
     }
 
     async fn rollback(self: Box<Self>) {
-        self.0.rollback().await.expect("rolled back");
+        self.tx.rollback().await.expect("rolled back");
     }
 }
 
 fn published() -> [PublishedContract; 3] {
-    CONTRACTS.map(|one| PublishedContract {
-        name: one.id.to_owned(),
-        version: one.version,
-        destination: one.destination.to_owned(),
-        aggregate: one.aggregate_type.to_owned(),
-        ordered: one.ordered,
+    CONTRACTS.map(|contract| PublishedContract {
+        name: contract.id.to_owned(),
+        version: contract.version,
+        destination: contract.destination.to_owned(),
+        aggregate: contract.aggregate_type.to_owned(),
+        ordered: contract.ordered,
         requeue_horizon: HORIZON,
         sensitivity: SENSITIVITY.to_owned(),
-        schema: one.schema.to_owned(),
+        schema: contract.schema.to_owned(),
     })
 }
 

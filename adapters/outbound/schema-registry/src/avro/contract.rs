@@ -35,20 +35,21 @@ impl Schema {
         found
     }
 
-    fn use_of(&self, index: usize) -> Value {
+    /// A `$ref` to a named type, or the definition of any other.
+    fn reference_or_definition(&self, index: usize) -> Value {
         let name = &self.types[index].name;
         if self.named.get(name) == Some(&index) { reference(name) } else { self.definition(index) }
     }
 
     fn definition(&self, index: usize) -> Value {
-        let own = &self.types[index];
-        if let Some(logical) = own.logical {
-            return logical.json_schema(&own.kind);
+        let avro_type = &self.types[index];
+        if let Some(logical) = avro_type.logical {
+            return logical.json_schema(&avro_type.kind);
         }
 
-        match &own.kind {
+        match &avro_type.kind {
             Kind::Null | Kind::Boolean | Kind::Double | Kind::String => {
-                json!({ "type": own.json_type() })
+                json!({ "type": avro_type.json_type() })
             }
             Kind::Int => integer(i32::MIN, i32::MAX),
             Kind::Long => integer(i64::MIN, i64::MAX),
@@ -57,9 +58,11 @@ impl Schema {
             Kind::Bytes => base64(None),
             Kind::Fixed(size) => base64(Some(*size)),
             Kind::Enum(symbols) => json!({ "enum": symbols }),
-            Kind::Array(items) => json!({ "type": "array", "items": self.use_of(*items) }),
+            Kind::Array(items) => {
+                json!({ "type": "array", "items": self.reference_or_definition(*items) })
+            }
             Kind::Map(values) => {
-                json!({ "type": "object", "additionalProperties": self.use_of(*values) })
+                json!({ "type": "object", "additionalProperties": self.reference_or_definition(*values) })
             }
             Kind::Union { branches, is_tagged } => self.any_of(branches, *is_tagged),
             Kind::Record(fields) => {
@@ -67,23 +70,26 @@ impl Schema {
                     .iter()
                     .filter(|field| !self.has_usable_default(field))
                     .map(|field| field.name.as_str());
-                let property = |field: &Field| (field.name.clone(), self.use_of(field.index));
+                let property =
+                    |field: &Field| (field.name.clone(), self.reference_or_definition(field.index));
                 object(fields.iter().map(property).collect(), &Vec::from_iter(required))
             }
         }
     }
 
+    /// The schema of a union. A *tagged* one wraps each value but null as `{"BRANCH": value}`.
     fn any_of(&self, branches: &[usize], is_tagged: bool) -> Value {
         let branch = |index: &usize| match &self.types[*index] {
-            own if is_tagged && !own.is_null() => {
-                object(Map::from_iter([(own.name.clone(), self.use_of(*index))]), &[&own.name])
-            }
-            _ => self.use_of(*index),
+            avro_type if is_tagged && !avro_type.is_null() => object(
+                Map::from_iter([(avro_type.name.clone(), self.reference_or_definition(*index))]),
+                &[&avro_type.name],
+            ),
+            _ => self.reference_or_definition(*index),
         };
 
         match *branches {
             [null, other] | [other, null] if self.types[null].is_null() => {
-                nullable(self.use_of(other))
+                nullable(self.reference_or_definition(other))
             }
             _ => json!({ "anyOf": Value::from_iter(branches.iter().map(branch)) }),
         }

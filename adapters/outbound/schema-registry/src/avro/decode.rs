@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use shared_contract::json::MAXIMUM_DEPTH;
 
 struct Reader<'a> {
+    /// The schema's types, which refer to each other by index. The first is the root.
     types: &'a [Type],
     rest: &'a [u8],
     output: Output,
@@ -20,9 +21,10 @@ impl Schema {
     pub(crate) fn decode(&self, body: &[u8]) -> Result<String, BodyError> {
         let mut reader = Reader { types: &self.types, rest: body, output: Output::for_body(body) };
         match &self.types[0] {
-            // Confluent's serializer writes such a value, which is usually a key, without its
-            // length.
-            root if matches!(root.kind, Kind::Bytes) => reader.binary(body.len(), root.logical)?,
+            // Confluent's serializer writes top-level bytes, usually a key, without their length.
+            root if matches!(root.kind, Kind::Bytes) => {
+                reader.bytes_as_string(body.len(), root.logical)?
+            }
             _ => reader.value(0, 0)?,
         }
 
@@ -49,23 +51,28 @@ impl<'a> Reader<'a> {
         let Type { kind, logical, .. } = &self.types[index];
         match kind {
             Kind::Null => self.output.raw("null"),
-            Kind::Boolean => match self.array()? {
+            Kind::Boolean => match self.take_array()? {
                 [byte @ (0 | 1)] => self.output.value(byte == 1),
                 _ => Err(BodyError::Invalid("it has an invalid boolean")),
             },
             Kind::Int | Kind::Long => {
                 let number = read_long(&mut self.rest)?;
-                // Producers use extreme values for "never".
+                // A time that cannot be formatted stays a number, because producers use extreme
+                // values for "never".
                 match logical.and_then(|logical| logical.format_time(number)) {
                     Some(text) => self.output.value(text),
                     None => self.output.value(number),
                 }
             }
-            Kind::Float => self.array().and_then(|bytes| self.float(f32::from_le_bytes(bytes))),
-            Kind::Double => self.array().and_then(|bytes| self.float(f64::from_le_bytes(bytes))),
+            Kind::Float => {
+                self.take_array().and_then(|bytes| self.float(f32::from_le_bytes(bytes)))
+            }
+            Kind::Double => {
+                self.take_array().and_then(|bytes| self.float(f64::from_le_bytes(bytes)))
+            }
             Kind::String => self.text().and_then(|text| self.output.value(text)),
-            Kind::Bytes => self.length().and_then(|size| self.binary(size, *logical)),
-            Kind::Fixed(size) => self.binary(*size, *logical),
+            Kind::Bytes => self.length().and_then(|size| self.bytes_as_string(size, *logical)),
+            Kind::Fixed(size) => self.bytes_as_string(*size, *logical),
             Kind::Enum(symbols) => {
                 self.choose(symbols).and_then(|symbol| self.output.value(symbol))
             }
@@ -73,6 +80,8 @@ impl<'a> Reader<'a> {
             Kind::Map(values) => self.blocks(["{", "}"], |reader| {
                 reader.text().and_then(|key| reader.member(key, *values, depth))
             }),
+            // A union is tagged if two branches share a JSON type. Its value is then wrapped as
+            // `{"BRANCH": value}`.
             Kind::Union { branches, is_tagged } => match *self.choose(branches)? {
                 branch if *is_tagged && !self.types[branch].is_null() => {
                     self.object([(&self.types[branch].name, branch)], depth)
@@ -104,6 +113,7 @@ impl<'a> Reader<'a> {
         self.value(index, depth + 1)
     }
 
+    /// Reads an array or a map: blocks that each start with their item count, until a count of 0.
     fn blocks(
         &mut self,
         [open, close]: [&str; 2],
@@ -129,7 +139,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// JSON has no such numbers, so they are spelt as in Protobuf's mapping.
+    /// JSON has no infinities or NaN, so they are spelt as in Protobuf's mapping.
     fn float(&mut self, number: impl Into<f64> + Copy + serde::Serialize) -> Result<(), BodyError> {
         match number.into() {
             f64::INFINITY => self.output.value("Infinity"),
@@ -139,7 +149,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn binary(&mut self, size: usize, logical: Option<Logical>) -> Result<(), BodyError> {
+    fn bytes_as_string(&mut self, size: usize, logical: Option<Logical>) -> Result<(), BodyError> {
         let bytes = self.take(size)?;
         self.output.value(match logical {
             Some(Logical::Decimal(decimal)) => decimal
@@ -155,6 +165,7 @@ impl<'a> Reader<'a> {
             .map_err(|_| BodyError::Invalid("it has a string that is not UTF-8"))
     }
 
+    /// Reads the index of an enum symbol or a union branch, and returns that choice.
     fn choose<T>(&mut self, choices: &'a [T]) -> Result<&'a T, BodyError> {
         choices
             .get(self.length()?)
@@ -169,7 +180,7 @@ impl<'a> Reader<'a> {
         self.rest.split_off(..size).ok_or(BodyError::Truncated)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], BodyError> {
+    fn take_array<const N: usize>(&mut self) -> Result<[u8; N], BodyError> {
         Ok(self.take(N)?.try_into().expect("N bytes were taken"))
     }
 }

@@ -14,11 +14,13 @@ use shared_contract::json::MAXIMUM_DEPTH;
 const MAX_DEFAULT_VALUES: usize = 1 << 22;
 
 struct Writer<'a> {
+    /// The schema's types, which refer to each other by index. The first is the root.
     types: &'a [Type],
     body: &'a mut Vec<u8>,
     /// Whether a field's default is being written.
     /// Defaults use underlying types, Latin-1 bytes and untagged unions.
     in_default: bool,
+    /// The number of values that were written as part of a default.
     default_values: usize,
     depth: usize,
 }
@@ -73,7 +75,10 @@ pub(crate) fn write_long(body: &mut Vec<u8>, number: i64) {
 
 impl Writer<'_> {
     fn value(&mut self, index: usize, value: &Value) -> Written {
-        self.default_values += usize::from(self.in_default);
+        if self.in_default {
+            self.default_values += 1;
+        }
+        // Each level of JSON can pass through a union as well as its own type.
         if self.depth > 2 * MAXIMUM_DEPTH || self.default_values > MAX_DEFAULT_VALUES {
             return Err(mismatch("is nested too deeply, or needs too many defaults"));
         }
@@ -112,27 +117,28 @@ impl Writer<'_> {
     }
 
     fn record(&mut self, fields: &[Field], members: &Map<String, Value>) -> Written {
-        let mut known = 0;
+        let mut matched_members = 0;
         let in_default = self.in_default;
         for field in fields {
             let given = members.get(&field.name);
             let value = given
                 .or(field.default.as_ref())
                 .ok_or_else(|| within(&field.name, mismatch("is required")))?;
-            known += usize::from(given.is_some());
+            matched_members += usize::from(given.is_some());
             self.in_default |= given.is_none();
             let written = self.value(field.index, value);
             self.in_default = in_default;
             written.map_err(|error| within(&field.name, error))?;
         }
 
-        if known < members.len() {
+        if matched_members < members.len() {
             Err(mismatch("has a field that the Avro record lacks"))
         } else {
             Ok(())
         }
     }
 
+    /// Writes the items of an array or a map as one block, followed by the empty final block.
     fn block<T>(
         &mut self,
         mut items: impl ExactSizeIterator<Item = T>,
@@ -146,7 +152,10 @@ impl Writer<'_> {
         Ok(())
     }
 
+    /// Writes the position of the value's branch, and then the value. A *tagged* union's value is
+    /// `{"BRANCH": value}` and selects the branch by name. Any other selects it by its JSON type.
     fn union(&mut self, branches: &[usize], is_tagged: bool, value: &Value) -> Written {
+        // The empty label matches no branch.
         let (label, inner) = match value {
             Value::Null => ("null", value),
             Value::Object(members) if is_tagged && members.len() == 1 => {
@@ -189,6 +198,7 @@ impl Writer<'_> {
             .ok_or_else(|| mismatch("is required, because its default does not fit its type"))
     }
 
+    /// Returns `None` if the value does not fit the type.
     fn scalar(&mut self, expected: &Type, value: &Value) -> Option<()> {
         let logical = expected.logical.filter(|_| !self.in_default);
         let in_default = self.in_default;
@@ -203,6 +213,7 @@ impl Writer<'_> {
             }),
         };
 
+        // A decimal is padded to `size` bytes. Other bytes are Base64, or Latin-1 in a default.
         let binary = |size| match (logical, value.as_str()?) {
             (Some(Logical::Decimal(decimal)), text) => decimal.parse(text, size),
             (_, text) if in_default => {
@@ -216,9 +227,13 @@ impl Writer<'_> {
             Kind::Boolean => self.body.push(value.as_bool()?.into()),
             Kind::Int => write_long(self.body, i32::try_from(long()?).ok()?.into()),
             Kind::Long => write_long(self.body, long()?),
-            Kind::Float => self.body.extend(
-                Some(value.as_f64()? as f32).filter(|number| number.is_finite())?.to_le_bytes(),
-            ),
+            Kind::Float => {
+                let number = value.as_f64()? as f32;
+                if !number.is_finite() {
+                    return None;
+                }
+                self.body.extend(number.to_le_bytes());
+            }
             Kind::Double => self.body.extend(value.as_f64()?.to_le_bytes()),
             Kind::String => self.bytes(value.as_str()?.as_bytes()),
             Kind::Bytes => self.bytes(&binary(0)?),

@@ -12,11 +12,13 @@ use std::mem::discriminant;
 struct Comparison<'a> {
     writer: &'a Schema,
     reader: &'a Schema,
-    /// A writer's type, a reader's type, and the field that has them.
+    /// The pairs left to compare: the indexes of a writer's and a reader's type, and the name of
+    /// the field that has them.
     pending: Vec<(usize, usize, String)>,
     reasons: Vec<String>,
 }
 
+/// Lists the reasons why the `reader` would fail on, or misread, events of the `writer`.
 pub(crate) fn incompatibilities(
     writer: &Schema,
     reader: &Schema,
@@ -29,17 +31,19 @@ pub(crate) fn incompatibilities(
         pending: vec![(written, read, reader.types[read].name.clone())],
         reasons: Vec::new(),
     };
+
+    // Each pair is compared once, so that recursive types end.
     let mut compared = BTreeSet::new();
     while let Some((written, read, place)) = comparison.pending.pop() {
         if compared.insert((written, read)) {
-            comparison.types(written, read, place);
+            comparison.compare_types(written, read, place);
         }
     }
     Ok(comparison.reasons)
 }
 
 impl Comparison<'_> {
-    fn types(&mut self, written: usize, read: usize, place: String) {
+    fn compare_types(&mut self, written: usize, read: usize, place: String) {
         let writer = self.writer;
         let reader = self.reader;
         let from = &writer.types[written];
@@ -63,9 +67,9 @@ impl Comparison<'_> {
                 }
             }
             (Kind::Record(old), Kind::Record(new))
-                if is_same(from, to) || split(&from.name).1 == split(&to.name).1 =>
+                if is_same(from, to) || short_name(from) == short_name(to) =>
             {
-                self.fields(old, new, &to.name);
+                self.compare_fields(old, new, &to.name);
             }
             _ if !is_same(from, to) && !is_promoted(from, to) => {
                 report(format!("the Avro type {} cannot be read as {}", from.name, to.name));
@@ -89,7 +93,7 @@ impl Comparison<'_> {
         }
     }
 
-    fn fields(&mut self, written: &[Field], read: &[Field], record: &str) {
+    fn compare_fields(&mut self, written: &[Field], read: &[Field], record: &str) {
         for field in read {
             let place = format!("{record}.{}", field.name);
             let named = written.iter().find(|other| other.name == field.name);
@@ -97,6 +101,7 @@ impl Comparison<'_> {
                 .iter()
                 .find(|other| other.name != field.name && field.aliases.contains(&other.name));
 
+            // An alias may rename a field, but must not take the value of one that still exists.
             if let Some(source) = aliased
                 && (named.is_some() || read.iter().any(|other| other.name == source.name))
             {
@@ -112,6 +117,12 @@ impl Comparison<'_> {
             }
         }
     }
+}
+
+/// The type's name without its namespace.
+fn short_name(named: &Type) -> &str {
+    let (_, short) = split(&named.name);
+    short
 }
 
 fn is_same(from: &Type, to: &Type) -> bool {

@@ -10,7 +10,8 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// A decimal with more digits is treated as bytes. Go's patterns allow no longer repetition.
+/// A decimal with more digits is treated as bytes. The Go client validates with the derived
+/// patterns, and Go's regular expressions allow no higher repetition count.
 const MAX_PRECISION: usize = 1_000;
 /// Patterns for a year and for a leap year.
 /// `NANOSECOND_YEARS` has only the years that fit in 64 bits of nanoseconds.
@@ -20,6 +21,9 @@ const NANOSECOND_YEARS: [&str; 2] = [
     "167[89]|16[89][0-9]|(?:1[7-9]|2[01])[0-9]{2}|22[0-5][0-9]|226[01]",
     "168[048]|169[26]|(?:1[7-9]|2[01])(?:0[48]|[2468][048]|[13579][26])|2000|22(?:0[48]|[24][048]|[135][26]|60)",
 ];
+/// The fractional digits of a second in a count of nanoseconds.
+const NANOSECOND_DIGITS: u32 = 9;
+const SECONDS_PER_DAY: i128 = 86_400;
 const EPOCH_DATE: &str = "1970-01-01T";
 const MIDNIGHT: &str = "T00:00:00Z";
 
@@ -42,7 +46,8 @@ pub(super) struct Decimal {
     zeros: usize,
 }
 
-/// An RFC 3339 time with at most this many significant fractional digits.
+/// The JSON Schema of an RFC 3339 time with at most `digits` significant fractional digits. With
+/// `counts_nanoseconds`, only the years in `NANOSECOND_YEARS` are allowed.
 pub(crate) fn timestamp_schema(digits: u32, counts_nanoseconds: bool) -> Value {
     let date = date_pattern(counts_nanoseconds);
     let time = time_pattern(digits);
@@ -55,6 +60,7 @@ pub(crate) fn timestamp_schema(digits: u32, counts_nanoseconds: bool) -> Value {
 }
 
 fn date_pattern(counts_nanoseconds: bool) -> String {
+    // Every month and day except 29 February.
     const DAYS: &str = "(?:0[1-9]|1[0-2])-(?:0[1-9]|1[0-9]|2[0-8])|(?:0[13-9]|1[0-2])-(?:29|30)|(?:0[13578]|1[02])-31";
     let [years, leap_years] = if counts_nanoseconds { NANOSECOND_YEARS } else { YEARS };
     format!("(?:(?:{years})-(?:{DAYS})|(?:{leap_years})-02-29)")
@@ -108,9 +114,9 @@ impl Logical {
                 serde_json::json!({ "type": "string", "format": "date", "pattern": format!("^{}$", date_pattern(false)), "examples": ["2026-01-31"] })
             }
             Self::Time(digits) => text(&time_pattern(digits), "09:30:00"),
-            Self::Timestamp(digits) => timestamp_schema(digits, digits == 9),
+            Self::Timestamp(digits) => timestamp_schema(digits, digits == NANOSECOND_DIGITS),
             Self::LocalTimestamp(digits) => text(
-                &format!("{}T{}", date_pattern(digits == 9), time_pattern(digits)),
+                &format!("{}T{}", date_pattern(digits == NANOSECOND_DIGITS), time_pattern(digits)),
                 "2026-01-31T09:30:00",
             ),
         }
@@ -145,9 +151,9 @@ impl Logical {
     /// The prefix and suffix that complete a temporal value to an RFC 3339 time, and the
     /// nanoseconds of its unit.
     fn temporal(self) -> Option<(&'static str, &'static str, i128)> {
-        let unit = |digits: u32| 10_i128.pow(9 - digits);
+        let unit = |digits: u32| 10_i128.pow(NANOSECOND_DIGITS - digits);
         match self {
-            Self::Date => Some(("", MIDNIGHT, 86_400 * unit(0))),
+            Self::Date => Some(("", MIDNIGHT, SECONDS_PER_DAY * unit(0))),
             Self::Time(digits) => Some((EPOCH_DATE, "Z", unit(digits))),
             Self::Timestamp(digits) => Some(("", "", unit(digits))),
             Self::LocalTimestamp(digits) => Some(("", "Z", unit(digits))),
@@ -155,6 +161,7 @@ impl Logical {
         }
     }
 
+    /// The number of this type's units since the epoch, or since midnight for a time of day.
     pub(super) fn parse_time(self, text: &str) -> Option<i64> {
         let (prefix, suffix, unit) = self.temporal()?;
         // The parser ignores digits beyond nanoseconds.
@@ -167,9 +174,9 @@ impl Logical {
         let nanos = OffsetDateTime::parse(&[prefix, text, suffix].concat(), &Rfc3339)
             .ok()?
             .unix_timestamp_nanos();
-        i64::try_from(nanos / unit)
-            .ok()
-            .filter(|_| nanos % unit == 0 && fraction.skip(9).all(|digit| digit == b'0'))
+        let is_exact = nanos % unit == 0
+            && fraction.skip(NANOSECOND_DIGITS as usize).all(|digit| digit == b'0');
+        i64::try_from(nanos / unit).ok().filter(|_| is_exact)
     }
 
     /// `None` outside the years 0 to 9999, or outside one day for a time.
@@ -185,6 +192,7 @@ impl Logical {
 
 impl Decimal {
     fn of(definition: &Value) -> Option<Self> {
+        // Registered schemas also spell a scale as `"2"` or `2.0`.
         let scale: i32 = match &definition["scale"] {
             Value::Null => 0,
             Value::String(text) => text.parse().ok()?,
@@ -209,12 +217,14 @@ impl Decimal {
         let whole = match (precision.saturating_sub(scale), zeros) {
             (0, _) => "0".to_owned(),
             (digits, 0) => format!("[0-9]{{1,{digits}}}"),
+            // A negative scale allows 0, and numbers that end in that many zeros.
             (digits, _) => format!("(?:0|[0-9]{{1,{digits}}}0{{{zeros}}})"),
         };
 
         let (fraction, example) = match scale {
             0 => ("0".to_owned(), format!("1{}", "0".repeat(zeros))),
             _ if scale <= precision => (format!("[0-9]{{1,{scale}}}"), "0.5".to_owned()),
+            // A fixed type holds fewer digits than the scale, so the fraction starts with zeros.
             _ => {
                 let leading = scale - precision;
                 let fraction = format!("(?:0|0{{{leading}}}[0-9]{{0,{precision}}})");
@@ -226,35 +236,38 @@ impl Decimal {
 
     /// The unscaled value in two's complement, with at least `size` bytes.
     pub(super) fn parse(self, text: &str, size: usize) -> Option<Vec<u8>> {
-        let (sign, digits) = text.split_at(text.starts_with('-').into());
+        let (sign, digits) = text.strip_prefix('-').map_or(("", text), |digits| ("-", digits));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
         let is_number =
             |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        let short_whole = whole.trim_start_matches('0');
-        let short_fraction = fraction.trim_end_matches('0');
+        let significant_whole = whole.trim_start_matches('0');
+        let significant_fraction = fraction.trim_end_matches('0');
         let scale = self.scale;
-        let short_whole = match short_whole {
+        let significant_whole = match significant_whole {
             "" => "",
-            _ => short_whole.strip_suffix(&"0".repeat(self.zeros))?,
+            _ => significant_whole.strip_suffix(&"0".repeat(self.zeros))?,
         };
 
         if !is_number(whole)
             || !is_number(fraction)
-            || short_fraction.len() > scale
-            || short_whole.len() > self.precision - scale
+            || significant_fraction.len() > scale
+            || significant_whole.len() > self.precision - scale
         {
             return None;
         }
 
+        // The fraction is padded to the scale. The leading 0 gives the value zero a digit.
         let unscaled: BigInt =
-            format!("{sign}0{short_whole}{short_fraction:0<scale$}").parse().ok()?;
+            format!("{sign}0{significant_whole}{significant_fraction:0<scale$}").parse().ok()?;
         let bytes = unscaled.to_signed_bytes_be();
         let padding = if unscaled.sign() == Sign::Minus { 0xFF } else { 0 };
         Some([vec![padding; size.saturating_sub(bytes.len())], bytes].concat())
     }
 
+    /// The decimal text of an unscaled value in two's complement.
     pub(super) fn format(self, bytes: &[u8]) -> Option<String> {
-        // The conversion to digits takes quadratic time.
+        // The conversion to digits takes quadratic time, so the size is limited. A digit needs
+        // fewer than four bits.
         let unscaled = Some(BigInt::from_signed_bytes_be(bytes))
             .filter(|number| number.bits() <= 4 * MAX_PRECISION as u64)?;
         let unscaled = unscaled * BigInt::from(10).pow(u32::try_from(self.zeros).ok()?);

@@ -30,10 +30,11 @@ const MAX_FIXED_BYTES: u64 = 64 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Schema {
     types: Vec<Type>,
+    /// The index of each record, enum and fixed type, by its full name.
     named: BTreeMap<String, usize>,
     /// Names the event's record, if the root is a union.
     message: String,
-    /// The unknown and invalid logical types, each with the field that has it.
+    /// The unknown and invalid logical types, as the field that has one and the type's name.
     pub(crate) ignored: Vec<(String, String)>,
 }
 
@@ -57,9 +58,12 @@ enum Kind {
     Double,
     Bytes,
     String,
+    /// The size in bytes.
     Fixed(usize),
     Enum(Vec<String>),
+    /// The index of the items' type.
     Array(usize),
+    /// The index of the values' type.
     Map(usize),
     /// If two branches share a JSON type, a value other than null is written as
     /// `{"BRANCH": value}`.
@@ -74,6 +78,7 @@ enum Kind {
 struct Field {
     name: String,
     aliases: Vec<String>,
+    /// The index of the field's type.
     index: usize,
     default: Option<Value>,
 }
@@ -86,7 +91,8 @@ impl Schema {
         Ok(schema)
     }
 
-    /// `field` names the nearest field around the definition.
+    /// Adds a type and those within it, and returns its index. `field` names the nearest field
+    /// around the definition, for warnings.
     fn add(&mut self, definition: &Value, field: &str) -> Result<usize, SchemaError> {
         let keyword = definition.as_str().or(definition["type"].as_str()).unwrap_or("union");
         // A named type may be called `record` or `array`, and is referred to only by a string.
@@ -99,7 +105,8 @@ impl Schema {
         let own_name = full_name(definition, "");
         self.named.extend(own_name.clone().map(|name| (name, index)));
 
-        // A record is an object also while its fields refer back to it.
+        // A placeholder reserves the index. It is a record, because a union among the fields may
+        // refer back to it, and needs its JSON type.
         self.types.push(Type { kind: Kind::Record(Vec::new()), ..Type::default() });
 
         let name = own_name.unwrap_or_else(|| keyword.to_owned());
@@ -130,24 +137,22 @@ impl Schema {
                     .ok_or_else(|| invalid("fields"))?
                     .iter()
                     .map(|field| {
-                        let own =
+                        let field_name =
                             field["name"].as_str().ok_or_else(|| invalid("field name"))?.to_owned();
                         Ok(Field {
-                            index: self.add(&field["type"], &format!("{name}.{own}"))?,
-                            name: own,
+                            index: self.add(&field["type"], &format!("{name}.{field_name}"))?,
+                            name: field_name,
                             aliases: names::aliases(field, ""),
                             default: field.get("default").cloned(),
                         })
                     });
                 Kind::Record(fields.collect::<Result<_, SchemaError>>()?)
             }
-            _ => self.union(
-                definition
-                    .as_array()
-                    .filter(|all| !all.iter().any(Value::is_array))
-                    .ok_or_else(|| invalid("branches"))?,
-                field,
-            )?,
+            _ => {
+                // A union cannot contain another union directly.
+                let branches = definition.as_array().filter(|all| !all.iter().any(Value::is_array));
+                self.union(branches.ok_or_else(|| invalid("branches"))?, field)?
+            }
         };
         let logical = Logical::of(definition, &kind);
 

@@ -1,4 +1,4 @@
-//! Resolves Avro's named types across documents.
+//! Merges Avro documents that use each other's named types into one self-contained schema.
 
 use crate::error::SchemaError;
 use serde_json::Value;
@@ -11,7 +11,9 @@ const COMPLEX: [&str; 6] = ["record", "error", "enum", "fixed", "array", "map"];
 
 #[derive(Default)]
 struct Names<'a> {
+    /// The first definition of each full name.
     definitions: BTreeMap<String, &'a Value>,
+    /// The types that the result already defines.
     written: BTreeSet<String>,
 }
 
@@ -19,8 +21,8 @@ struct Names<'a> {
 #[derive(Default)]
 struct Outline {
     defined: BTreeSet<String>,
-    /// The full name that each short name would have, where the document has not completed that
-    /// type before.
+    /// The uses of a short name whose definition in that namespace has not ended yet, or is not in
+    /// this document. Each is given as the full name that it would have.
     used_early: Vec<String>,
 }
 
@@ -33,14 +35,25 @@ pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaE
         names.collect(document, "", outline);
     }
 
-    // The root is parsed after the documents that it refers to.
-    let last = documents.iter().position(|document| document == root);
+    let root_position = documents.iter().position(|document| document == root);
+    reject_ambiguous_names(&names, &outlines, root_position)?;
+    names.resolve(root, "", 0)
+}
 
-    for outline in &outlines {
+/// Fails if a short name is used before its type in the current namespace is complete, while a type
+/// without a namespace has that name too.
+fn reject_ambiguous_names(
+    names: &Names<'_>,
+    outlines: &[Outline],
+    root_position: Option<usize>,
+) -> Result<(), SchemaError> {
+    for outline in outlines {
         for name in &outline.used_early {
             let is_in = |outline: &Outline| outline.defined.contains(name);
-            let short = split(name).1;
-            let comes_later = is_in(outline) || last.is_some_and(|last| is_in(&outlines[last]));
+            let (_, short) = split(name);
+            // The root is parsed after the documents that it refers to.
+            let comes_later =
+                is_in(outline) || root_position.is_some_and(|root| is_in(&outlines[root]));
 
             // Avro's Java parser takes the type without a namespace, and its specification the
             // other.
@@ -52,7 +65,7 @@ pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaE
             }
         }
     }
-    names.resolve(root, "", 0)
+    Ok(())
 }
 
 /// The full name of a record, enum or fixed type that is defined within `namespace`.
@@ -76,11 +89,13 @@ fn qualify(name: &str, namespace: &str) -> String {
     }
 }
 
+/// Returns the namespace and the short name.
 pub(super) fn split(full_name: &str) -> (&str, &str) {
     full_name.rsplit_once('.').unwrap_or(("", full_name))
 }
 
 impl<'a> Names<'a> {
+    /// Records the definitions and the early uses of names in `schema`.
     fn collect(&mut self, schema: &'a Value, namespace: &str, outline: &mut Outline) {
         if let Some(used) = schema.as_str() {
             let qualified = qualify(used, namespace);
@@ -96,6 +111,7 @@ impl<'a> Names<'a> {
         }
 
         let fields = schema["fields"].as_array().into_iter().flatten().map(|field| &field["type"]);
+        // A `type` such as "record" is a keyword, and not the use of a name.
         let members = ["type", "items", "values"]
             .into_iter()
             .filter(|member| {
@@ -108,6 +124,7 @@ impl<'a> Names<'a> {
         outline.defined.extend(name);
     }
 
+    /// A copy of `schema` in which each named type is replaced by the result of [`Self::define`].
     fn resolve(
         &mut self,
         schema: &Value,
@@ -164,6 +181,7 @@ impl<'a> Names<'a> {
         Ok(copy)
     }
 
+    /// A named type's definition on its first use, and its full name on every later one.
     fn define(
         &mut self,
         name: &str,

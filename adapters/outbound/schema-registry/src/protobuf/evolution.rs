@@ -8,11 +8,14 @@ use crate::error::SchemaError;
 use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor, Value};
 use std::collections::BTreeSet;
 
+/// Lists the reasons why the `reader` would fail on, or misread, events of the `writer`.
 pub(crate) fn incompatibilities(
     writer: &Schema,
     reader: &Schema,
 ) -> Result<Vec<String>, SchemaError> {
-    let mut pending = vec![(writer.event.clone()?.1, reader.event.clone()?.1)];
+    let (_, written_event) = writer.event.clone()?;
+    let (_, read_event) = reader.event.clone()?;
+    let mut pending = vec![(written_event, read_event)];
     let mut compared = BTreeSet::new();
     let mut reasons = Vec::new();
     while let Some((written, read)) = pending.pop() {
@@ -70,6 +73,7 @@ fn conflict(written: &MessageDescriptor, field: &FieldDescriptor) -> Option<Stri
     } else if !is_required(&source) && default_of(&source) != default_of(field) {
         Some("its default value differs".to_owned())
     } else {
+        // The reader keeps only one field of a oneof, so the writer must never set two of them.
         let oneof = field.containing_oneof()?;
         let rival =
             oneof.fields().filter_map(|other| written.get_field(other.number())).find(|other| {

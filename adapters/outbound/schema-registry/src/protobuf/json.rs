@@ -1,7 +1,8 @@
 //! Writes a message in Protobuf's JSON mapping.
 //!
-//! Invariant: the library never serializes an `Any`.
-//! It would fail on an unknown packed type, and restart its depth limit.
+//! `prost_reflect`, "the library", serializes every message that contains no `google.protobuf.Any`.
+//! This module writes the others itself, because the library would fail on an unknown packed type,
+//! and would restart its depth limit inside each `Any`.
 
 use super::ANY;
 use super::contract::well_known;
@@ -23,7 +24,12 @@ enum Defaults {
     Omit,
 }
 
+/// The field numbers of `google.protobuf.Any`.
+const ANY_TYPE_URL: u32 = 1;
+const ANY_VALUE: u32 = 2;
+
 struct Writer<'a> {
+    /// The encoded record, whose size determines the limit of the output.
     body: &'a [u8],
     options: SerializeOptions,
     output: Output,
@@ -40,7 +46,7 @@ pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<Strin
             options: SerializeOptions::new().skip_default_fields(defaults == Defaults::Omit),
             output: Output::for_body(body),
         };
-        if !may_have_any || !has_any(&message) {
+        if !may_have_any || !contains_any(&message) {
             return writer.serialize(&message);
         }
 
@@ -76,7 +82,7 @@ impl Writer<'_> {
 
     /// `depth` is the number of messages around this one.
     fn message(&mut self, message: DynamicMessage, depth: usize) -> Written {
-        if !has_any(&message) {
+        if !contains_any(&message) {
             let json = self.serialize(&message)?;
             return self.output.raw(&json);
         }
@@ -88,9 +94,10 @@ impl Writer<'_> {
         self.output.raw("}")
     }
 
+    /// Writes the members of an `Any`. The bytes of an unknown type become a Base64 `value`.
     fn unpack(&mut self, any: &DynamicMessage, depth: usize) -> Written {
-        let url = any.get_field_by_number(1);
-        let bytes = any.get_field_by_number(2);
+        let url = any.get_field_by_number(ANY_TYPE_URL);
+        let bytes = any.get_field_by_number(ANY_VALUE);
         let url = url.as_deref().and_then(Value::as_str).unwrap_or_default();
         let bytes = bytes.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
         if url.is_empty() && bytes.is_empty() {
@@ -117,7 +124,7 @@ impl Writer<'_> {
 
     /// The library writes the fields that have no `Any`, and the others follow.
     fn fields(&mut self, mut message: DynamicMessage, depth: usize) -> Written {
-        let holds_any = |value: &Value| messages_in(value).any(has_any);
+        let holds_any = |value: &Value| messages_in(value).any(contains_any);
         let fields = Vec::from_iter(
             message.fields().filter_map(|(field, value)| holds_any(value).then_some(field)),
         );
@@ -125,26 +132,29 @@ impl Writer<'_> {
             message.extensions().filter_map(|(field, value)| holds_any(value).then_some(field)),
         );
 
-        let mut taken = BTreeMap::new();
+        let mut fields_with_any = BTreeMap::new();
         for field in &fields {
-            taken.extend(message.take_field(field).map(|value| (field.json_name(), value)));
+            fields_with_any
+                .extend(message.take_field(field).map(|value| (field.json_name(), value)));
         }
 
         for field in &extensions {
-            taken.extend(message.take_extension(field).map(|value| (field.json_name(), value)));
+            fields_with_any
+                .extend(message.take_extension(field).map(|value| (field.json_name(), value)));
         }
 
-        let rest: BTreeMap<String, Box<RawValue>> =
+        let other_fields: BTreeMap<String, Box<RawValue>> =
             serde_json::from_str(&self.serialize(&message)?)
                 .map_err(|_| BodyError::Invalid("it has a message that is not a JSON object"))?;
-        for (name, json) in rest {
-            if !taken.contains_key(name.as_str()) {
+        for (name, json) in other_fields {
+            // The library may have filled in a default for a field that was taken out.
+            if !fields_with_any.contains_key(name.as_str()) {
                 self.output.member(&name)?;
                 self.output.raw(json.get())?;
             }
         }
 
-        for (name, value) in taken {
+        for (name, value) in fields_with_any {
             self.output.member(name)?;
             self.value(value, depth)?;
         }
@@ -197,8 +207,8 @@ fn children(message: &DynamicMessage) -> Vec<&DynamicMessage> {
     fields.chain(message.extensions().map(|(_, value)| value)).flat_map(messages_in).collect()
 }
 
-fn has_any(message: &DynamicMessage) -> bool {
-    message.descriptor().full_name() == ANY || children(message).into_iter().any(has_any)
+fn contains_any(message: &DynamicMessage) -> bool {
+    message.descriptor().full_name() == ANY || children(message).into_iter().any(contains_any)
 }
 
 fn has_unordered_map(message: &DynamicMessage) -> bool {

@@ -1,8 +1,8 @@
 //! Converts between JSON and Protobuf.
 //! Confluent's *message indexes* precede each body and select its type in the file.
 //!
-//! Invariant: fields and map entries are sorted, so that verification gets the same bytes when it
-//! encodes again.
+//! Invariant: fields and map entries are sorted, so that a payload always gives the same bytes.
+//! Topic verification encodes stored events again and compares them with the records.
 
 mod built_in;
 mod contract;
@@ -60,7 +60,7 @@ impl Schema {
 
     pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), EncodeError> {
         let (index, event) = self.event.as_ref().map_err(SchemaError::clone)?;
-        // The library's message can quote a value.
+        // Only the place of an error is kept, because the library's message can quote a value.
         let message = DynamicMessage::deserialize(
             event.clone(),
             &mut serde_json::Deserializer::from_str(payload),
@@ -71,7 +71,7 @@ impl Schema {
             message: event.full_name().to_owned(),
         })?;
 
-        // The path [0] is abbreviated to an empty one.
+        // The message indexes are a count and then each index. The path [0] is just a count of 0.
         if *index > 0 {
             write_long(body, 1);
         }
@@ -90,6 +90,8 @@ impl Schema {
         json::decode(descriptor, body)
     }
 
+    /// Consumes the message indexes, and returns the message that they select: the first index
+    /// chooses a top-level message, and each further one a message nested in it.
     pub(crate) fn indexed_message(&self, body: &mut &[u8]) -> Option<MessageDescriptor> {
         let mut next = || usize::try_from(read_long(body).ok()?).ok();
         let length = next()?;
@@ -119,10 +121,16 @@ fn reachable(root: &MessageDescriptor) -> Result<BTreeMap<String, MessageDescrip
     Ok(found)
 }
 
+/// The encoded entries of one map field, which are contiguous from `start`.
+struct EncodedMap {
+    start: usize,
+    entries: Vec<Vec<u8>>,
+}
+
 /// Sorts the entries of every map in an encoded message, which the library writes in hash order.
 fn sort_maps(descriptor: &MessageDescriptor, bytes: &mut [u8]) -> Option<()> {
     let mut start = 0;
-    let mut maps = BTreeMap::<u32, (usize, Vec<Vec<u8>>)>::new();
+    let mut maps = BTreeMap::<u32, EncodedMap>::new();
     while start < bytes.len() {
         let mut rest = &bytes[start..];
         let (number, wire_type) = decode_key(&mut rest).ok()?;
@@ -136,12 +144,13 @@ fn sort_maps(descriptor: &MessageDescriptor, bytes: &mut [u8]) -> Option<()> {
             sort_maps(&inner, bytes.get_mut(end.checked_sub(length)?..end)?)?;
         }
         if field.is_map() {
-            maps.entry(number).or_insert((start, Vec::new())).1.push(bytes[start..end].to_vec());
+            let map = maps.entry(number).or_insert(EncodedMap { start, entries: Vec::new() });
+            map.entries.push(bytes[start..end].to_vec());
         }
         start = end;
     }
 
-    for (start, mut entries) in maps.into_values() {
+    for EncodedMap { start, mut entries } in maps.into_values() {
         entries.sort_unstable();
         let sorted = entries.concat();
         bytes[start..start + sorted.len()].copy_from_slice(&sorted);

@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A registry does not keep the name of a schema's own file.
 const ROOT: &str = "(schema)";
 
+/// Resolves an import among Google's well-known files, then among these files by name, and last
+/// among those that a registry has built in.
 struct Sources(BTreeMap<String, File>);
 
 impl FileResolver for Sources {
@@ -38,7 +40,8 @@ pub(super) fn compile(
     let root = files[ROOT].file_descriptor_proto();
     let mut implied = BTreeSet::new();
 
-    // A registry prints the entry types of a descriptor as declared messages.
+    // A schema that came as a binary descriptor has no source text. A registry prints its entry
+    // types as declared messages, so none counts as implied.
     if files[ROOT].source().is_some() {
         implied_entries(root.package(), &root.message_type, &mut implied);
     }
@@ -80,7 +83,7 @@ fn parse(name: &str, text: &str) -> Result<File, SchemaError> {
         return Ok(File::from_file_descriptor_proto(descriptor));
     }
 
-    // The parser is recursive.
+    // The parser is recursive, so deep nesting would overflow the stack.
     if nesting(text) > MAXIMUM_DEPTH {
         return Err(SchemaError(format!(
             "{name} nests more than {MAXIMUM_DEPTH} levels; flatten it"
@@ -105,17 +108,19 @@ fn nesting(text: &str) -> usize {
     let mut depth = 0_usize;
     let mut deepest = 0;
 
-    // The end of the current comment or string.
-    let mut until: &[u8] = b"";
+    // The delimiter that ends the current comment or string. It is empty outside them.
+    let mut closer: &[u8] = b"";
     while !rest.is_empty() {
         let mut length = 1;
-        match (until, rest) {
+        match (closer, rest) {
+            // Inside a string or comment: an escape, an unterminated string, or the delimiter.
             (b"\"" | b"'", [b'\\', _, ..]) => length = 2,
-            (b"\"" | b"'", [b'\n', ..]) => until = b"",
-            ([_, ..], _) if rest.starts_with(until) => (length, until) = (until.len(), b""),
-            ([], [b'/', b'/', ..]) => until = b"\n",
-            ([], [b'/', b'*', ..]) => (length, until) = (2, b"*/"),
-            ([], [b'"' | b'\'', ..]) => until = &rest[..1],
+            (b"\"" | b"'", [b'\n', ..]) => closer = b"",
+            ([_, ..], _) if rest.starts_with(closer) => (length, closer) = (closer.len(), b""),
+            // Outside: the start of a comment or string, or a bracket.
+            ([], [b'/', b'/', ..]) => closer = b"\n",
+            ([], [b'/', b'*', ..]) => (length, closer) = (2, b"*/"),
+            ([], [b'"' | b'\'', ..]) => closer = &rest[..1],
             ([], [b'{' | b'[' | b'<', ..]) => depth += 1,
             ([], [b'}' | b']' | b'>', ..]) => depth = depth.saturating_sub(1),
             _ => {}

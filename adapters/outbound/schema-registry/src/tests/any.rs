@@ -13,6 +13,7 @@ fn codec() -> Codec {
     Codec::compile(&RegistrySchema::new(SchemaType::Protobuf, text.to_owned())).unwrap()
 }
 
+/// The encoding of a length-delimited field.
 fn field(number: u32, content: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::new();
     bytes::encode(number, &content.to_vec(), &mut encoded);
@@ -24,6 +25,7 @@ fn packing(url: &str, message: &[u8]) -> Vec<u8> {
     field(1, &[field(1, url.as_bytes()), field(2, message)].concat())
 }
 
+/// Decodes an `A`, after prepending its message index, which is the byte 0.
 fn decode(message: &[u8]) -> Result<Value, String> {
     codec()
         .decode(&[&[0], message].concat())
@@ -58,6 +60,7 @@ fn keeps_an_unknown_type_and_rejects_a_corrupt_known_one() {
 #[test]
 fn the_depth_limit_spans_nested_values() {
     let nest = |levels| decode(&(0..levels).fold(Vec::new(), |inner, _| packing("x/A", &inner)));
+    // Each level is two messages, an `A` and an `Any`, so 32 reach the limit of 64.
     assert!(nest(31).is_ok());
     for levels in [32, 5_000] {
         assert_eq!(nest(levels).unwrap_err(), "it nests more than 64 levels");

@@ -1,5 +1,6 @@
-//! Whatever a derived contract accepts can be encoded: every scalar type, with values at and beyond
-//! its bounds.
+//! A *contract*, the JSON Schema that is derived from an Avro or Protobuf schema, must accept only
+//! payloads that can be encoded. Every scalar type is tried with every value below, which are at
+//! and beyond the bounds of some type.
 
 use super::Case;
 use application_core::wire::{Encoder as _, RegistrySchema, SchemaType};
@@ -11,11 +12,14 @@ const NUMBERS: &str = "0 -0 -0.0 1 -1 1.0 1.5 1e2 1e-2 2147483647 2147483648 -21
     4294967295 4294967296 9007199254740991.0 9007199254740993 9007199254740993.0 1e18 -1e18 1e19 9223372036854775807 \
     9223372036854775808 -9223372036854775808 -9223372036854777857 18446744073709551615 18446744073709551616 \
     3.4028234e38 3.4028235e38 -3.4028235e38 3.4028236e38 1e39 1e-46 1.7976931348623157e308";
+/// Strings separated by `|`, starting with the empty one: decimals, 64-bit integers, Base64,
+/// durations, field masks, dates and times of day.
 const TEXTS: &str = "|0|-0|00|1|+1|-1|1.|.5|0.5|0.50|-0.05|0.005|99.99|100|12300|12345|1e2|9223372036854775807|9223372036854775808|\
     -9223372036854775808|18446744073709551615|18446744073709551616|NaN|Infinity|AA==|AB==|AA|AAA=|AAAA|_w==|\
     0s|-0s|1.s|-0.5s|0.000000001s|0.0000000001s|315576000000s|315576000000.999999999s|315576000001s|-315576000001s|999999999999s|\
     a|a,b|a,|,|a..b|.|aB|A|a_b|a.1|1|0000-01-01|0000-02-29|9999-12-31|1900-02-29|2026-02-30|00:00:00|23:59:60|24:00:00|\
     23:59:59.999|23:59:59.9999|23:59:59.999000000000";
+/// Every combination of a date, a time and a zone is tried as a timestamp.
 const DATES: &str = "0000-01-01 0000-12-31 0001-01-01 1677-09-21 1678-01-01 1900-02-29 2000-02-29 2261-12-31 2262-04-12 9999-12-31";
 const TIMES: &str = "00:00:00 23:59:59 23:59:60 23:59:59.999 23:59:59.999999999 23:59:59.9999999990 23:59:59.9999999999";
 const ZONES: [&str; 7] = ["", "Z", "z", "+00:00", "-00:00", "+23:59", "-23:59"];
@@ -32,6 +36,7 @@ fn values() -> Vec<String> {
     texts.chain(others.map(str::to_owned)).collect()
 }
 
+/// Each schema must have one field, named `v`.
 fn assert_encodes_what_it_accepts(schemas: impl Iterator<Item = RegistrySchema>) {
     let (values, mut faults) = (values(), Vec::new());
     for schema in schemas {
@@ -109,6 +114,7 @@ fn a_large_integer_with_a_fraction_or_exponent_is_not_rounded() {
 
     for (kind, text) in [(SchemaType::Avro, avro), (SchemaType::Protobuf, protobuf)] {
         let case = Case::of(RegistrySchema::new(kind, text));
+        // A double would round each of these. The number inside the string `s` must stay as it is.
         for (written, exact) in [
             ("9007199254740993.0", "9007199254740993"),
             ("-0.09223372036854775807E+20", "-9223372036854775807"),

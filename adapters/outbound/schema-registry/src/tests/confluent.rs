@@ -1,4 +1,5 @@
-//! Schemas that Confluent's serializers and Kafka Connect register.
+//! The codecs must handle the unusual schemas that Confluent's serializers and Kafka Connect
+//! register. Bodies are written in hexadecimal.
 
 use super::{Case, bytes};
 use crate::{read_avro, read_protobuf};
@@ -9,6 +10,7 @@ fn avro(schema: &Value) -> Case {
     Case::of(RegistrySchema::new(SchemaType::Avro, schema.to_string()))
 }
 
+/// An Avro record with this one field, named `v`.
 fn record(field: &Value) -> Value {
     let mut field = field.clone();
     field["name"] = "v".into();
@@ -26,6 +28,7 @@ fn protobuf(text: &str) -> Case {
 
 #[test]
 fn a_decimal_has_its_value_with_any_spelling_of_its_scale() {
+    // `027b` is one byte with the unscaled value 123. `inexact` does not fit the scale.
     for (scale, value, inexact) in [
         (json!(-2), "12300", "12301"),
         (json!("-2"), "12300", "123"),
@@ -75,7 +78,10 @@ fn reads_an_avro_file_with_comments() {
 /// `Case::encode` asserts that the contract and the encoder agree.
 #[test]
 fn a_contract_rejects_what_the_encoder_cannot_write() {
+    // A default that does not fit its type leaves the field required.
     avro(&record(&json!({"type": "string", "default": null}))).encode(&json!({})).unwrap_err();
+
+    // 64 bits of nanoseconds hold the years 1678 to 2261, and 29 February needs a leap year.
     let nanos = avro(&record(&json!({"type": {"type": "long", "logicalType": "timestamp-nanos"}})));
     for (time, fits) in [
         ("9999-12-31T00:00:00Z", false),
@@ -89,6 +95,7 @@ fn a_contract_rejects_what_the_encoder_cannot_write() {
         assert_eq!(nanos.encode(&json!({"v": time})).is_ok(), fits, "{time}");
     }
 
+    // Two bytes hold any four digits, although the precision claims nine.
     let fixed =
         json!({"type": "fixed", "name": "F", "size": 2, "logicalType": "decimal", "precision": 9});
     let fixed = avro(&record(&json!({"type": fixed})));
@@ -99,6 +106,7 @@ fn a_contract_rejects_what_the_encoder_cannot_write() {
         "message A { float f = 1; map<uint32, bool> u = 2; map<int32, bool> i = 3; int64 n = 4; }",
     );
 
+    // Values just beyond and just within the bounds of a float, of map keys and of an int64.
     for (payload, fits) in [
         (json!({"f": 3.402_823_5e38}), false),
         (json!({"f": 3.402_823_4e38}), true),
@@ -117,6 +125,8 @@ fn a_contract_rejects_what_the_encoder_cannot_write() {
 /// Follows `ProtobufSchema.toMessageIndexes`, which counts the messages that the text declares.
 #[test]
 fn message_indexes_count_only_declared_messages() {
+    // `040002` is the index path [0, 1]: the second message nested in `Events`. The entry type that
+    // a `map` implies is not counted, so that is `Refunded`. A declared one makes it `Charged`.
     let nested = "message Charged { string card = 1; } message Refunded { string order = 1; }";
     let map = protobuf(&format!("message Events {{ map<string, string> labels = 1; {nested} }}"));
     assert_eq!(map.decode(&bytes("040002 0a0161")), Ok(json!({"order": "a"})));
@@ -160,6 +170,7 @@ fn the_imports_that_a_registry_has_built_in_need_no_reference() {
 
 #[test]
 fn omits_defaults_that_would_exceed_the_size_limit() {
+    // Each line sets one of 31 fields, so filling in the others would multiply the JSON's size.
     let fields: String = (1..=31).map(|n| format!("int32 someattribute{n} = {n};")).collect();
     let case = protobuf(&format!(
         "message Order {{ repeated Line lines = 1; message Line {{ {fields} }} }}"

@@ -1,7 +1,7 @@
 //! Compares the codecs with Apache Avro for Java and Google's Protobuf for Python, on generated
 //! schemas and values.
 //!
-//! The programs in `xtask/testkit/registry` generate the cases and judge the results.
+//! The *oracles*, programs in `xtask/testkit/registry`, generate the cases and judge the results.
 //! This module answers their requests.
 
 use crate::codec::Codec;
@@ -20,6 +20,7 @@ const PROTOBUF: &str = "protobuf_oracle.py";
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Request {
+    /// Sets the schema of the requests that follow.
     Compile(String),
     /// The derived contract must accept the payload too.
     Encode(String),
@@ -43,6 +44,7 @@ fn encode((codec, contract): &(Codec, Schema), payload: &str) -> Result<String, 
     Ok(hex::encode(body))
 }
 
+/// Runs an oracle on this many generated schemas, and answers its requests until it exits.
 /// The oracle prints the seed of each schema that fails.
 /// `COUNTERSIGN_SIM_FIRST` sets the first seed.
 fn compare(oracle: &str, schemas: u32) {
@@ -55,7 +57,7 @@ fn compare(oracle: &str, schemas: u32) {
         .unwrap();
     let mut answers = child.stdin.take().unwrap();
     let (mut current, mut compiled) = (None, 0);
-    let (mut passed, mut refused) = (0, 0);
+    let (mut compatible, mut incompatible) = (0, 0);
 
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let answer = match serde_json::from_str(&line.unwrap()).unwrap() {
@@ -68,9 +70,9 @@ fn compare(oracle: &str, schemas: u32) {
                 let [writer, reader]: [RegistrySchema; 2] = serde_json::from_str(&pair).unwrap();
                 let reasons = incompatibilities(&writer, &reader);
                 if reasons.is_empty() {
-                    passed += 1;
+                    compatible += 1;
                 } else {
-                    refused += 1;
+                    incompatible += 1;
                 }
                 Ok(reasons.join("; "))
             }
@@ -86,8 +88,11 @@ fn compare(oracle: &str, schemas: u32) {
     assert!(child.wait().unwrap().success(), "{oracle} disagrees");
     assert_eq!(compiled, schemas);
 
-    println!("{passed} schema changes passed, and {refused} were refused");
-    assert!(passed.min(refused) >= schemas / 2, "the changes do not exercise both results");
+    println!("{compatible} schema changes passed, and {incompatible} were refused");
+    assert!(
+        compatible.min(incompatible) >= schemas / 2,
+        "the changes do not exercise both results"
+    );
 }
 
 #[test]
@@ -100,6 +105,7 @@ fn protobuf_agrees_with_google_protobuf() {
     compare(PROTOBUF, 30);
 }
 
+/// The same comparisons on many more schemas, for the release test tier.
 mod release_tier {
     use super::*;
 

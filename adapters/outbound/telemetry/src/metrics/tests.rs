@@ -1,3 +1,6 @@
+//! Feeds one observation of each kind to the metrics, and checks the scrape: its values, its
+//! agreement with the manual, and that no event data leaks into it.
+
 use super::{ConsumerMetrics, Metrics, NatsMetrics, ProducerUsage};
 use application_core::clock::Clock;
 use application_core::health::HealthMonitor;
@@ -27,10 +30,29 @@ impl Clock for StoppedClock {
     }
 }
 
-/// Metrics with a value for every name.
+/// Metrics with a value for every name. The numbers are arbitrary. The event id and the failure
+/// texts stand for event data, which must not be exported.
 fn populated_metrics() -> Arc<Metrics> {
     let health = Arc::new(HealthMonitor::new(Arc::new(StoppedClock)));
     let metrics = Arc::new(Metrics::new(health.clone()));
+    observe_relay(&health, &metrics);
+    set_backlog_and_producer(&metrics);
+    observe_consumer(&metrics);
+
+    metrics.set_certificates([("kafka.certificate", 100..400)]);
+    metrics.set_cdc(domain_core::cdc::ConnectorRole::Production, Some(Default::default()));
+    metrics.set_accounts(&[Account {
+        destination: Some("shop-events".parse().unwrap()),
+        ..Account::default()
+    }]);
+
+    observe_nats(&metrics);
+    metrics
+}
+
+/// One lane (a partition's share of the outbox) delivers 12 events, and gets no answer for 2. Then
+/// an event fails, the lease expires and the lane stalls.
+fn observe_relay(health: &HealthMonitor, metrics: &Metrics) {
     let lane = Lane {
         number: 3,
         destination: LogicalDestinationId::parse("shop-events").unwrap(),
@@ -68,7 +90,9 @@ fn populated_metrics() -> Arc<Metrics> {
         health.observe(observation.clone());
         metrics.observe(observation);
     }
+}
 
+fn set_backlog_and_producer(metrics: &Metrics) {
     let depth = Depth {
         destinations: vec![Waiting {
             destination: "shop-events".to_owned(),
@@ -86,7 +110,8 @@ fn populated_metrics() -> Arc<Metrics> {
         requeued: 5,
         appends: Some(123_456),
     };
-    metrics.set_backlog(Some(&depth), Some(2));
+    let blocked_aggregates = Some(2);
+    metrics.set_backlog(Some(&depth), blocked_aggregates);
 
     metrics.set_producer(ProducerUsage {
         generation: 3,
@@ -94,9 +119,11 @@ fn populated_metrics() -> Arc<Metrics> {
         buffer_available: Some(60_000_000),
         throttle: Some(Duration::from_millis(250)),
     });
+}
 
+fn observe_consumer(metrics: &Arc<Metrics>) {
     let consuming =
-        ConsumerMetrics { metrics: Arc::clone(&metrics), consumer: "billing".to_owned() };
+        ConsumerMetrics { metrics: Arc::clone(metrics), consumer: "billing".to_owned() };
     let failure = Trouble::new(TroubleClass::HandlerFailed, "no answer about event-17");
     let observations = [
         Consumed::Applied(0, &[Answer::Applied, Answer::Applied, Answer::Duplicate]),
@@ -107,14 +134,11 @@ fn populated_metrics() -> Arc<Metrics> {
     }
 
     consume::Observer::rebalanced(&consuming);
-    metrics.set_certificates([("kafka.certificate", 100..400)]);
-    metrics.set_cdc(domain_core::cdc::ConnectorRole::Production, Some(Default::default()));
-    metrics.set_accounts(&[Account {
-        destination: Some("shop-events".parse().unwrap()),
-        ..Account::default()
-    }]);
-    metrics.set_consumer("billing", 17, Some(2));
+    let (lag, held) = (17, Some(2));
+    metrics.set_consumer("billing", lag, held);
+}
 
+fn observe_nats(metrics: &Metrics) {
     let nats = NatsMetrics::default();
     metrics.include_nats(&nats);
     for event in [
@@ -128,7 +152,6 @@ fn populated_metrics() -> Arc<Metrics> {
     ] {
         nats::Observer::observe(&nats, event);
     }
-    metrics
 }
 
 /// The label names of each metric in a scrape.
@@ -151,6 +174,7 @@ fn exported(page: &str) -> BTreeMap<String, BTreeSet<String>> {
 
 #[test]
 fn the_registry_lists_exactly_what_is_shown() {
+    // A row of the manual's tables has the metric's name and then its labels, each in backticks.
     let listed = REFERENCE.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| `")?.split(" | ");
         let quoted = |cell: &str| -> Vec<String> {

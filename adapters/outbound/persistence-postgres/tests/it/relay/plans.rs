@@ -1,4 +1,5 @@
-//! Query plans that must not depend on the size of the outbox.
+//! The relay's statements must use indexes, whatever the size of the outbox was when they were
+//! planned. `outbox_waiting` is the queue of pending events, and `outbox_window` has the batches.
 
 use super::{WAIT, Worker, append, scalar};
 use crate::test_db::{Login, run};
@@ -6,6 +7,14 @@ use application_core::relay::ports::Activity;
 use application_core::relay::ports::{FetchRequest, RelayStore as _};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::Executor as _;
+
+/// When the tables are analyzed in a round of appending and delivering.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Analyze {
+    WhileEmpty,
+    WhileFull,
+    AfterDrain,
+}
 
 /// Rows are found through indexes, whatever the table statistics.
 #[test]
@@ -18,12 +27,12 @@ fn plans_do_not_depend_on_statistics() {
                                               ELSE seq_scan END), 0)::bigint FROM pg_stat_user_tables
                       WHERE relname ~ '^outbox_(event|waiting|window|parked|delivery)'";
 
-        // The three rounds analyze the queue while it is empty, while it is full, and after it has
-        // been drained.
-        for statistics in ["ANALYZE", "SELECT 1", "ANALYZE"] {
-            owner.execute(statistics).await.expect("analyzed");
+        for analyze in [Analyze::WhileEmpty, Analyze::WhileFull, Analyze::AfterDrain] {
+            if analyze != Analyze::WhileFull {
+                owner.execute("ANALYZE").await.expect("analyzed");
+            }
             append(test_db, 5_000).await;
-            if statistics == "SELECT 1" {
+            if analyze == Analyze::WhileFull {
                 owner.execute("ANALYZE").await.expect("analyzed");
             }
 
@@ -37,6 +46,7 @@ fn plans_do_not_depend_on_statistics() {
             worker.store.close().await;
             worker.store = test_db.store(Login::Relay);
 
+            // Any index scan shows that the statistics have arrived.
             let deadline = tokio::time::Instant::now() + WAIT;
             while scalar::<i64>(
                 &mut owner,
@@ -48,7 +58,7 @@ fn plans_do_not_depend_on_statistics() {
                 assert!(tokio::time::Instant::now() < deadline, "no statistics came");
                 tokio::task::yield_now().await;
             }
-            assert_eq!(scalar::<i64>(&mut owner, scans).await, 0, "{statistics}");
+            assert_eq!(scalar::<i64>(&mut owner, scans).await, 0, "{analyze:?}");
         }
     });
 }
@@ -59,20 +69,26 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         let mut worker = Worker::new(PostgresStore::new(test_db.options(Login::Relay), 1));
-        let small = "ALTER TABLE countersign.outbox_window SET (autovacuum_enabled = off);
+        // The statistics describe nearly empty tables, and autovacuum cannot update them.
+        let keep_statistics_small =
+            "ALTER TABLE countersign.outbox_window SET (autovacuum_enabled = off);
                      ALTER TABLE countersign.outbox_event SET (autovacuum_enabled = off); ANALYZE";
-        let large = "INSERT INTO countersign.outbox_window (window_id, phase, lane, positions)
+        // Adds 10,000 batches and 10,000 events, whose negative positions collide with no real one.
+        let grow_tables = "INSERT INTO countersign.outbox_window (window_id, phase, lane, positions)
                      SELECT int4send(n), 'OPENED', 0, '' FROM generate_series(1, 10000) n;
                      INSERT INTO countersign.outbox_event
                      SELECT -n, n, now(), 0, 0, 1, true, 'c', n, 'k', NULL, NULL, '', '' FROM generate_series(1, 10000) n";
 
-        for size in [small, large] {
+        for prepare_tables in [keep_statistics_small, grow_tables] {
             append(test_db, 10).await;
-            owner.execute(size).await.expect("prepared");
+            owner.execute(prepare_tables).await.expect("prepared");
             let reads = worker.read(&worker.lanes().await).await.expect("a database response");
+
+            // A fetch with events in flight also looks up the last event of the previous fetch.
+            let (last_position, _) = reads[0].revision.last;
             let again = FetchRequest {
                 lane: reads[0].lane,
-                in_flight: vec![reads[0].revision.last.0],
+                in_flight: vec![last_position],
                 seen: Some(reads[0].revision),
                 records: 1_000,
                 ..FetchRequest::default()
@@ -81,7 +97,7 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
             assert_eq!(worker.deliver_once().await.concat().len(), 10);
         }
 
-        // Closing the session flushes its statistics.
+        // Closing the session flushes its statistics, which then show both rounds' ten deletions.
         worker.store.close().await;
         let flushed = "SELECT sum(n_tup_del) = 20 FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
         let flushed = async { while !scalar::<bool>(&mut owner, flushed).await {} };
@@ -90,6 +106,7 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
         let read = "SELECT sum(pg_stat_get_tuples_returned(oid))::bigint FROM pg_class
                      WHERE relname ~ '^outbox_(event|window)'";
         let read: i64 = scalar(&mut owner, read).await;
+        // The 20 delivered events were read. One scan of a large table would add 10,000 rows.
         assert!((20..1_000).contains(&read), "{read} rows were read");
     });
 }

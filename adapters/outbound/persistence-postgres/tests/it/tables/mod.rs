@@ -1,5 +1,6 @@
-//! A harmful change to the schema's tables is reported with a statement that undoes it, and a
-//! harmless one is not reported.
+//! Tests `table_changes`, which compares the database's objects with those that the migrations
+//! create. It reports a harmful manual change with a statement that undoes it, and ignores a
+//! harmless one.
 
 mod row_security;
 
@@ -134,6 +135,7 @@ const HARMFUL: &[(&str, &str)] = &[
     ),
 ];
 
+/// Changes that must not be reported. They are applied in order, and none is undone.
 const HARMLESS: &[&str] = &[
     "CREATE INDEX ON outbox_event (created_at); CREATE INDEX ON outbox_waiting (bytes)",
     "CREATE UNIQUE INDEX ON outbox_event (event_id, contract_id)",
@@ -208,9 +210,10 @@ impl Administrator {
         self.execute(&format!("RESET search_path; {statements}; SET search_path = countersign"))
             .await;
 
+        // The superuser owns what it has just created, which would be reported as a change.
         if ["CREATE TABLE", "CREATE UNLOGGED TABLE", "CREATE VIEW"]
             .iter()
-            .any(|it| statements.contains(it))
+            .any(|creation| statements.contains(creation))
         {
             self.execute(PLAIN_OWNER).await;
         }
@@ -255,7 +258,7 @@ fn accepts_harmless_changes() {
             assert_eq!(administrator.changes().await, [], "{sql}");
         }
 
-        // The comparison did run.
+        // The comparison did run: it notices the loss of the index that was renamed above.
         administrator.execute("DROP INDEX renamed").await;
         assert_eq!(administrator.changes().await.len(), 1);
     });
@@ -314,6 +317,8 @@ fn compares_only_this_releases_schema() {
         let mut administrator = Administrator::of(test_db).await;
         administrator.execute("DROP INDEX outbox_window_age").await;
 
+        // The missing index is not reported while the schema is newer, older, or from other
+        // sources. The last two statements undo themselves.
         for (other_version, undo) in [
             (
                 "INSERT INTO migration VALUES (1000, 'later', now(), true, '', 0)",
@@ -357,14 +362,19 @@ fn names_a_publication_exactly_if_it_makes_deletes_fail() {
                 let delete = administrator.session.execute("DELETE FROM outbox_event").await;
                 let changes = administrator.changes().await;
                 let is_named =
-                    changes.iter().any(|it| it.to_string().contains("publication theirs"));
+                    changes.iter().any(|change| change.to_string().contains("publication theirs"));
                 assert_eq!(is_named, delete.is_err(), "{create}: {changes:?}");
 
-                harmful += usize::from(is_named);
+                if is_named {
+                    harmful += 1;
+                }
                 administrator.undo(changes).await;
                 administrator.execute("DELETE FROM outbox_event; DROP PUBLICATION theirs").await;
             }
         }
+
+        // With the primary key as the identity, the filter on `contract_id` and the column list
+        // without `position` are harmful. With `FULL`, both column lists are.
         assert_eq!(harmful, 4);
     });
 }

@@ -82,9 +82,10 @@ impl Secret {
     /// The text is blank or a malformed reference. The message lists the accepted forms.
     pub fn parse(text: &str) -> Result<Self, String> {
         let Some(reference) = text.strip_prefix("secret://") else {
-            let empty = text.trim().is_empty();
-            let literal = || Self::Literal(SecretString::from(text));
-            return (!empty).then(literal).ok_or_else(|| Self::ALLOWED.to_owned());
+            if text.trim().is_empty() {
+                return Err(Self::ALLOWED.to_owned());
+            }
+            return Ok(Self::Literal(SecretString::from(text)));
         };
 
         match reference.split_once('/') {
@@ -193,6 +194,8 @@ mod tests {
         assert_eq!(secret.read().unwrap().expose_secret(), " hunter2 ");
         std::fs::write(file.path(), "\u{feff}hunter2\r\n").unwrap();
         assert_eq!(secret.read().unwrap().expose_secret(), "hunter2");
+
+        // UTF-16LE with a byte order mark.
         std::fs::write(file.path(), b"\xFF\xFEp\0\xE4\0\r\0\n\0").unwrap();
         assert_eq!(secret.read().unwrap().expose_secret(), "pä");
         let unset = Secret::Variable("COUNTERSIGN_NO_SUCH_VARIABLE".to_owned());

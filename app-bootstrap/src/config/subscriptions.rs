@@ -1,4 +1,7 @@
-//! The source of each subscription: one of the profile's destinations, or another service's topic.
+//! Builds and validates the `[subscriptions.NAME]` tables of a profile (the configuration file).
+//!
+//! A subscription is a consumer. It reads either the topic of one of the profile's own
+//! `[destinations]`, or another service's topic.
 
 use super::WebhookSettings;
 use super::login::{self, LoginTable};
@@ -9,6 +12,7 @@ use inbound_messaging_kafka::{Configuration, Start};
 
 const VALIDATED: &str = "the profile was validated";
 
+/// The subscription with this name, from a profile that has passed [`check`].
 pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
     let destination = values.find(keys::SUBSCRIPTION_DESTINATION.of(name));
     let (topic, record_bytes) = match destination {
@@ -51,6 +55,7 @@ pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
     }
 }
 
+/// Records every error in the profile's subscriptions.
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
     for name in values.subscriptions() {
@@ -88,7 +93,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     }
 
     for (name, prefix) in values.each(keys::SUBSCRIPTION_GROUP_PREFIX) {
-        if !prefix.bytes().all(is_legal) || prefix.ends_with('.') {
+        if !prefix.bytes().all(is_topic_name_byte) || prefix.ends_with('.') {
             validation.reject(
                 keys::SUBSCRIPTION_GROUP_PREFIX.of(name),
                 "must be ASCII letters, digits, dots, underscores and hyphens, without a final dot",
@@ -98,7 +103,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
 }
 
 /// Whether Kafka allows a byte in a topic's name.
-fn is_legal(byte: u8) -> bool {
+fn is_topic_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
 }
 
@@ -123,7 +128,7 @@ fn check_topic(validation: &mut Validation<'_>, name: &str) {
     let key = keys::SUBSCRIPTION_TOPIC.of(name);
     if values.is_written(keys::SUBSCRIPTION_DESTINATION.of(name)) {
         validation.reject(key, "not allowed with `destination`; remove one of them");
-    } else if values.find(key).is_some_and(|topic| !topic.bytes().all(is_legal)) {
+    } else if values.find(key).is_some_and(|topic| !topic.bytes().all(is_topic_name_byte)) {
         validation.reject(
             key,
             "must name one topic, in ASCII letters, digits, dots, underscores and hyphens",

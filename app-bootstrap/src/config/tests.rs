@@ -1,3 +1,6 @@
+//! Tests of parsing, validating and printing a profile, which is the configuration file
+//! `countersign.toml`.
+
 use super::{Environment, Problem, Profile, parse, reference};
 use std::path::Path;
 use std::time::Duration;
@@ -22,6 +25,7 @@ fn read(text: &str) -> Result<Profile, Vec<Problem>> {
     parse(text, Path::new("/etc/orders/countersign.toml"))
 }
 
+/// The errors in a profile that must be invalid.
 fn rejections(text: &str) -> Vec<Problem> {
     read(text).expect_err(text)
 }
@@ -32,9 +36,12 @@ fn a_dozen_lines_are_a_profile() {
     assert_eq!(profile.environment, Environment::Production);
     assert!(profile.active);
     assert_eq!(profile.contracts, Path::new("/etc/orders/messaging/contracts"));
+
+    // The profile sets none of these, so they are defaults. The backlog's size is unlimited.
     assert_eq!(profile.destinations[0].minimum_in_sync_replicas, 2);
     assert_eq!(profile.relay.lease, Duration::from_secs(5));
     assert_eq!(profile.backlog.store_bytes, u64::MAX);
+
     let development = PRODUCTION_PROFILE.replace("production", "development");
     assert_eq!(read(&development).unwrap().destinations[0].minimum_in_sync_replicas, 1);
 }
@@ -60,6 +67,7 @@ fn every_value_is_shown_with_its_origin_and_secrets_by_their_place() {
     };
     assert_eq!(values(&read(&text).unwrap()), values(&profile));
 
+    // No output shows a password that is written in the profile itself.
     let literal = "environment = \"development\"\ndatabase = \"postgres://u:hunter2@db/x\"\nkafka.brokers = [\"a:1\"]\ndestinations.a.topic = \"a\"";
     let profile = read(literal).unwrap();
     let shown = format!("{}{}{profile:?}", profile.as_text(), profile.as_json());
@@ -128,6 +136,7 @@ fn reads_and_shows_the_relay_and_retention_keys() {
     assert_eq!(profile.keep, Duration::from_hours(2));
     assert!(profile.as_text().contains("\nrelay.batch-size = 7 "));
 
+    // `PRODUCTION_PROFILE` has 13 lines, and `[relay]` is the 14th.
     let shown = serde_json::json!(
         {"key": "relay.batch-size", "name": "relay.batch-size", "value": "7", "line": 15}
     );
@@ -161,6 +170,9 @@ fn accepts_a_byte_order_mark_and_crlf() {
 fn a_blank_file_a_broken_one_and_a_shared_topic_are_refused() {
     let keys = |text: &str| rejections(text).into_iter().map(|found| found.key).collect::<Vec<_>>();
     assert_eq!(keys(""), ["environment", "database", "kafka.brokers", "destinations"]);
+
+    // Line 1 lacks quotes and line 5 repeats a key. Those are TOML errors, which name no key.
+    // Line 2 has a number in place of a table.
     let broken = rejections(
         "environment = production\nkafka = 3\n[destinations.a]\ntopic = \"a\"\ntopic = \"b\"",
     );
@@ -176,6 +188,7 @@ fn a_blank_file_a_broken_one_and_a_shared_topic_are_refused() {
         broken.iter().any(|found| found.line == Some(2) && found.key == "kafka"),
         "{broken:#?}"
     );
+
     let shared = format!("{PRODUCTION_PROFILE}[destinations.other]\ntopic = \"shop.events\"");
     assert_eq!(keys(&shared), ["destinations.shop-events.topic"]);
 }
@@ -230,6 +243,7 @@ fn single_sign_on_needs_an_issuer_a_client_and_an_https_callback() {
     );
     assert!(read(&profile).unwrap().authenticator().is_some());
 
+    // Each replacement makes one key of `[operators]` invalid or missing.
     for (from, to, key) in [
         ("https://id.test", "id.test", "issuer"),
         ("https://ops.test", "http://localhost", "sso.redirect-url"),
@@ -260,6 +274,7 @@ fn the_configuration_reference_is_up_to_date() {
     );
 }
 
+/// `kafka.evidence` names a signed file, which cannot be verified without public keys.
 #[test]
 fn evidence_needs_trusted_keys() {
     let named = PRODUCTION_PROFILE.replace("[kafka]", "[kafka]\nevidence = \"kafka.json\"");
@@ -311,6 +326,7 @@ fn plain_http_in_production_is_allowed_for_one_url_only() {
     let meshed = format!("{PRODUCTION_PROFILE}{}", subscription("billing", "allow-http = true"));
     read(&meshed).unwrap();
 
+    // `allow-http` covers only `billing`'s URL. Each addition is rejected at its own key.
     for (more, key) in [
         (&*subscription("other", ""), "subscriptions.other.url"),
         ("[registry]\nurl = 'http://127.0.0.1:8081'", "registry.url"),

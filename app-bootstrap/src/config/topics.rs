@@ -1,4 +1,6 @@
-//! Compression, and the topic settings that a profile declares for brokers that do not report them.
+//! Derives the Kafka client's options and each topic's requirements from a profile (the
+//! configuration file). A topic's *declared* settings are those that the profile states, for
+//! brokers that do not report them.
 //!
 //! Invariant: every declaration belongs to a topic of the profile.
 
@@ -50,7 +52,7 @@ impl Profile {
         options
     }
 
-    /// The minimums of each destination's and dead-letter topic.
+    /// The retention and replication that each destination's topic and dead-letter topic needs.
     fn durability(&self) -> BTreeMap<String, Durability> {
         let default = Durability {
             advised_replicas: match self.environment {

@@ -1,4 +1,4 @@
-//! The rules that involve several keys.
+//! Checks the rules that involve several keys of a profile (the configuration file).
 //! `read.rs` has checked each key by itself, and left an invalid one without a value.
 
 use super::nats::rules as nats;
@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 /// Every violation in a profile with an outbox.
 pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     let mut validation = Validation::new(values);
+
+    // A profile that uses PostgreSQL's event log or JetStream as its broker needs no Kafka login.
     if log::first_destination(values).is_none() {
         if jetstream::destinations(values).is_empty() {
             login::check(&mut validation);
@@ -37,6 +39,7 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     validation.problems
 }
 
+/// Each destination needs a valid name, and its own Kafka topic or NATS subject.
 fn check_destinations(validation: &mut Validation<'_>) {
     let values = validation.values;
     let topics = values.each(keys::DESTINATION_TOPIC).map(|entry| ("topic", entry));

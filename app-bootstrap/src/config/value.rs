@@ -11,6 +11,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use toml::de::DeValue;
 
+/// The size limit of each name in a list.
+const MAX_LISTED_NAME_BYTES: usize = 200;
+
 /// The type and the bounds of a key's value.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
@@ -62,7 +65,7 @@ impl Kind {
         let is_valid = match self {
             Self::Addresses => is_address,
             Self::Contracts => |text: &str| ContractId::parse(text).is_ok(),
-            _ => |text: &str| is_name(text, 200),
+            _ => |text: &str| is_name(text, MAX_LISTED_NAME_BYTES),
         };
 
         match (self, value) {
@@ -169,6 +172,7 @@ impl fmt::Display for Value {
 fn without_credentials(text: &str) -> String {
     let masked = text.split_once("://").and_then(|(scheme, rest)| {
         let (credentials, rest) = rest.rsplit_once('@')?;
+        // In `https://host/a@b`, the `@` belongs to the path.
         let in_path =
             credentials.split_once('/').is_some_and(|(host, _)| !host.contains([':', '@']));
         (!in_path).then(|| format!("{scheme}://***@{rest}"))
@@ -176,6 +180,7 @@ fn without_credentials(text: &str) -> String {
     masked.unwrap_or_else(|| text.to_owned())
 }
 
+/// Parses one delay of a retry schedule, which must be from 10 milliseconds to a week.
 pub(super) fn delay(text: &str) -> Option<Duration> {
     duration::parse(text)
         .filter(|delay| (Duration::from_millis(10)..=Duration::from_hours(7 * 24)).contains(delay))

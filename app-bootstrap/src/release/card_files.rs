@@ -63,6 +63,7 @@ pub(crate) fn versions() -> BTreeMap<String, CardVersions> {
     written().into_iter().map(entry).collect()
 }
 
+/// Every card as its file declares it, before evidence raises any card's maturity.
 pub(crate) fn written() -> Vec<Card> {
     #[derive(Deserialize)]
     struct File {
@@ -80,16 +81,21 @@ pub(crate) fn scenarios() -> BTreeSet<String> {
     cards.chain(tuples.flat_map(|tuple| tuple.interaction_scenarios)).collect()
 }
 
+/// A tuple as its file declares it.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ListedTuple {
     pub(crate) tuple_id: String,
     pub(crate) environment: String,
+    /// The cards that every profile with this tuple uses.
     pub(crate) cards: BTreeSet<String>,
+    /// The cards that a profile's settings may add.
     pub(crate) selectable_cards: BTreeSet<String>,
+    /// The tests that exercise the cards together.
     pub(crate) interaction_scenarios: Vec<String>,
 }
 
+/// Every tuple, in the order of its file.
 pub(crate) fn listed() -> Vec<ListedTuple> {
     #[derive(Deserialize)]
     struct File {

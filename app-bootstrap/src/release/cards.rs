@@ -1,6 +1,8 @@
-//! Decides whether this build may run a profile in production. The profile's features select
-//! capability cards, and a *tuple*: a combination of cards that is tested together. The *evidence*
-//! lists the versions that CI tests.
+//! Decides whether this build may run a profile (a configuration file) in production.
+//!
+//! A *card* describes one capability, such as a kind of Kafka login, and names the tests that it
+//! requires. The profile's features select cards, and a *tuple*: a combination of cards that is
+//! tested together. The *evidence* lists the versions that CI tests.
 //!
 //! Invariant: a profile selects exactly one listed tuple. Production runs only release-eligible
 //! cards, and that status is never declared but derived from the evidence for this build's
@@ -147,13 +149,17 @@ impl Tuple {
     pub(crate) fn admit(&self, environment: Environment) -> Result<(), NotPromoted> {
         match environment {
             Environment::Production if !QUALIFICATION => {
-                self.promoted(Evidence::of_this_build().as_ref())
+                self.require_release_eligible(Evidence::of_this_build().as_ref())
             }
             _ => Ok(()),
         }
     }
 
-    fn promoted(&self, evidence: Result<&Evidence, &NoEvidence>) -> Result<(), NotPromoted> {
+    /// Fails unless there is evidence, and every card of the tuple is release-eligible.
+    fn require_release_eligible(
+        &self,
+        evidence: Result<&Evidence, &NoEvidence>,
+    ) -> Result<(), NotPromoted> {
         let reject = |why| {
             let tuple = self.tuple_id.clone();
             Err(NotPromoted { tuple, why })
@@ -233,7 +239,7 @@ mod tests {
             if let Ok(evidence) = &evidence {
                 cards.iter_mut().for_each(|card| card.promote(evidence));
             }
-            Tuple { cards, ..tuple.clone() }.promoted(evidence.as_ref())
+            Tuple { cards, ..tuple.clone() }.require_release_eligible(evidence.as_ref())
         };
 
         let same = serde_json::to_value(&build).unwrap();
@@ -244,6 +250,7 @@ mod tests {
         let message = admit(other).unwrap_err().to_string();
         assert!(message.contains("this build has sqlx"), "{message}");
 
+        // Evidence for another version (99) of any one card leaves just that card unqualified.
         for Card { card_id, .. } in &tuple.cards {
             for version in ["cardVersion", "scenarioVersion"] {
                 let mut other = same.clone();
@@ -308,9 +315,9 @@ mod tests {
     /// The tuple's cards as declared, before any promotion.
     fn declared_cards(tuple: &Tuple) -> Vec<Card> {
         let written = written().into_iter();
-        let of =
+        let is_in_tuple =
             |card: &Card| tuple.cards.iter().any(|candidate| candidate.card_id == card.card_id);
-        written.filter(of).collect()
+        written.filter(is_in_tuple).collect()
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //!
 //! `config/messaging/evidence.json` lists the qualified card, scenario, envelope schema and client
 //! versions. It holds no test results: CI runs the required scenarios on every commit, and a stamp
-//! ties a binary to one such run.
+//! ties a binary to one such run. A *card* describes one capability, and its *scenarios* are the
+//! tests that it requires.
 //!
 //! Invariant: source bytes never decide whether production may run.
 //! They only decide whether a stamp is valid.
@@ -117,9 +118,12 @@ impl Evidence {
 
         let cards =
             build.cards.iter().filter(|(id, versions)| qualified.cards.get(*id) == Some(versions));
-        let bound =
+        let fingerprinted =
             serde_json::to_vec(&(build, card_files::scenarios())).expect("all keys are strings");
-        Ok(Self { fingerprint: digest(&bound), cards: cards.map(|(id, _)| id.clone()).collect() })
+        Ok(Self {
+            fingerprint: digest(&fingerprinted),
+            cards: cards.map(|(id, _)| id.clone()).collect(),
+        })
     }
 
     /// Whether this build's version of a card is qualified.

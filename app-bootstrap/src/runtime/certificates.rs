@@ -34,7 +34,8 @@ struct Validity {
 
 impl Certificates {
     /// Reads the certificates again. The previous date stays if the new certificate is unreadable,
-    /// does not match its key, or its part is `failing`.
+    /// does not match its key, or its settings are in `failing`: the groups of settings whose
+    /// current values a reload has not accepted.
     pub(super) fn refresh(
         &mut self,
         profile: &Profile,
@@ -47,6 +48,7 @@ impl Certificates {
             profile.operators_database.as_ref().map(|_| (OPERATOR_DATABASE, &stores.operators)),
         );
 
+        // Each source is a profile key, with its certificate chain and private key if readable.
         let mut sources = Vec::from_iter(profile.client_certificates());
         for (key, store) in databases {
             sources.extend(

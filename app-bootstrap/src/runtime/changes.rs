@@ -21,11 +21,14 @@ pub(super) struct Changes {
     rejected: Option<Sha256Digest>,
 }
 
+/// How the value that a poll found compares with the one in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
+    /// It is the one in use.
     None,
-    /// Seen for the first time.
+    /// It differs, and the previous poll found another value.
     New,
+    /// It differs, and the previous poll found it too.
     Stable,
 }
 
@@ -59,7 +62,8 @@ impl Changes {
 
     /// The value of the last poll does not work. Logs that once, or again if `repeat` is set.
     pub(super) fn reject(&mut self, part: &str, error: &anyhow::Error, repeat: bool) {
-        if self.rejected.replace(self.last_poll) != Some(self.last_poll) || repeat {
+        let previously_rejected = self.rejected.replace(self.last_poll);
+        if previously_rejected != Some(self.last_poll) || repeat {
             tracing::warn!(
                 code = code::SECRETS_REFUSED,
                 part,

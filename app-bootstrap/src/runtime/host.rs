@@ -28,7 +28,11 @@ impl Host {
     pub(crate) fn supervisor(&self) -> Supervisor {
         match self {
             Self::Binary => Supervisor::for_process(),
-            Self::Service(_) => Supervisor::new(watch::channel(None).1),
+            Self::Service(_) => {
+                // The service owns the panic hook, so nothing reports panics on this channel.
+                let (_, no_panics) = watch::channel(None);
+                Supervisor::new(no_panics)
+            }
         }
     }
 }

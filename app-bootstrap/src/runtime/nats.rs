@@ -1,4 +1,6 @@
 //! Wires a profile's `[nats]` table to the NATS executor, for `countersign operation` and `serve`.
+//! The *executor* runs operations: it sends their NATS requests, and collects the peers' results.
+//!
 //! A change of its *policy* (peer groups, revoked peers, and signed evidence of NATS permissions)
 //! applies to the running executor. Any other change starts a new one.
 
@@ -26,11 +28,15 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// How often the profile and the evidence are read again.
-const RELOAD: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an executor's readiness is probed while it is ready.
+const READY_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an executor's readiness is probed while it is not ready.
+const UNREADY_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long an interrupted command waits to print an outcome that its last step has decided.
-const LAST_OUTCOME: Duration = Duration::from_secs(1);
+const LAST_OUTCOME_TIMEOUT: Duration = Duration::from_secs(1);
 const ABANDONED: &str = "stopped without waiting; a step in flight may become INDETERMINATE";
-const CONNECTIONS: u32 = 8;
+const DATABASE_CONNECTIONS: u32 = 8;
 
 /// Runs `countersign operation`.
 pub(crate) async fn command(
@@ -54,10 +60,22 @@ pub(crate) async fn command(
         return command.run(&operations, json).await;
     }
 
+    run_with_executor(command, &operations, file, policy, json).await
+}
+
+/// Runs a command that starts an operation, with the executor beside it. After a first signal, it
+/// waits for the steps in flight; a second signal abandons them.
+async fn run_with_executor(
+    command: OperationCommand,
+    operations: &Operations,
+    file: &Path,
+    policy: Policy,
+    json: bool,
+) -> anyhow::Result<Exit> {
     operations.set_short_lived();
     let (stop, stopped) = oneshot::channel();
-    let mut executor = pin!(run(&operations, file, policy, stopped));
-    let mut work = pin!(command.run(&operations, json));
+    let mut executor = pin!(run(operations, file, policy, stopped));
+    let mut work = pin!(command.run(operations, json));
 
     // Polled last, so that a signal still ends a command that is blocked on standard input.
     let interrupted = async {
@@ -81,7 +99,7 @@ pub(crate) async fn command(
 
     let exit = tokio::select! {
         biased;
-        () = &mut executor => timeout(LAST_OUTCOME, work).await.ok(),
+        () = &mut executor => timeout(LAST_OUTCOME_TIMEOUT, work).await.ok(),
         exit = &mut work => {
             executor.await;
             Some(exit)
@@ -124,12 +142,12 @@ pub(crate) async fn serve(
     let stopped = supervisor.stopped();
 
     // The executor drains from the signal on, while the outbox is still shutting down.
-    let mut early = host.signals()?;
+    let mut executor_signals = host.signals()?;
     supervisor.spawn_worker("NATS executor", async move {
         let stopped = stopped.shared();
         let stop = async {
             tokio::select! {
-                () = early.stop() => {}
+                () = executor_signals.stop() => {}
                 () = stopped.clone() => {}
             }
         };
@@ -138,6 +156,7 @@ pub(crate) async fn serve(
         Ok(())
     });
 
+    // Keeps the status pages served until the executor has drained.
     let mut _status = None;
     let work = async {
         if nats.has_outbox {
@@ -192,6 +211,7 @@ async fn run_and_replace(
         let operations = Arc::new(operations);
         let file = nats.file.clone();
         let probed = operations.clone();
+        // Dropping `_retire` at the end of this iteration stops the executor.
         let (_retire, retired) = oneshot::channel();
         executors.push(async move { run(&operations, &file, policy, retired).await });
 
@@ -199,7 +219,9 @@ async fn run_and_replace(
             loop {
                 let ready = probed.is_ready().await;
                 metrics.set_ready(ready);
-                ProcessTimer.sleep(if ready { RELOAD } else { RELOAD / 4 }).await;
+                ProcessTimer
+                    .sleep(if ready { READY_PROBE_INTERVAL } else { UNREADY_PROBE_INTERVAL })
+                    .await;
             }
         };
 
@@ -229,7 +251,7 @@ async fn replacement(
 ) -> (Operations, Policy) {
     loop {
         IntervalTimer.sleep(POLL_INTERVAL).await;
-        // `follow` reports an invalid file.
+        // `follow_policy` reports an invalid file.
         if let Ok(Some(latest)) = Nats::load(&nats.file)
             && latest.environment == nats.environment
         {
@@ -246,7 +268,8 @@ async fn replacement(
                 return executor;
             }
             Err(error) => {
-                changes.reject("nats", &error, false);
+                let log_again = false;
+                changes.reject("nats", &error, log_again);
                 metrics.secrets_refused();
             }
         }
@@ -292,9 +315,12 @@ pub(crate) fn postgres(
     key: &'static str,
     url: &Secret,
 ) -> anyhow::Result<PostgresStore> {
-    let store =
-        PostgresStore::at(url.read().context(key)?.expose_secret(), nats.tls_policy, CONNECTIONS)
-            .context(key)?;
+    let store = PostgresStore::at(
+        url.read().context(key)?.expose_secret(),
+        nats.tls_policy,
+        DATABASE_CONNECTIONS,
+    )
+    .context(key)?;
     for warning in store.url_warnings() {
         tracing::warn!("{key} URL: {warning}");
     }
@@ -315,12 +341,12 @@ async fn run(operations: &Operations, file: &Path, policy: Policy, stop: oneshot
         () = overdue => tracing::warn!(
             "the NATS executor did not stop in time; durable operations resume with the next executor"
         ),
-        never = follow(operations, file, policy) => match never {},
+        never = follow_policy(operations, file, policy) => match never {},
     }
 }
 
 /// Applies changes to the groups, the revocations and the evidence.
-async fn follow(
+async fn follow_policy(
     operations: &Operations,
     file: &Path,
     mut current: Policy,
@@ -329,7 +355,7 @@ async fn follow(
     let mut text = None;
     let mut nats = None;
     loop {
-        ProcessTimer.sleep(RELOAD).await;
+        ProcessTimer.sleep(RELOAD_INTERVAL).await;
         let latest = read();
         if latest != text {
             text = latest;

@@ -50,6 +50,14 @@ pub(crate) struct Triggers {
     check: Notify,
 }
 
+/// The result of one poll.
+struct Polled {
+    /// The parts that were reloaded.
+    changed: Vec<Part>,
+    /// The parts whose current values are not in use.
+    failing: Vec<Part>,
+}
+
 impl Reloader {
     /// Records the current digests.
     /// Call it before the first secret is used, so that no change is missed.
@@ -99,7 +107,7 @@ impl Reloader {
         runtime.supervisor.spawn_background("profile reload", async move {
             let mut unannounced = BTreeSet::new();
             loop {
-                let (changed, failing) = self.poll(&stores, broker.as_ref()).await;
+                let Polled { changed, failing } = self.poll(&stores, broker.as_ref()).await;
                 let mismatch = report_certificates(&self.live.get(), &stores, &failing);
                 health
                     .set_findings("reload", self.rejection().into_iter().chain(mismatch).collect());
@@ -123,6 +131,7 @@ impl Reloader {
         });
     }
 
+    /// The health finding that lists the rejected changes, if there are any.
     fn rejection(&self) -> Option<Finding> {
         let parts = self.parts.iter().filter(|(_, changes)| changes.is_rejected());
         let mut names = Vec::from_iter(parts.map(|(part, _)| part.to_string()));
@@ -140,13 +149,9 @@ impl Reloader {
         })
     }
 
-    /// Waits for the next poll. Returns the parts that it reloaded, and those whose current value
-    /// is not in use.
-    async fn poll(
-        &mut self,
-        stores: &Stores,
-        broker: &dyn ManagedBroker,
-    ) -> (Vec<Part>, Vec<Part>) {
+    /// Waits for the next poll, and reloads each part whose change has lasted for two polls. A
+    /// trigger skips that wait.
+    async fn poll(&mut self, stores: &Stores, broker: &dyn ManagedBroker) -> Polled {
         let triggers = &self.triggers;
         let (is_forced, is_urgent) = tokio::select! {
             () = triggers.force.notified() => (true, true),
@@ -184,7 +189,7 @@ impl Reloader {
         }
 
         self.live.publish(in_use, &changed, &failing);
-        (changed, failing)
+        Polled { changed, failing }
     }
 
     /// The profile in use, with the file's version of each part.
@@ -220,6 +225,7 @@ impl Reloader {
     }
 }
 
+/// A digest of a part's settings and secrets, and of the other files that it depends on.
 fn digest(part: &Part, profile: &Profile) -> Sha256Digest {
     let mut files: Vec<u8> = Vec::new();
     if *part == Part::Broker {
@@ -265,7 +271,7 @@ async fn reload(
 pub(crate) struct NewDestinations {
     file: PathBuf,
     triggers: Arc<Triggers>,
-    seen: BTreeSet<String>,
+    checked_names: BTreeSet<String>,
     deadline: Option<Instant>,
 }
 
@@ -274,7 +280,7 @@ impl NewDestinations {
         Self {
             file: reloader.live.get().file.clone(),
             triggers: reloader.triggers(),
-            seen: BTreeSet::new(),
+            checked_names: BTreeSet::new(),
             deadline: None,
         }
     }
@@ -291,7 +297,7 @@ impl NewDestinations {
             .collect();
 
         for name in stalled.iter().filter(|name| !loaded.contains(name)) {
-            if self.seen.insert(name.clone()) && self.is_in_file(name) {
+            if self.checked_names.insert(name.clone()) && self.is_in_file(name) {
                 self.deadline = Some(Instant::now() + LOAD_TIMEOUT);
                 self.triggers.check.notify_one();
             }

@@ -29,12 +29,13 @@ pub(crate) async fn dropped_tables(store: &PostgresStore) -> Option<String> {
     (presence == SchemaPresence::TablesDropped).then(|| format!("{TABLES_DROPPED}. {REMEDY}"))
 }
 
-/// Keeps the finding until the same outbox is back.
-/// It is unchanged while the database does not answer.
+/// Inspects the schema periodically, and reports the results as health findings. The finding for a
+/// vanished schema stays until an outbox with the same store id is back. It is unchanged while the
+/// database does not answer.
 pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
-    let mut known = None;
+    let mut known_store_id = None;
     let mut vanished = false;
-    let mut rounds_left = 0;
+    let mut rounds_until_comparison = 0;
     let job = health.job("schema watch", None);
 
     loop {
@@ -42,12 +43,12 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
             let schema = store.inspect_schema().await?;
             health.set_findings("citus", Vec::from_iter(schema.citus_finding));
 
-            if rounds_left == 0 {
+            if rounds_until_comparison == 0 {
                 let changed = job.call(store.tables_finding()).await?;
-                rounds_left = if changed.is_some() { 1 } else { ROUNDS_PER_COMPARISON };
+                rounds_until_comparison = if changed.is_some() { 1 } else { ROUNDS_PER_COMPARISON };
                 health.set_findings("tables", Vec::from_iter(changed));
             }
-            rounds_left -= 1;
+            rounds_until_comparison -= 1;
             Ok(schema.presence)
         };
 
@@ -55,11 +56,16 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
             Some(SchemaPresence::TablesDropped) => Some(format!("{TABLES_DROPPED}. {REMEDY}")),
             Some(SchemaPresence::Absent) => Some(format!("{SCHEMA_DROPPED}. {REMEDY}")),
             Some(SchemaPresence::Present) => match job.call(store.store_id()).await {
-                Ok(id) if vanished && known.as_ref().is_some_and(|known| *known != id) => {
+                Ok(id)
+                    if vanished
+                        && known_store_id
+                            .as_ref()
+                            .is_some_and(|known_store_id| *known_store_id != id) =>
+                {
                     Some(RECREATED.to_owned())
                 }
                 Ok(id) => {
-                    (known, vanished) = (Some(id), false);
+                    (known_store_id, vanished) = (Some(id), false);
                     health.set_findings("schema", Vec::new());
                     None
                 }

@@ -22,7 +22,8 @@ pub(crate) enum Signals {
         terminate: Signal,
         hang_up: Signal,
     },
-    /// The closing of this channel counts as one stop signal.
+    /// For a relay inside a user's service. The closing of this channel counts as one stop signal,
+    /// after which it is `None`.
     Service(Option<watch::Receiver<()>>),
 }
 
@@ -58,6 +59,7 @@ impl Signals {
 
     /// Waits for a second stop signal, ignoring a duplicate of the first.
     pub(crate) async fn stop_again(&mut self) {
+        // Lets the window pass, and then discards a signal that arrived during it.
         let _ = tokio::time::timeout(DUPLICATE_WINDOW, std::future::pending::<()>()).await;
         let _ = tokio::time::timeout(Duration::ZERO, self.stop()).await;
         self.stop().await;

@@ -79,12 +79,13 @@ impl Runtime {
         for subscription in all.filter(|subscription| consumers.serves(subscription)) {
             let name = subscription.consumer.to_string();
             let state: State = Arc::new(Mutex::new(Ok(Arc::default())));
-            let counts = ConsumerMetrics { metrics: self.metrics.clone(), consumer: name.clone() };
+            let observer =
+                ConsumerMetrics { metrics: self.metrics.clone(), consumer: name.clone() };
             let consume = run_with_restarts(
                 live.clone(),
                 Arc::clone(consumers),
                 name.clone(),
-                Arc::new(counts),
+                Arc::new(observer),
                 Arc::clone(&state),
                 self.supervisor.stopping(),
             );
@@ -103,6 +104,8 @@ impl Runtime {
     }
 }
 
+/// Updates the subscriptions' metrics and health findings once a second. The part that comes from
+/// the database is read only every [`HEALTH_INTERVAL`].
 async fn monitor(
     states: BTreeMap<String, State>,
     limits: BacklogQuota,
@@ -110,17 +113,19 @@ async fn monitor(
     health: Arc<HealthMonitor>,
     metrics: Arc<Metrics>,
 ) {
+    // The number of records that each subscription holds because it could not apply them.
     let mut held = BTreeMap::new();
     let mut lag = LagWatch::default();
     let started = std::time::Instant::now();
-    let mut is_known = false;
+    let mut are_held_counts_known = false;
     let mut ticks = 0_u64;
     let job = health.job("subscription check", None);
 
     loop {
-        if ticks.is_multiple_of(capped(HEALTH_INTERVAL).as_secs().max(1)) {
+        let ticks_per_database_read = capped(HEALTH_INTERVAL).as_secs().max(1);
+        if ticks.is_multiple_of(ticks_per_database_read) {
             let all = job.check(stores.relay.subscription_health().await);
-            is_known = all.is_some();
+            are_held_counts_known = all.is_some();
             if let Some(all) = all {
                 let findings = all.iter().flat_map(SubscriptionHealth::findings);
                 health.set_findings("subscription failures", findings.collect());
@@ -136,21 +141,12 @@ async fn monitor(
             let state = state.lock().unwrap_or_else(PoisonError::into_inner);
             let lag = state.as_ref().map_or(0, |status| status.lag());
             let held = held.get(name).copied().unwrap_or(0);
-            metrics.set_consumer(name, lag, is_known.then_some(held));
+            metrics.set_consumer(name, lag, are_held_counts_known.then_some(held));
         }
 
         let found = states.iter().flat_map(|(name, state)| {
             let state = state.lock().unwrap_or_else(PoisonError::into_inner);
-            let reasons = match &*state {
-                Ok(status) => status.stall_reasons(),
-                Err(reason) => vec![reason.clone()],
-            };
-            let stalled = (!reasons.is_empty())
-                .then(|| Finding::subscription_stalled(name, &reasons))
-                .or_else(|| {
-                    let stall = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
-                    Some(Finding::subscription_without_progress(name, stall))
-                });
+            let stalled = stall_finding(name, &state, &health);
 
             let held = held.get(name).map(|records| Finding::records_held(name, *records));
             let delay = state.as_ref().ok().and_then(|status| status.throttling());
@@ -162,6 +158,24 @@ async fn monitor(
         health.set_findings("subscriptions", found.collect());
         ProcessTimer.sleep(Duration::from_secs(1)).await;
     }
+}
+
+/// The finding for a subscription that has failed, is stalled, or has made no progress in time.
+fn stall_finding(
+    name: &str,
+    state: &Result<Arc<ConsumerStatus>, String>,
+    health: &HealthMonitor,
+) -> Option<Finding> {
+    let reasons = match state {
+        Ok(status) => status.stall_reasons(),
+        Err(reason) => vec![reason.clone()],
+    };
+    if !reasons.is_empty() {
+        return Some(Finding::subscription_stalled(name, &reasons));
+    }
+
+    let stall = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
+    Some(Finding::subscription_without_progress(name, stall))
 }
 
 /// A subscription's topic incidents, as health findings.
@@ -180,11 +194,11 @@ async fn run_with_restarts(
     live: LiveProfile,
     consumers: Arc<dyn Consumers>,
     name: String,
-    counts: Arc<dyn Observer>,
+    observer: Arc<dyn Observer>,
     state: State,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let set = |new| *state.lock().unwrap_or_else(PoisonError::into_inner) = new;
+    let set_state = |new| *state.lock().unwrap_or_else(PoisonError::into_inner) = new;
     let mut has_failed = false;
     while !*stopped.borrow() {
         let (profile, outdated) = live.watch(Part::Webhook(name.clone()));
@@ -197,7 +211,7 @@ async fn run_with_restarts(
             }
         };
 
-        let opened = consumers.open(&profile, subscription, counts.clone(), stop.boxed()).await;
+        let opened = consumers.open(&profile, subscription, observer.clone(), stop.boxed()).await;
         let ended = match opened {
             Ok(Opened { status, mut run }) => {
                 // The previous error may recur, so it is reported until this consumer has run for a
@@ -206,7 +220,7 @@ async fn run_with_restarts(
                 let ended = tokio::select! {
                     ended = &mut run => ended,
                     () = ProcessTimer.sleep(delay) => {
-                        set(Ok(status));
+                        set_state(Ok(status));
                         run.await
                     }
                 };
@@ -217,7 +231,7 @@ async fn run_with_restarts(
         has_failed = ended.as_ref().is_err_and(|error| !error.is::<AwaitsContracts>());
 
         if let Err(error) = ended {
-            set(Err(format!("{error:#}")));
+            set_state(Err(format!("{error:#}")));
             let delay = if has_failed { capped(RESTART_DELAY) } else { CONTRACT_INTERVAL };
             tokio::select! {
                 () = ProcessTimer.sleep(delay) => {}

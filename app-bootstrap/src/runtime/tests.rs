@@ -1,4 +1,5 @@
-//! The supervisor without the process-wide panic hook, which `tests/it/supervision.rs` covers.
+//! Tests how the supervisor reports a task that dies, and how it shuts tasks down. They run without
+//! the process-wide panic hook, which `tests/it/runtime/supervision.rs` covers.
 
 use super::panics::Panic;
 use super::supervisor::Supervisor;
@@ -7,9 +8,11 @@ use std::future::pending;
 use tokio::sync::{oneshot, watch};
 
 fn supervisor() -> Supervisor {
-    Supervisor::new(watch::channel(None).1)
+    let (_, no_panics) = watch::channel(None);
+    Supervisor::new(no_panics)
 }
 
+/// Supervises the task beside a healthy one, and returns the reported cause of its end.
 async fn failure_of(task: impl Future<Output = anyhow::Result<()>> + Send + 'static) -> String {
     let mut supervisor = supervisor();
     supervisor.spawn_background("healthy", pending());
@@ -58,6 +61,7 @@ async fn reports_a_panic_outside_its_own_tasks() {
 #[tokio::test]
 async fn shutdown_aborts_background_tasks_and_waits_for_workers() {
     let mut supervisor = supervisor();
+    // The channel closes when the background task is aborted.
     let (alive, aborted) = oneshot::channel::<()>();
     supervisor.spawn_background("retention", async move {
         let _alive = alive;

@@ -58,6 +58,8 @@ mod tests {
 
     #[test]
     fn the_limits_grow_with_each_hosts_connect_timeout() {
+        // Each case has the ordinary and the long limit, in whole minutes. They are the pause and
+        // the margin, plus 11 attempts of a transaction, each of which may search the hosts twice.
         for (url, minutes) in
             [("postgres://a/shop", [9, 29]), ("postgres://a,b,c/shop?connect_timeout=60", [73, 94])]
         {

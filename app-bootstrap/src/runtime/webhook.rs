@@ -19,6 +19,7 @@ pub(crate) fn receiver(subscription: &Subscription) -> anyhow::Result<Receiver> 
     })
 }
 
+/// The receiver of a subscription whose events workers take from the database.
 struct WorkersOf(Subscription);
 
 impl Workers for WorkersOf {
@@ -43,13 +44,13 @@ pub(crate) fn webhook(subscription: &Subscription) -> anyhow::Result<Option<Http
     let settings = &subscription.webhook;
     let secret = signing_secret(subscription, secret)?;
 
-    let read_set =
+    let read_if_set =
         |key, secret: &Option<Secret>| secret.as_ref().map(|secret| read(key, secret)).transpose();
-    let ca = read_set(keys::SUBSCRIPTION_CA.of(name).to_string(), &settings.ca)?;
+    let ca = read_if_set(keys::SUBSCRIPTION_CA.of(name).to_string(), &settings.ca)?;
     let certificate =
-        read_set(keys::SUBSCRIPTION_CERTIFICATE.of(name).to_string(), &settings.certificate)?;
+        read_if_set(keys::SUBSCRIPTION_CERTIFICATE.of(name).to_string(), &settings.certificate)?;
     let identity =
-        certificate.zip(read_set(keys::SUBSCRIPTION_KEY.of(name).to_string(), &settings.key)?);
+        certificate.zip(read_if_set(keys::SUBSCRIPTION_KEY.of(name).to_string(), &settings.key)?);
     let ca = ca.as_ref().map(|ca| ca.expose_secret());
 
     let mut webhook = HttpWebhook::with_tls(url, &secret, ca, identity)

@@ -2,14 +2,18 @@
 //! `bundle init` creates one, or extends an existing document without losing its content.
 //! `bundle lock --update-imports` updates the versions and hashes with which contracts pin each
 //! other.
-//!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
-//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::plant::Plant;
 use crate::{CommandOutput, bundle};
 use std::fs::{read_to_string, write};
 
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+const WORKER: &str = "worker/asyncapi/asyncapi.yaml";
+const STREAMS: &str = "shared/streams.json";
+
+/// Asserts that a command succeeded, and returns its standard output.
 #[track_caller]
 pub(crate) fn succeeded(output: CommandOutput) -> String {
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
@@ -28,11 +32,14 @@ fn init_writes_a_bundle_that_passes_and_never_overwrites() {
     assert!(!succeeded(bundle(&plant, &["init", "new"])).contains("written"));
     assert_eq!(read_to_string(&lock).unwrap(), before);
 
+    // `code` has the generated files and no bundle. Exit code 2 means an unusable path.
     let other = bundle(&plant, &["init", "code"]);
     assert_eq!(other.code, Some(2));
     assert!(other.err.contains("not empty"), "{}", other.err);
 }
 
+/// A team's own AsyncAPI document, which has no `x-nats-contract` section yet. It sends the request
+/// `askPrice`, and receives `onChanged`.
 const EXISTING: &str = "\
 # The team's own comment.
 asyncapi: 3.0.0
@@ -73,10 +80,15 @@ fn init_adds_a_profile_to_an_existing_document() {
 fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
     let plant = Plant::new();
     for (text, remedy) in [
+        // An older major version of AsyncAPI.
         (EXISTING.replace("3.0.0", "2.6.0"), "convert this one first"),
+        // Nothing can be appended after YAML's end-of-document marker.
         (format!("{EXISTING}\n...\n"), "block style"),
+        // An unsupported JSON Schema keyword.
         (EXISTING.replace("type: number", "prefixItems: []"), "use other keywords"),
+        // A parameter whose name has a dot.
         (EXISTING.replace("sku", "sku.id"), "`sku.id`"),
+        // An indented top level.
         ("  asyncapi: 3.1.0\n  info: {}".to_owned(), "block style"),
     ] {
         plant.edit(&["other/asyncapi.yaml", &text]);
@@ -110,23 +122,24 @@ fn init_explains_the_ids_of_faststream_and_changes_nothing() {
 #[test]
 fn update_imports_follows_a_change_through_every_importer() {
     let plant = Plant::new();
-    let contracts = || ["W", "P"].map(|name| read_to_string(plant.path(name)).unwrap());
+    let contracts = || [WORKER, PLANNER].map(|name| read_to_string(plant.path(name)).unwrap());
     let before = contracts();
 
     // The worker pins this file, and the planner pins the worker.
-    plant.edit(&["S", "{\n", "{\n\n"]);
-    plant.edit(&["W", "version: 1.0.0", "version: 1.1.0"]);
+    plant.edit(&[STREAMS, "{\n", "{\n\n"]);
+    plant.edit(&[WORKER, "version: 1.0.0", "version: 1.1.0"]);
     succeeded(bundle(&plant, &["lock", "plant"]));
     let stale = bundle(&plant, &["check", "plant"]);
     assert!(stale.out.contains("--update-imports"), "{}", stale.out);
 
     let out = succeeded(bundle(&plant, &["lock", "plant", "--update-imports"]));
+    // Both the worker's and the planner's contract are rewritten.
     assert_eq!(out.matches(": written").count(), 2, "{out}");
     succeeded(bundle(&plant, &["check", "plant"]));
 
     // Nothing but the pins was touched, so undoing the change restores the original bytes.
-    plant.edit(&["S", "{\n\n", "{\n"]);
-    plant.edit(&["W", "version: 1.1.0", "version: 1.0.0"]);
+    plant.edit(&[STREAMS, "{\n\n", "{\n"]);
+    plant.edit(&[WORKER, "version: 1.1.0", "version: 1.0.0"]);
     succeeded(bundle(&plant, &["lock", "plant", "--update-imports"]));
     assert_eq!(contracts(), before);
 }
@@ -134,9 +147,10 @@ fn update_imports_follows_a_change_through_every_importer() {
 #[test]
 fn update_imports_ends_on_a_cycle() {
     let plant = Plant::new();
+    // The planner already imports the worker, so importing the planner there closes a cycle.
     let import = "  imports: {planner: {contract: 'urn:example:planner', version: 1.0.0, \
         path: planner/asyncapi/asyncapi.yaml, sha256: ''}}\n  tokenTypes:";
-    plant.edit(&["W", "  tokenTypes:", import]);
+    plant.edit(&[WORKER, "  tokenTypes:", import]);
     succeeded(bundle(&plant, &["lock", "plant", "--update-imports"]));
     let output = bundle(&plant, &["check", "plant"]);
     assert!(output.out.contains("RESOLVE_CYCLE"), "{}", output.out);
@@ -151,8 +165,8 @@ fn a_request_that_a_stream_captures_is_rejected() {
     plant.edit(&["prices/asyncapi.yaml", EXISTING]);
     succeeded(bundle(&plant, &["init", "plant"]));
     plant.edit(&["prices/asyncapi.yaml", "binding: default", "binding: plant"]);
-    plant.edit(&["S", "\"crew.*.*\"", "\"crew.*.*\", \"prices.us.x\""]);
-    plant.edit(&["P", "[crew.*.*]", "[crew.*.*, prices.us.x]"]);
+    plant.edit(&[STREAMS, "\"crew.*.*\"", "\"crew.*.*\", \"prices.us.x\""]);
+    plant.edit(&[PLANNER, "[crew.*.*]", "[crew.*.*, prices.us.x]"]);
     succeeded(bundle(&plant, &["lock", "plant", "--update-imports"]));
     let out = bundle(&plant, &["check", "plant"]).out;
     assert!(out.contains("NATIVE_SUBJECTS at /x-nats-contract/operations/askPrice"), "{out}");

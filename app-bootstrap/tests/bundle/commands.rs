@@ -1,18 +1,23 @@
 //! The offline `bundle` commands must print their documented findings and exit codes: 1 for
 //! findings, and 2 for an unusable path. A bundle is a folder of AsyncAPI contracts for NATS, and a
 //! link pairs one contract's sender with another's receiver.
-//!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
-//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::bundle;
 use crate::plant::Plant;
 use serde_json::Value;
 
-/// Makes the planner's channel `ask` allow longer peer names than the worker accepts.
-fn longer_names(plant: &Plant) {
-    plant.edit(&["P", "    Op: {kind", "    Member: {kind: token, alphabet: lower, first: letter, minLength: 2, maxLength: 30, prefix: ''}\n    Op: {kind"]);
-    plant.edit(&["P", "ask: {parameters: {peer: Peer}}", "ask: {parameters: {peer: Member}}"]);
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+const WORKER: &str = "worker/asyncapi/asyncapi.yaml";
+const SHARED_SCHEMAS: &str = "shared/crew.yaml";
+
+/// Makes the planner's channel `ask` allow longer peer names than the worker accepts: 30 bytes
+/// instead of 20. Findings then quote a subject with a name of 21 bytes, and point to the link at
+/// line 24, column 7 of the planner's contract.
+fn allow_longer_peer_names(plant: &Plant) {
+    plant.edit(&[PLANNER, "    Op: {kind", "    Member: {kind: token, alphabet: lower, first: letter, minLength: 2, maxLength: 30, prefix: ''}\n    Op: {kind"]);
+    plant.edit(&[PLANNER, "ask: {parameters: {peer: Peer}}", "ask: {parameters: {peer: Member}}"]);
 }
 
 #[test]
@@ -29,10 +34,12 @@ fn the_worked_example_prints_its_documented_output() {
         "2 contracts, 2 links, 1 interaction, 1 pipeline: verified offline\n\
          binding `plant` must enforce: only peer P may publish to crew.P.answer\n"
     );
+    // The example has one warning, of two lines, which does not fail the check.
     assert_eq!((checked.code, checked.err.lines().count()), (Some(0), 2));
     assert!(checked.err.contains("Requests and results share stream CREW"));
 
-    longer_names(&plant);
+    allow_longer_peer_names(&plant);
+    // Until the bundle is locked again, the check prints only one finding, of two lines.
     assert_eq!(bundle(&plant, &["check", "plant"]).out.lines().count(), 2, "it is not locked");
     assert_eq!(bundle(&plant, &["lock", "plant"]).code, Some(0));
 
@@ -50,7 +57,7 @@ fn the_worked_example_prints_its_documented_output() {
 #[test]
 fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
     let plant = Plant::new();
-    longer_names(&plant);
+    allow_longer_peer_names(&plant);
     plant.lock().unwrap();
     let line: Value =
         serde_json::from_str(&bundle(&plant, &["check", "plant", "--json"]).out).unwrap();
@@ -77,8 +84,8 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
 #[test]
 fn a_payload_that_may_not_fit_can_be_left_to_the_runtime() {
     let plant = Plant::new();
-    plant.edit(&["C", "Site: {type: string}", "Site: {type: string, minLength: 2}"]);
-    plant.edit(&["P", "/site: {input: site}", "/site: {branch: peerId}"]);
+    plant.edit(&[SHARED_SCHEMAS, "Site: {type: string}", "Site: {type: string, minLength: 2}"]);
+    plant.edit(&[PLANNER, "/site: {input: site}", "/site: {branch: peerId}"]);
     plant.lock().unwrap();
     assert!(bundle(&plant, &["check", "plant"]).out.contains("BINDING_UNPROVED"));
     let checked = bundle(&plant, &["check", "plant", "--runtime-schema-check"]);
@@ -89,8 +96,8 @@ fn a_payload_that_may_not_fit_can_be_left_to_the_runtime() {
 fn link_diff_and_topology_print_links_breaking_changes_and_the_graph() {
     let old = Plant::new();
     let new = Plant::new();
-    longer_names(&new);
-    new.edit(&["P", "sendNotice: {action: send", "sendSites: {action: send"]);
+    allow_longer_peer_names(&new);
+    new.edit(&[PLANNER, "sendNotice: {action: send", "sendSites: {action: send"]);
 
     let pairs = bundle(&new, &["link", "plant"]);
     assert_eq!(
@@ -124,10 +131,10 @@ fn link_diff_and_topology_print_links_breaking_changes_and_the_graph() {
 fn diff_lists_changed_streams_and_consumers() {
     let (old, new) = (Plant::new(), Plant::new());
     for edit in [
-        ["P", "version: 1.0.0}", "version: 1.1.0}"],
-        ["P", "max_msgs: 100000", "max_msgs: 5"],
-        ["P", "max_deliver: 100", "max_deliver: 7"],
-        ["P", "durable_name: planner", "durable_name: chief"],
+        [PLANNER, "version: 1.0.0}", "version: 1.1.0}"],
+        [PLANNER, "max_msgs: 100000", "max_msgs: 5"],
+        [PLANNER, "max_deliver: 100", "max_deliver: 7"],
+        [PLANNER, "durable_name: planner", "durable_name: chief"],
     ] {
         new.edit(&edit);
     }
@@ -143,8 +150,8 @@ fn diff_lists_changed_streams_and_consumers() {
     );
     assert_eq!(changed.code, Some(0));
 
-    new.edit(&["P", "    answers: {stream", "    replies: {stream"]);
-    new.edit(&["P", "consumer: answers", "consumer: replies"]);
+    new.edit(&[PLANNER, "    answers: {stream", "    replies: {stream"]);
+    new.edit(&[PLANNER, "consumer: answers", "consumer: replies"]);
     let renamed = bundle(&new, &["diff", older, "plant"]).out;
     assert!(
         renamed.contains("consumer answers: removed\n")
@@ -157,9 +164,9 @@ fn diff_lists_changed_streams_and_consumers() {
 fn diff_fails_for_a_renamed_interaction_in_a_new_version() {
     let old = Plant::new();
     let new = Plant::new();
-    new.edit(&["P", "version: 1.0.0}", "version: 2.0.0}"]);
-    new.edit(&["P", "    inspect:", "    survey:"]);
-    new.edit(&["P", "interaction: inspect", "interaction: survey"]);
+    new.edit(&[PLANNER, "version: 1.0.0}", "version: 2.0.0}"]);
+    new.edit(&[PLANNER, "    inspect:", "    survey:"]);
+    new.edit(&[PLANNER, "interaction: inspect", "interaction: survey"]);
 
     let changed = bundle(&new, &["diff", old.folder().to_str().unwrap(), "plant"]);
     assert_eq!(changed.code, Some(1));
@@ -178,7 +185,7 @@ fn check_warns_about_an_ack_wait_in_the_wrong_unit() {
     plant.lock().unwrap();
     assert!(!bundle(&plant, &["check", "plant"]).err.contains("ack_wait"));
 
-    plant.edit(&["P", "ack_wait: 30000000000", "ack_wait: 30"]);
+    plant.edit(&[PLANNER, "ack_wait: 30000000000", "ack_wait: 30"]);
     plant.lock().unwrap();
     let checked = bundle(&plant, &["check", "plant"]);
     assert_eq!(checked.code, Some(0));
@@ -195,7 +202,7 @@ fn check_warns_about_an_ack_wait_in_the_wrong_unit() {
 #[test]
 fn a_version_that_changed_since_the_previous_bundle_is_refused() {
     let (old, new) = (Plant::new(), Plant::new());
-    new.edit(&["W", "title: Worker", "title: Workers"]);
+    new.edit(&[WORKER, "title: Worker", "title: Workers"]);
     new.sign();
 
     let older = old.folder().to_str().unwrap();
@@ -234,7 +241,7 @@ fn generate_lists_its_files_and_a_bad_folder_is_a_usage_error() {
 #[test]
 fn a_closed_stdout_pipe_keeps_the_exit_code() {
     let plant = Plant::new();
-    longer_names(&plant);
+    allow_longer_peer_names(&plant);
     plant.lock().unwrap();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -249,7 +256,8 @@ fn a_closed_stdout_pipe_keeps_the_exit_code() {
 
 #[test]
 fn link_payload_names_the_first_difference() {
-    let shared = std::fs::read_to_string(Plant::new().path("C")).unwrap();
+    // The worker gets its own copy of the shared schemas, with one change in each case.
+    let shared = std::fs::read_to_string(Plant::new().path(SHARED_SCHEMAS)).unwrap();
     for (old, new, expected) in [
         (
             "Site: {type: string}",
@@ -265,7 +273,7 @@ fn link_payload_names_the_first_difference() {
     ] {
         let plant = Plant::new();
         plant.edit(&["shared/other.yaml", &shared.replace(old, new)]);
-        plant.edit(&["W", "crew.yaml#/Ask", "other.yaml#/Ask"]);
+        plant.edit(&[WORKER, "crew.yaml#/Ask", "other.yaml#/Ask"]);
         plant.sign();
         plant.lock().unwrap();
         let out = bundle(&plant, &["check", "plant"]).out;

@@ -9,11 +9,18 @@ use crate::{CommandOutput, bundle};
 use nkeys::KeyPair;
 use serde_json::json;
 
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
+const EXIT_INVALID_SETTINGS: i32 = 2;
+const EXIT_CANNOT_CONNECT: i32 = 9;
+
+/// A password with characters that a URL must escape. Every test password starts with `hunter`.
 const PASSWORD: &str = "hunter2:@/";
-const ENCODED: &str = "hunter2%3A%40%2F";
+const URL_ENCODED_PASSWORD: &str = "hunter2%3A%40%2F";
 
 /// Writes a file beside the bundle and returns its path.
-fn file(plant: &Plant, name: &str, text: &str) -> String {
+fn write_file(plant: &Plant, name: &str, text: &str) -> String {
     let path = plant.folder().with_file_name(name);
     testkit::replace_file(&path, text);
     path.display().to_string()
@@ -43,15 +50,20 @@ fn assert_rejected(output: &CommandOutput, code: i32, reason: &str) {
 #[test]
 fn accepts_passwords_tokens_and_nkeys() {
     let (plant, key) = (Plant::new(), KeyPair::new_user());
-    let password = file(&plant, "password", &format!("{PASSWORD}\n"));
-    let seed = file(&plant, "user.nk", &format!("{}\n", key.seed().unwrap()));
-    let stranger = file(&plant, "stranger.nk", &KeyPair::new_user().seed().unwrap());
+    let password = write_file(&plant, "password", &format!("{PASSWORD}\n"));
+    let seed = write_file(&plant, "user.nk", &format!("{}\n", key.seed().unwrap()));
+    let stranger = write_file(&plant, "stranger.nk", &KeyPair::new_user().seed().unwrap());
 
     for version in versions() {
         let users = json!([{"user": "ops", "password": PASSWORD}, {"nkey": key.public_key()}]);
         let nats = Nats::configured(version, &format!("authorization {{ users: {users} }}"));
-        let with = |nats: &Nats, login: &str| nats.url().replace("//", &format!("//{login}@"));
-        assert_accepted(&plan(&plant, &with(&nats, &format!("ops:{ENCODED}")), &[]));
+        let url_with_login =
+            |nats: &Nats, login: &str| nats.url().replace("//", &format!("//{login}@"));
+        assert_accepted(&plan(
+            &plant,
+            &url_with_login(&nats, &format!("ops:{URL_ENCODED_PASSWORD}")),
+            &[],
+        ));
         assert_accepted(&plan(
             &plant,
             &nats.url(),
@@ -61,10 +73,10 @@ fn accepts_passwords_tokens_and_nkeys() {
 
         for output in [
             plan(&plant, &nats.url(), &[]),
-            plan(&plant, &with(&nats, "ops:hunter3"), &[]),
+            plan(&plant, &url_with_login(&nats, "ops:hunter3"), &[]),
             plan(&plant, &nats.url(), &["--nkey", &stranger]),
         ] {
-            assert_rejected(&output, 9, "authorization violation");
+            assert_rejected(&output, EXIT_CANNOT_CONNECT, "authorization violation");
             let port = nats.port();
             assert_eq!(
                 output.err,
@@ -80,7 +92,7 @@ fn accepts_passwords_tokens_and_nkeys() {
         }
 
         let nats = Nats::configured(version, "authorization { token: hunter4 }");
-        assert_accepted(&plan(&plant, &with(&nats, "hunter4"), &[]));
+        assert_accepted(&plan(&plant, &url_with_login(&nats, "hunter4"), &[]));
     }
 }
 
@@ -89,6 +101,8 @@ fn accepts_a_credentials_file() {
     let plant = Plant::new();
     let issuer = Issuer::new();
     let text = issuer.credentials(None);
+    // The file as issued, and as editors may leave it: without its last line break, with CR line
+    // breaks, with blank lines, and with a byte order mark, CRLF and stray spaces.
     let forms = [
         text.clone(),
         text.trim_end().to_owned(),
@@ -96,63 +110,83 @@ fn accepts_a_credentials_file() {
         text.replace("\n------END", "\n\n------END"),
         format!("\u{feff}{}", text.replace('\n', " \r\n  ")),
     ];
-    let unknown = file(&plant, "unknown.creds", &Issuer::new().credentials(None));
+    let unknown = write_file(&plant, "unknown.creds", &Issuer::new().credentials(None));
 
     for version in versions() {
         let nats = Nats::configured(version, &issuer.server_config());
         for form in &forms {
-            let known = file(&plant, "known.creds", form);
+            let known = write_file(&plant, "known.creds", form);
             assert_accepted(&plan(&plant, &nats.url(), &["--credentials", &known]));
         }
 
         let refused = plan(&plant, &nats.url(), &["--credentials", &unknown]);
-        assert_rejected(&refused, 9, "authorization violation");
+        assert_rejected(&refused, EXIT_CANNOT_CONNECT, "authorization violation");
     }
+}
+
+/// The paths of a self-signed certificate, which is its own CA, and of its key.
+struct Identity {
+    certificate: String,
+    key: String,
 }
 
 #[test]
 fn verifies_the_server_and_presents_a_client_certificate() {
     let plant = Plant::new();
-    let certificate = |name: &str| {
+    let identity = |name: &str| {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = file(&plant, &format!("{name}.key"), &made.signing_key.serialize_pem());
-        (file(&plant, &format!("{name}.pem"), &made.cert.pem()), key)
+        Identity {
+            key: write_file(&plant, &format!("{name}.key"), &made.signing_key.serialize_pem()),
+            certificate: write_file(&plant, &format!("{name}.pem"), &made.cert.pem()),
+        }
     };
 
-    let (server, client) = (certificate("server"), certificate("client"));
-    let mutual = ["--tls-ca", &server.0, "--tls-cert", &client.0, "--tls-key", &client.1];
+    let (server, client) = (identity("server"), identity("client"));
+    let trust_server = ["--tls-ca", server.certificate.as_str()];
+    let present_client =
+        ["--tls-cert", client.certificate.as_str(), "--tls-key", client.key.as_str()];
+    let mutual = [&trust_server[..], &present_client[..]].concat();
+
     for version in versions() {
-        let start = |first: bool| {
-            let tls = json!({"cert_file": server.0, "key_file": server.1, "ca_file": client.0, "verify": true,
-                "handshake_first": first, "timeout": 30});
-            Nats::configured(version, &format!("tls: {tls}"))
-        };
-        let nats = start(false);
+        let mut tls = json!({"cert_file": server.certificate, "key_file": server.key,
+            "ca_file": client.certificate, "verify": true, "handshake_first": false, "timeout": 30});
+        let nats = Nats::configured(version, &format!("tls: {tls}"));
         let url = nats.url().replace("nats:", "tls:");
         assert_accepted(&plan(&plant, &url, &mutual));
-        assert_rejected(&plan(&plant, &url, &mutual[..2]), 9, "cannot connect");
+        assert_rejected(&plan(&plant, &url, &trust_server), EXIT_CANNOT_CONNECT, "cannot connect");
 
-        let other_ca = [&["--tls-ca", &client.0], &mutual[2..]].concat();
-        assert_rejected(&plan(&plant, &url, &other_ca), 9, "certificate");
-        let [old, new] = [&client.0, &server.0].map(|ca| std::fs::read_to_string(ca).unwrap());
-        let joined = file(&plant, "joined.pem", &[old.trim_end(), &new].concat());
-        assert_accepted(&plan(&plant, &url, &[&["--tls-ca", &joined], &mutual[2..]].concat()));
+        let plan_trusting =
+            |ca: &str| plan(&plant, &url, &[&["--tls-ca", ca][..], &present_client[..]].concat());
+        assert_rejected(&plan_trusting(&client.certificate), EXIT_CANNOT_CONNECT, "certificate");
+
+        // The right CA is found although no line break separates it from the one before.
+        let [wrong_ca, right_ca] = [&client.certificate, &server.certificate]
+            .map(|ca| std::fs::read_to_string(ca).unwrap());
+        let joined = write_file(&plant, "joined.pem", &[wrong_ca.trim_end(), &right_ca].concat());
+        assert_accepted(&plan_trusting(&joined));
+
+        // This server expects the TLS handshake before it sends its `INFO` line.
+        tls["handshake_first"] = true.into();
         assert_accepted(&plan(
             &plant,
-            &start(true).url(),
+            &Nats::configured(version, &format!("tls: {tls}")).url(),
             &[&mutual[..], &["--tls-first"]].concat(),
         ));
 
         // A CA requires TLS, whatever the URL's scheme.
         let plain = Nats::configured(version, "");
-        assert_rejected(&plan(&plant, &plain.url(), &mutual[..2]), 9, "cannot connect");
+        assert_rejected(
+            &plan(&plant, &plain.url(), &trust_server),
+            EXIT_CANNOT_CONNECT,
+            "cannot connect",
+        );
     }
 }
 
 #[test]
 fn explains_invalid_settings_without_showing_secrets() {
-    let (plant, nats) = (Plant::new(), Nats::configured(VERSIONS[1], ""));
-    let (url, wrong) = (nats.url(), file(&plant, "wrong", "hunter2"));
+    let (plant, nats) = (Plant::new(), Nats::configured(NEWEST_SERVER, ""));
+    let (url, wrong) = (nats.url(), write_file(&plant, "wrong", "hunter2"));
     let with_login = url.replace("//", "//ops:hunter2@");
     let cases: [(&str, &[&str], &str); 6] = [
         (&url, &["--credentials", &wrong], "is not a credentials file"),
@@ -163,6 +197,6 @@ fn explains_invalid_settings_without_showing_secrets() {
         ("nats://ops:hunter2@127.0.0.1:port", &[], "a server URL is invalid"),
     ];
     for (url, flags, reason) in cases {
-        assert_rejected(&plan(&plant, url, flags), 2, reason);
+        assert_rejected(&plan(&plant, url, flags), EXIT_INVALID_SETTINGS, reason);
     }
 }

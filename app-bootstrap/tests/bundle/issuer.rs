@@ -1,4 +1,5 @@
-//! A NATS operator with one account, which issues credentials files.
+//! Issues NATS credentials files for tests. In NATS's JWT authentication, an operator's key signs
+//! accounts, and an account's key signs users. A limit of -1 means unlimited.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

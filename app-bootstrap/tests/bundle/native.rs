@@ -25,6 +25,7 @@ struct Case {
     accepted: bool,
 }
 
+/// The configuration with the fields of `changes` replaced or added.
 fn with(mut config: Value, changes: &Value) -> Value {
     for (field, value) in changes.as_object().unwrap() {
         config[field] = value.clone();
@@ -32,6 +33,8 @@ fn with(mut config: Value, changes: &Value) -> Value {
     config
 }
 
+/// A valid stream `A`, with changes. JetStream's durations are in nanoseconds: it keeps messages
+/// for an hour, and detects duplicates for a minute.
 fn stream(changes: Value) -> Value {
     let config = json!({"name": "A", "subjects": ["a.*"], "retention": "limits", "storage": "file",
         "num_replicas": 1, "max_age": 3_600_000_000_000_u64, "max_msgs": 100, "max_bytes": 1_000_000,
@@ -39,6 +42,7 @@ fn stream(changes: Value) -> Value {
     with(config, &changes)
 }
 
+/// A valid consumer `c` of stream `A`, with changes. Its `ack_wait` is 30 seconds.
 fn consumer(changes: Value) -> Value {
     let config = json!({"durable_name": "c", "filter_subject": "a.b", "ack_policy": "explicit",
         "deliver_policy": "all", "ack_wait": 30_000_000_000_u64, "max_deliver": 5, "max_ack_pending": 10,
@@ -46,6 +50,7 @@ fn consumer(changes: Value) -> Value {
     with(config, &changes)
 }
 
+/// A case with one stream for each item of `changes`, and no consumer.
 fn streams(name: &'static str, verdict: Verdict, changes: impl IntoIterator<Item = Value>) -> Case {
     Case {
         name,
@@ -55,19 +60,22 @@ fn streams(name: &'static str, verdict: Verdict, changes: impl IntoIterator<Item
     }
 }
 
+/// A case with one stream, and one consumer of it for each item of `changes`.
 fn consumers(
     name: &'static str,
     verdict: Verdict,
-    on: Value,
+    stream_changes: Value,
     changes: impl IntoIterator<Item = Value>,
 ) -> Case {
     let consumers = changes.into_iter().map(|changes| ("A", consumer(changes))).collect();
-    Case { name, streams: vec![stream(on)], consumers, accepted: verdict == Accepted }
+    Case { name, streams: vec![stream(stream_changes)], consumers, accepted: verdict == Accepted }
 }
 
+/// The boundary values are the server's: `duplicate_window` and `max_age` are at least 100 ms, the
+/// window may not exceed the age, and a name has at most 255 bytes.
 fn cases() -> Vec<Case> {
-    let queue = || json!({"retention": "workqueue"});
-    let long = |length| "n".repeat(length);
+    let work_queue = || json!({"retention": "workqueue"});
+    let name_of_length = |length| "n".repeat(length);
 
     vec![
         streams("as it is", Accepted, [json!({})]),
@@ -97,8 +105,8 @@ fn cases() -> Vec<Case> {
         streams("a name with a dot", Rejected, [json!({"name": "A.B"})]),
         streams("a name with a space", Rejected, [json!({"name": "A B"})]),
         streams("a name with a slash", Rejected, [json!({"name": "A/B"})]),
-        streams("a long name", Accepted, [json!({"name": long(128)})]),
-        streams("a name too long", Rejected, [json!({"name": long(256)})]),
+        streams("a long name", Accepted, [json!({"name": name_of_length(128)})]),
+        streams("a name too long", Rejected, [json!({"name": name_of_length(256)})]),
         streams("everything", Rejected, [json!({"subjects": [">"]})]),
         streams("a first wildcard", Rejected, [json!({"subjects": ["*.b"]})]),
         streams("the server's subjects", Rejected, [json!({"subjects": ["$JS.API.>"]})]),
@@ -140,7 +148,12 @@ fn cases() -> Vec<Case> {
         consumers("no acknowledgement", Rejected, json!({}), [json!({"ack_policy": "none"})]),
         consumers("a name with a dot", Rejected, json!({}), [json!({"durable_name": "c.d"})]),
         consumers("a name with a wildcard", Rejected, json!({}), [json!({"durable_name": "c*"})]),
-        consumers("a name too long", Rejected, json!({}), [json!({"durable_name": long(256)})]),
+        consumers(
+            "a name too long",
+            Rejected,
+            json!({}),
+            [json!({"durable_name": name_of_length(256)})],
+        ),
         consumers("the whole stream", Accepted, json!({}), [json!({"filter_subject": "a.*"})]),
         consumers("the stream's one subject", Accepted, json!({"subjects": ["a.b"]}), [json!({})]),
         consumers("outside the stream", Rejected, json!({}), [json!({"filter_subject": "b.b"})]),
@@ -161,25 +174,25 @@ fn cases() -> Vec<Case> {
         consumers(
             "work queue",
             Accepted,
-            queue(),
+            work_queue(),
             [json!({}), json!({"durable_name": "d", "filter_subject": "a.c"})],
         ),
         consumers(
             "work queue, new messages",
             Rejected,
-            queue(),
+            work_queue(),
             [json!({"deliver_policy": "new"})],
         ),
         consumers(
             "work queue, overlapping",
             Rejected,
-            queue(),
+            work_queue(),
             [json!({}), json!({"durable_name": "d", "filter_subject": "a.*"})],
         ),
         consumers(
             "work queue, the same",
             Rejected,
-            queue(),
+            work_queue(),
             [json!({}), json!({"durable_name": "d"})],
         ),
         consumers(
@@ -194,15 +207,17 @@ fn cases() -> Vec<Case> {
 /// Whether the checker accepts the case. A rejection must have only `NATIVE_*` codes.
 fn checker_accepts(case: &Case) -> bool {
     let plant = Plant::new();
-    let names = |number: usize| format!("s{number}");
+    let resource_id = |number: usize| format!("s{number}");
     let owned = |config: &Value| json!({"authority": "contract", "config": config});
     let streams = case.streams.iter().enumerate();
     let streams: serde_json::Map<_, _> =
-        streams.map(|(number, config)| (names(number), owned(config))).collect();
+        streams.map(|(number, config)| (resource_id(number), owned(config))).collect();
 
     let consumers = case.consumers.iter().enumerate();
     let consumers: serde_json::Map<_, _> = consumers
-        .map(|(number, (_, config))| (names(number), with(owned(config), &json!({"stream": "s0"}))))
+        .map(|(number, (_, config))| {
+            (resource_id(number), with(owned(config), &json!({"stream": "s0"})))
+        })
         .collect();
     let text = json!({"asyncapi": "3.1.0", "id": "urn:a", "info": {"title": "A", "version": "1.0.0"},
         "x-nats-contract": {"version": "0.2.0-draft",
@@ -214,9 +229,9 @@ fn checker_accepts(case: &Case) -> bool {
     match plant.check(&Options::default()) {
         Ok(_) => true,
         Err(findings) => {
-            let about = |code: &str| code.starts_with("NATIVE_");
+            let is_native_code = |code: &str| code.starts_with("NATIVE_");
             assert!(
-                findings.iter().all(|one| about(one.code.as_str())),
+                findings.iter().all(|one| is_native_code(one.code.as_str())),
                 "{}: {findings:#?}",
                 case.name
             );
@@ -227,7 +242,7 @@ fn checker_accepts(case: &Case) -> bool {
 
 /// Whether the server creates every stream and consumer without changing a field.
 fn server_accepts(nats: &Nats, case: &Case) -> bool {
-    let applies = |subject: &str, name: &Value, body: &Value, config: &Value| {
+    let server_confirms = |subject: &str, name: &Value, body: &Value, config: &Value| {
         let name = name.as_str().unwrap();
         // The name is a token of the request's subject, so the server would not respond to these.
         if name.contains(['.', ' ']) {
@@ -240,17 +255,18 @@ fn server_accepts(nats: &Nats, case: &Case) -> bool {
 
     let mut accepted = true;
     for config in &case.streams {
-        accepted &= applies("STREAM.CREATE", &config["name"], config, config);
+        accepted &= server_confirms("STREAM.CREATE", &config["name"], config, config);
     }
 
     for (stream, config) in &case.consumers {
         let subject = format!("CONSUMER.DURABLE.CREATE.{stream}");
         let body = json!({"stream_name": stream, "config": config, "action": "create"});
-        accepted &= applies(&subject, &config["durable_name"], &body, config);
+        accepted &= server_confirms(&subject, &config["durable_name"], &body, config);
     }
 
+    // The next case uses the same names.
     for config in &case.streams {
-        applies("STREAM.DELETE", &config["name"], &json!({}), config);
+        server_confirms("STREAM.DELETE", &config["name"], &json!({}), config);
     }
     accepted
 }

@@ -1,10 +1,10 @@
 //! `countersign operation` and `serve` run NATS operations without Kafka or PostgreSQL, once per
 //! idempotency key. The interaction `inspect` asks three peers (one branch each) and needs two
 //! approvals. The pipeline `approveSite` runs it and then publishes a notice, and `getPlan` is a
-//! single request.
+//! single request. The peers are `ada`, `bob` and `cyd`.
 //!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
-//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
+//! A `Site` is an edited copy of the example, with its own NATS server. `site.operation` and
+//! `site.json` run `countersign operation`, and assert the exit code in their first argument.
 
 mod admission;
 mod connections;
@@ -22,31 +22,44 @@ use serde_json::{Value, json};
 use site::{Site, get};
 use std::process::Stdio;
 
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+const WORKER: &str = "worker/asyncapi/asyncapi.yaml";
+
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
+
+/// `op` and 64 hexadecimal digits.
+const OPERATION_ID_LENGTH: usize = 66;
+
+/// An operation's input: the group of peers to ask, and the site that they should approve.
 const INPUT: &str = r#"{"crew":"day","site":"hall 7"}"#;
 
 /// Makes `inspect` use Core NATS and keep its state in memory, so that no other process knows of
 /// it.
 const IN_MEMORY: [[&str; 3]; 6] = [
     [
-        "P",
+        PLANNER,
         "mode: durable-per-recipient, state: durable, restart: resume",
         "mode: online-best-effort, state: memory, restart: fail-unknown",
     ],
-    ["P", "offline: include", "offline: exclude"],
+    [PLANNER, "offline: include", "offline: exclude"],
     [
-        "P",
+        PLANNER,
         "{api: jetstream, confirmation: stream-ack, stream: crew}",
         "{api: core, confirmation: none}",
     ],
-    ["P", "{api: jetstream, consumer: answers}", "{api: core}"],
-    ["W", "{api: jetstream, consumer: asks}", "{api: core}"],
-    ["W", "  consumers:\n    asks:", "  # asks:"],
+    [PLANNER, "{api: jetstream, consumer: answers}", "{api: core}"],
+    [WORKER, "{api: jetstream, consumer: asks}", "{api: core}"],
+    [WORKER, "  consumers:\n    asks:", "  # asks:"],
 ];
 
-/// Adds the request `getPlan`.
+/// Adds the Core NATS request `getPlan`, which sends a site's name to `plans.PEER` and expects a
+/// reply of the form `{"approvals": INTEGER}`.
 const REQUEST: [[&str; 3]; 3] = [
     [
-        "P",
+        PLANNER,
         "operations:\n",
         "  plan: {address: 'plans.{peer}', parameters: {peer: {}}, messages: {site: {payload: {$ref: '#/components/schemas/Site'}}}}\n  \
            inbox: {address: null, messages: {verdict: {payload: {$ref: '#/components/schemas/Verdict'}}}}\n\
@@ -54,12 +67,12 @@ const REQUEST: [[&str; 3]; 3] = [
            getPlan: {action: send, channel: {$ref: '#/channels/plan'}, reply: {channel: {$ref: '#/channels/inbox'}}}\n",
     ],
     [
-        "P",
+        PLANNER,
         "    notice: {parameters: {}}",
         "    notice: {parameters: {}}\n    plan: {parameters: {peer: Peer}}\n    inbox: {parameters: {}}",
     ],
     [
-        "P",
+        PLANNER,
         "  streams:",
         "    getPlan: {publish: {api: core, confirmation: none}, requestReply: {routing: native-inbox, completion: first-response, timeoutMs: 60000}}\n  streams:",
     ],
@@ -76,18 +89,21 @@ fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
         Some((format!("crew.{peer}.answer"), ask))
     });
 
-    let done = site.json(0, &["start", "inspect", "--key", "a", "--input", INPUT]);
+    let done = site.json(EXIT_SUCCESS, &["start", "inspect", "--key", "a", "--input", INPUT]);
     assert_eq!((&done["output"], &done["durable"]), (&json!({"approvals": 2}), &json!(false)));
     assert_eq!(
         site.json(EXIT_INDETERMINATE, &["show", done["id"].as_str().unwrap()])["state"],
         "INDETERMINATE"
     );
 
-    let refused =
-        site.operation(1, &["start", "inspect", "--key", "b", "--input", &INPUT.replace('7', "8")]);
+    let refused = site.operation(
+        EXIT_FAILURE,
+        &["start", "inspect", "--key", "b", "--input", &INPUT.replace('7', "8")],
+    );
     assert!(refused.out.contains(": FAILED, 0 of 3 succeeded, 2 needed"), "{}", refused.out);
 
-    let pipeline = site.operation(0, &["start", "approveSite", "--key", "c", "--input", INPUT]).out;
+    let pipeline =
+        site.operation(EXIT_SUCCESS, &["start", "approveSite", "--key", "c", "--input", INPUT]).out;
     assert!(
         pipeline.contains("step 1, inspect: SUCCEEDED, 2 of 3 succeeded, 2 needed"),
         "{pipeline}"
@@ -109,17 +125,24 @@ fn a_request_prints_its_reply_and_is_sent_once_per_key() {
     let start = |key, input| {
         ["start", "getPlan", "--key", key, "--input", input, "--parameter", "peer=ada"]
     };
-    assert_eq!(site.json(1, &start("early", "\"hall\""))["state"], "FAILED");
+    assert_eq!(site.json(EXIT_FAILURE, &start("early", "\"hall\""))["state"], "FAILED");
 
+    // The service gives a valid reply for `hall`, and an invalid one for any other site.
     site.respond("plans.ada", |site, reply| {
         Some((reply?, if site == "hall" { json!({"approvals": 4}) } else { json!([]) }))
     });
-    assert_eq!(site.json(1, &start("early", "\"hall\""))["state"], "FAILED");
-    assert_eq!(site.json(0, &start("good", "\"hall\""))["output"], json!({"approvals": 4}));
+    assert_eq!(site.json(EXIT_FAILURE, &start("early", "\"hall\""))["state"], "FAILED");
+    assert_eq!(
+        site.json(EXIT_SUCCESS, &start("good", "\"hall\""))["output"],
+        json!({"approvals": 4})
+    );
     assert!(
-        site.operation(1, &start("bad", "\"yard\"")).out.contains("the first response is invalid")
+        site.operation(EXIT_FAILURE, &start("bad", "\"yard\""))
+            .out
+            .contains("the first response is invalid")
     );
 
+    // A used key with another input, an input that is not a string, and one that is not JSON.
     for (arguments, code) in [
         (start("good", "\"yard\""), "RUN_KEY_REUSED"),
         (start("new", "7"), "RUN_INPUT"),
@@ -141,11 +164,12 @@ fn a_request_with_a_dot_in_its_id_runs_although_its_link_has_a_wrong_reply() {
         operations:\n    onPlan: {subscribe: {api: core}}\n";
     let link = "  links:\n    - {send: plan.get, receive: {contract: worker, operation: onPlan}}\n";
     let edits = [
-        ["P", "getPlan", "plan.get"],
-        ["P", "getPlan", "plan.get"],
-        ["P", "  links:\n", link],
-        ["W", "  operations:\n", profile],
-        ["W", "operations:\n", responder],
+        // An edit replaces one occurrence, and the contract names `getPlan` twice.
+        [PLANNER, "getPlan", "plan.get"],
+        [PLANNER, "getPlan", "plan.get"],
+        [PLANNER, "  links:\n", link],
+        [WORKER, "  operations:\n", profile],
+        [WORKER, "operations:\n", responder],
     ];
     let site = Site::new(&[&REQUEST[..], &edits].concat());
 
@@ -157,7 +181,7 @@ fn a_request_with_a_dot_in_its_id_runs_although_its_link_has_a_wrong_reply() {
 
     site.respond("plans.ada", |_, reply| Some((reply?, json!({"approvals": 4}))));
     let start = ["start", "plan.get", "--key=a", "--input=\"hall\"", "--parameter=peer=ada"];
-    assert_eq!(site.json(0, &start)["output"], json!({"approvals": 4}));
+    assert_eq!(site.json(EXIT_SUCCESS, &start)["output"], json!({"approvals": 4}));
 }
 
 #[test]
@@ -171,34 +195,41 @@ fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
     until("serve is ready", || get(port, "/readyz"));
 
     let [first, second] = ["a", "b"].map(|key| {
-        let started =
-            site.json(0, &["start", "inspect", "--key", key, "--input", INPUT, "--no-wait"]);
+        let started = site
+            .json(EXIT_SUCCESS, &["start", "inspect", "--key", key, "--input", INPUT, "--no-wait"]);
         started["id"].as_str().unwrap().to_owned()
     });
     until("the requests are published", || {
-        site.operation(0, &["show", &first]).out.contains("branch cyd: DISPATCHED").then_some(())
+        site.operation(EXIT_SUCCESS, &["show", &first])
+            .out
+            .contains("branch cyd: DISPATCHED")
+            .then_some(())
     });
 
-    let page = site.operation(0, &["list", "--limit", "1"]);
+    // The list starts with the newest operation, and prints the option for its next page.
+    let page = site.operation(EXIT_SUCCESS, &["list", "--limit", "1"]);
     assert!(
         page.out.starts_with(&second) && page.err.contains(&format!("--after {second}")),
         "{}{}",
         page.out,
         page.err
     );
-    assert_eq!(site.json(0, &["list", "--after", &second])["id"], first);
+    assert_eq!(site.json(EXIT_SUCCESS, &["list", "--after", &second])["id"], first);
 
-    assert_eq!(site.json(0, &["cancel", &second])["state"], "CANCELLED");
+    assert_eq!(site.json(EXIT_SUCCESS, &["cancel", &second])["state"], "CANCELLED");
+
+    // With two of the three peers revoked, the first operation cannot get its two approvals.
     site.configure(&format!("revoked = ['ada', 'bob']\n{listen}"));
     let failed = until("the quorum is impossible", || {
-        Some(site.json(0, &["show", &first])).filter(|it| it["state"] == "FAILED")
+        Some(site.json(EXIT_SUCCESS, &["show", &first]))
+            .filter(|operation| operation["state"] == "FAILED")
     });
     assert_eq!(
         [0, 1, 2].map(|index| &failed["branches"][index]["state"]),
         ["REVOKED", "REVOKED", "DISPATCHED"]
     );
     assert_eq!(site.json(EXIT_REJECTED, &["cancel", &first])["state"], "FAILED");
-    assert_eq!(site.json(0, &["list", "--state", "cancelled"])["id"], second);
+    assert_eq!(site.json(EXIT_SUCCESS, &["list", "--state", "cancelled"])["id"], second);
 
     kill_process(Pid::from_child(&serve.0), Signal::TERM).unwrap();
     assert!(serve.0.wait().unwrap().success());
@@ -216,13 +247,16 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
     site.configure(&format!("[metrics]\nlisten = '127.0.0.1:{port}'"));
 
     let _serve = site.spawn(&["serve"]);
-    let started = site.json(0, &["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"]);
+    let started =
+        site.json(EXIT_SUCCESS, &["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"]);
     let id = started["id"].as_str().unwrap();
     let answer = |peer: &str, approved: Value| {
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": approved});
         site.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
     };
 
+    // Three invalid results, whose content (`secret`) must not reach the log: a wrong type, text
+    // that is not JSON, and missing fields. Two valid approvals then decide the operation.
     answer("bob", json!("secret"));
     site.nats.request("crew.cyd.answer", "secret");
     site.nats.request("crew.ada.answer", r#"{"approved":"secret"}"#);
@@ -230,7 +264,7 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
     answer("cyd", json!(true));
 
     let log = site.wait_for_log("operation decided");
-    let shown = site.operation(0, &["show", id]).out;
+    let shown = site.operation(EXIT_SUCCESS, &["show", id]).out;
     assert!(
         shown.contains(
             "last invalid result: peer bob: at /approved: the value is not of type \"boolean\""
@@ -259,6 +293,7 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
         until(line, || get(port, "/metrics").filter(|page| page.contains(line)));
     }
 
+    // A prefix of an id does not find the operation.
     for command in ["show", "cancel"] {
         let prefix = site.operation(EXIT_REJECTED, &[command, &id[..10]]);
         assert!(prefix.out.is_empty() && prefix.err.contains("not found"), "{}", prefix.err);
@@ -277,9 +312,8 @@ fn start_prints_the_id_while_it_waits() {
     ] {
         let _waiting = site.spawn(&[&["operation", "start"], arguments].concat());
         let log = site.wait_for_log("waiting for ");
-        // The length of an operation's id.
-        let id = log.split_whitespace().find(|word| word.len() == 66).unwrap();
-        assert_eq!(site.json(0, &["show", id])["state"], "RUNNING");
+        let id = log.split_whitespace().find(|word| word.len() == OPERATION_ID_LENGTH).unwrap();
+        assert_eq!(site.json(EXIT_SUCCESS, &["show", id])["state"], "RUNNING");
     }
 }
 
@@ -291,7 +325,10 @@ fn a_key_runs_again_on_another_store_within_the_duplicate_window() {
     site.provision();
     for (store, requests) in [("one", 3), ("one", 3), ("other", 6)] {
         site.configure(&format!("state-file = '{store}.db'"));
-        site.operation(0, &["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"]);
+        site.operation(
+            EXIT_SUCCESS,
+            &["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"],
+        );
         let stream = site.nats.answer("STREAM.INFO.CREW", &json!({}));
         assert_eq!(stream["state"]["messages"], requests);
     }
@@ -304,9 +341,9 @@ fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
     let separately = "{/op: {input: operationId}, /branch: {branch: id}, /attempt: {branch: attempt}, \
                       /peer: {branch: peerId}, /fence: {branch: fence}, /site: {input: site}}";
     let site = Site::new(&[
-        ["P", separately, "{'': {input: site}}"],
+        [PLANNER, separately, "{'': {input: site}}"],
         [
-            "P",
+            PLANNER,
             "argument, schema: '#/components/schemas/Site'",
             "argument, schema: '#/components/schemas/Ask'",
         ],
@@ -315,7 +352,8 @@ fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
 
     let forged = json!({ "op": "another", "branch": "x", "attempt": 7, "peer": "x", "fence": 7, "site": "hall 7" });
     let input = json!({ "crew": "day", "site": forged }).to_string();
-    let started = site.json(0, &["start", "inspect", "--key", "k", "--input", &input, "--no-wait"]);
+    let started = site
+        .json(EXIT_SUCCESS, &["start", "inspect", "--key", "k", "--input", &input, "--no-wait"]);
     let stored =
         site.nats.answer("STREAM.MSG.GET.CREW", &json!({ "last_by_subj": "crew.ada.ask" }));
     let encoded = stored["message"]["data"].as_str().unwrap();
@@ -325,6 +363,7 @@ fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
         json!({ "op": started["id"], "branch": "ada", "attempt": 1, "peer": "ada", "fence": 1, "site": "hall 7" })
     );
 
+    // The check accepts such a binding, with one warning.
     let checked = capture(&mut site.command(&["bundle", "check", "plant"]));
     assert_eq!(
         (checked.code, checked.err.matches("BINDING_CORRELATION").count()),

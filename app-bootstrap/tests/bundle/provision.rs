@@ -1,15 +1,21 @@
 //! `bundle provision --apply` creates the NATS streams and consumers that the contracts own, and
 //! only reports those that differ or have an external owner. It exits with 1 for differences, 2 for
 //! invalid arguments and 9 for an unreachable server.
-//!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
-//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::plant::Plant;
 use crate::server::{Nats, VERSIONS, versions};
 use crate::{CommandOutput, bundle};
 use serde_json::json;
 
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+const STREAMS: &str = "shared/streams.json";
+
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
+/// The example has one consumer for each peer, so with these it has a stream and three consumers.
 const PEERS: [&str; 2] = ["--value=peer=north", "--value=peer=south"];
 
 fn provision(plant: &Plant, nats: &Nats, mode: &str) -> CommandOutput {
@@ -20,7 +26,9 @@ fn provision(plant: &Plant, nats: &Nats, mode: &str) -> CommandOutput {
 #[test]
 fn creates_owned_resources_once_and_reports_drift() {
     for version in versions() {
-        let (plant, nats) = (Plant::new(), Nats::start(version, 3));
+        // The example's stream has three replicas.
+        let nodes = 3;
+        let (plant, nats) = (Plant::new(), Nats::start(version, nodes));
         let planned = provision(&plant, &nats, "--plan");
         assert_eq!(planned.code, Some(1), "{}", planned.err);
         assert_eq!(
@@ -64,18 +72,19 @@ fn creates_owned_resources_once_and_reports_drift() {
 
 #[test]
 fn compares_external_resources_but_never_writes_them() {
-    let (plant, nats) = (Plant::new(), Nats::start(VERSIONS[1], 1));
+    let (plant, nats) = (Plant::new(), Nats::start(NEWEST_SERVER, 1));
     // Make the stream external, so that no contract in the bundle owns it.
-    let config = std::fs::read_to_string(plant.path("S")).unwrap();
-    let planner = std::fs::read_to_string(plant.path("P")).unwrap();
+    let config = std::fs::read_to_string(plant.path(STREAMS)).unwrap();
+    let planner = std::fs::read_to_string(plant.path(PLANNER)).unwrap();
     let line = planner.lines().find(|line| line.starts_with("    crew: {authority")).unwrap();
+    // A placeholder, which `plant.sign()` replaces with the file's digest.
     let digest = "0000000000000000000000000000000000000000000000000000000000000001";
     let external = format!(
         "    crew: {{authority: external, artifact: {{path: shared/streams.json, sha256: '{digest}'}}, pointer: /CREW}}"
     );
-    plant.edit(&["P", line, &external]);
+    plant.edit(&[PLANNER, line, &external]);
 
-    plant.edit(&["S", "\"num_replicas\": 3", "\"num_replicas\": 1"]);
+    plant.edit(&[STREAMS, "\"num_replicas\": 3", "\"num_replicas\": 1"]);
     plant.sign();
     plant.lock().unwrap();
 
@@ -99,6 +108,7 @@ fn compares_external_resources_but_never_writes_them() {
         "{}",
         applied.out
     );
+    // The contracts still own the three consumers.
     assert_eq!(applied.out.matches(": created").count(), 3, "{}", applied.out);
 }
 

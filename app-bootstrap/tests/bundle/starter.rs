@@ -10,6 +10,9 @@ use serde_json::{Value, json};
 use std::fs::{read_to_string, write};
 use std::process::Command;
 
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
 const NATS_PY: &str = "nats-py==2.17.0";
 
 /// Runs the guide's worker with a job that is logged, and takes longer than `ack_wait`.
@@ -24,6 +27,21 @@ worker.check_credit = slow
 asyncio.run(worker.main())
 ";
 
+/// A fenced code block in `docs/components`.
+#[derive(Clone, Copy)]
+struct GuideBlock {
+    page: &'static str,
+    /// Its position among the page's code blocks.
+    index: usize,
+}
+
+const SETUP_COMMANDS: GuideBlock = GuideBlock { page: "nats-operations.md", index: 0 };
+const PROFILE: GuideBlock = GuideBlock { page: "nats-operations.md", index: 1 };
+const START_COMMAND: GuideBlock = GuideBlock { page: "nats-operations.md", index: 2 };
+const WORKER_SCRIPT: GuideBlock = GuideBlock { page: "nats-workers.md", index: 0 };
+
+/// A folder and a NATS server, set up as the guides describe. The stream `CREDIT` has the requests,
+/// which the worker reads as the consumer `billing-eu`, and `VERDICTS` has its answers.
 struct Starter {
     folder: tempfile::TempDir,
     nats: Nats,
@@ -31,18 +49,19 @@ struct Starter {
 
 impl Starter {
     fn new() -> Self {
-        let this = Self { folder: tempfile::tempdir().unwrap(), nats: Nats::start(VERSIONS[1], 1) };
-        succeeded(this.shell(&this.guide_block("nats-operations.md", 0)));
-        for (file, page, index) in
-            [("countersign.toml", "nats-operations.md", 1), ("worker.py", "nats-workers.md", 0)]
-        {
-            write(this.folder.path().join(file), this.guide_block(page, index)).unwrap();
+        let this =
+            Self { folder: tempfile::tempdir().unwrap(), nats: Nats::start(NEWEST_SERVER, 1) };
+        succeeded(this.shell(&this.guide_block(SETUP_COMMANDS)));
+        for (file, block) in [("countersign.toml", PROFILE), ("worker.py", WORKER_SCRIPT)] {
+            write(this.folder.path().join(file), this.guide_block(block)).unwrap();
         }
         this
     }
 
-    fn guide_block(&self, page: &str, index: usize) -> String {
+    /// The block's text, with the URL of this test's server.
+    fn guide_block(&self, GuideBlock { page, index }: GuideBlock) -> String {
         let guide = read_to_string(format!("../docs/components/{page}")).unwrap();
+        // Prose and code alternate between the fences, and a block's first line is its language.
         let (_, block) = guide.split("```").nth(2 * index + 1).unwrap().split_once('\n').unwrap();
         block.replace("nats://127.0.0.1:4222", &self.nats.url())
     }
@@ -54,6 +73,7 @@ impl Starter {
         capture(shell.current_dir(&self.folder).env_remove("COUNTERSIGN_PROFILE"))
     }
 
+    /// Starts Python with the NATS client, which is installed on first use.
     fn python(&self, arguments: &[&str]) -> Serve {
         let packages = testkit::root().join("target/services/downloads").join(NATS_PY);
         let _installing = testkit::lock(&packages.join("lock"));
@@ -68,7 +88,7 @@ impl Starter {
 
     /// Runs the guide's `operation start`, which must succeed.
     fn check_credit(&self) {
-        let out = succeeded(self.shell(&self.guide_block("nats-operations.md", 2)));
+        let out = succeeded(self.shell(&self.guide_block(START_COMMAND)));
         assert!(out.contains(": SUCCEEDED, 1 of 1 succeeded"), "{out}");
     }
 
@@ -103,6 +123,7 @@ fn the_guides_operation_succeeds_although_its_request_fills_the_stream() {
 async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
     let starter = Starter::new();
     let mut config = starter.api("CONSUMER.INFO.CREDIT.billing-eu")["config"].clone();
+    // 3 seconds in nanoseconds, which is shorter than the slow worker's job.
     config["ack_wait"] = 3_000_000_000_u64.into();
     let update = json!({"stream_name": "CREDIT", "config": config});
     let updated = starter.nats.answer("CONSUMER.CREATE.CREDIT.billing-eu", &update);
@@ -110,11 +131,14 @@ async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
 
     let client = async_nats::connect(starter.nats.url()).await.unwrap();
     let mut requests = client.subscribe("credit.eu.check").await.unwrap();
+    // A round trip shows that the server has processed the subscription.
     client.request("$JS.API.INFO", "".into()).await.unwrap();
     let worker = starter.python(&["-c", SLOW_WORKER]);
     starter.check_credit();
     assert_eq!(starter.deliveries(), 1);
 
+    // A restarted worker gets the request three more times: unchanged, as a second attempt, and as
+    // another operation whose deadline has passed.
     drop(worker);
     let _restarted = starter.python(&["-c", SLOW_WORKER]);
     let repeat: Value = serde_json::from_slice(&requests.next().await.unwrap().payload).unwrap();

@@ -106,8 +106,8 @@ const INTENDED_BREAKS: [(&str, &str, &str); 20] = [
 
 /// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current
 /// schema.
-pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf {
-    let tree = checkout(commit, test);
+pub(crate) fn checkout_with_current_schema(commit: &str, run_test_script: &str) -> PathBuf {
+    let tree = checkout(commit, run_test_script);
     fs::remove_dir_all(tree.join(MIGRATIONS)).unwrap();
     copy_directory(&root().join(MIGRATIONS), &tree.join(MIGRATIONS));
 
@@ -124,13 +124,15 @@ pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf 
 /// Runs a released suite with the released library, as a service that has not upgraded does.
 pub(crate) fn run_unchanged_suite(commit: &str, language: &str) {
     let tree = checkout_with_current_schema(commit, &format!("{language}-unchanged"));
-    test(&tree, language);
+    run_test_script(&tree, language);
 }
 
 /// Runs a released suite with the current library.
 pub(crate) fn run_suite(commit: &str, language: &str) {
     let client = format!("shared-contract/clients/{language}");
     let tree = checkout_with_current_schema(commit, language);
+
+    // The library's files are replaced, and the released tests and documentation stay.
     let is_library = |file: &&str| {
         !file.ends_with(".md") && !file.split(['/', '_', '-', '.']).any(|word| word == "test")
     };
@@ -156,10 +158,11 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
             }
         }
     }
-    test(&tree, language);
+    run_test_script(&tree, language);
 }
 
-fn test(tree: &Path, language: &str) {
+/// Applies the [`INTENDED_BREAKS`] to a tree, and runs the language's `test.sh` in it.
+fn run_test_script(tree: &Path, language: &str) {
     for (file, released, current) in INTENDED_BREAKS {
         let file = tree.join("shared-contract/clients").join(file);
         let text = read(&file);

@@ -1,13 +1,13 @@
-//! A session's commands are idempotent by id, and must stay so across an upgrade of either store.
-//! [`admit`] runs on the release, and leaves one completed and one pending command; [`resume`] runs
-//! on the current code. The numbers are sequence numbers in the session, which count admissions and
-//! completions alike.
+//! A session is a durable queue of commands for one actor. Its commands are idempotent by id, and
+//! must stay so across an upgrade of the PostgreSQL or SQLite store. [`admit`] runs on the release,
+//! and [`resume`] on the current code.
 
 use application_core::operator::ports::{CommandStore, Receipt, Report, Reported};
 use domain_core::command::{Command, Session, UpdateKind};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, SessionId};
 use std::time::Duration;
 
+/// Leaves one completed and one pending command.
 pub(crate) async fn admit(store: &dyn CommandStore) {
     let session = Session {
         id: command("completed").session,
@@ -16,6 +16,8 @@ pub(crate) async fn admit(store: &dyn CommandStore) {
         capacity: 100,
     };
     store.open(&session).await.unwrap();
+
+    // A session numbers admissions and completions in one sequence, so the completion is third.
     for (id, sequence) in [("completed", 1), ("pending", 2)] {
         assert_eq!(store.admit(None, &command(id)).await.unwrap(), Receipt::Accepted(sequence));
     }
@@ -27,6 +29,8 @@ pub(crate) async fn resume(store: &dyn CommandStore) {
     for (id, sequence) in [("completed", 1), ("pending", 2)] {
         assert_eq!(store.admit(None, &command(id)).await.unwrap(), Receipt::Duplicate(sequence));
     }
+
+    // The sequence continues after the release's two admissions and one completion.
     assert_eq!(complete(store, "pending").await, Reported::Saved(4));
 }
 
@@ -39,6 +43,7 @@ fn command(id: &str) -> Command {
     }
 }
 
+/// Claims the session's next command, which must have this id, and reports it as completed.
 async fn complete(store: &dyn CommandStore, id: &str) -> Reported {
     let (expected, worker) = (command(id), ClaimToken::from_random([1; 16]));
     let next = store.dispatch(&expected.session, worker, Duration::from_secs(60)).await;

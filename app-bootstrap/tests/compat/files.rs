@@ -20,6 +20,7 @@ fn released_migrations_are_unchanged() {
     });
 
     for (commit, files) in migrations.chain(scripts) {
+        // The filter `a` leaves out added files, so only changes and deletions are listed.
         let diff = ["diff", "--name-status", "--no-renames", "--diff-filter=a"];
         let changed = run(git().args(diff).args([&commit, "--", files]));
         assert!(
@@ -37,6 +38,7 @@ fn changed_functions_come_with_a_numbered_migration() {
             let files = format!("adapters/outbound/persistence-postgres/migrations/{files}");
             !run(git().args(["diff", "--name-only", &release.commit, "--", &files])).is_empty()
         };
+        // The `R__*` files are repeatable migrations, which hold the functions.
         assert!(
             !changed("R__*") || changed("[0-9]*"),
             "functions changed since {}; add a numbered migration, even an empty one",
@@ -69,6 +71,8 @@ fn released_profiles_and_lock_files_are_accepted() {
     ));
 }
 
+/// A journal is an append-only event file. `export-valid` copies every record that it can read, so
+/// an identical copy shows that all of them are readable.
 #[test]
 fn released_journals_open_whole() {
     let commits = releases().into_iter().map(|release| release.commit);

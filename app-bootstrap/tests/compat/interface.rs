@@ -69,11 +69,16 @@ impl Interface {
 
 /// Whether a current fact upholds a released one. Making an argument optional breaks no caller.
 fn satisfies(current: &str, released: &str) -> bool {
+    // `requires N` and `body requires N` count the required arguments and request fields.
     let prefix = if released.starts_with("body ") { "body requires " } else { "requires " };
     let required = |fact: &str| fact.strip_prefix(prefix)?.parse::<u32>().ok();
     match required(current).zip(required(released)) {
         Some((now, before)) => now <= before,
-        None => current == released || released.ends_with(':') && current.starts_with(released),
+        None => {
+            // A field's fact is `PATH:TYPE`, with an empty type if the field was null.
+            let was_null = released.ends_with(':');
+            current == released || (was_null && current.starts_with(released))
+        }
     }
 }
 
@@ -88,15 +93,17 @@ impl fmt::Display for Interface {
 
 #[test]
 fn reports_removed_and_retyped_fields_but_not_additions() {
-    let of = |text: &str| {
+    let interface_of = |text: &str| {
         let mut interface = Interface::default();
         interface.add_json("x", &crate::service::parse(text));
         interface
     };
-    let released = of(r#"{"a": [{"b": 1}], "c": null}"#).to_string();
-    assert!(of(r#"{"a": [{"b": 2, "new": 1}], "c": "set"}"#).missing(&released).is_empty());
+    let released = interface_of(r#"{"a": [{"b": 1}], "c": null}"#).to_string();
+    assert!(
+        interface_of(r#"{"a": [{"b": 2, "new": 1}], "c": "set"}"#).missing(&released).is_empty()
+    );
     assert_eq!(
-        of(r#"{"a": [{"b": "1"}], "cc": null}"#).missing(&released),
+        interface_of(r#"{"a": [{"b": "1"}], "cc": null}"#).missing(&released),
         ["json x: .a[].b:number", "json x: .c:"]
     );
 }

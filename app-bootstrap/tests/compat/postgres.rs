@@ -58,16 +58,20 @@ pub(crate) async fn migrate_whole(app: &TestApp) {
     if !column(app, "SELECT instance FROM countersign.outbox_served_instance").await.is_empty() {
         assert_eq!(column(app, "SELECT sign FROM countersign.reported_copy()").await, ["OBJECTS"]);
 
-        // An upgrade in place keeps the object ids. A claim would hide the stored ranks.
+        // Makes the database look upgraded in place, which keeps its object ids. Accepting the copy
+        // with `outbox claim` instead would hide the ranks that the release has stored.
         let in_place = "UPDATE countersign.outbox_served_instance SET instance = '0/' || countersign.database_objects()";
         execute(app, in_place).await;
     }
 
+    // No table differs from what a new installation has.
     let store = PostgresStore::new(app.url.parse().unwrap(), 1);
     assert_eq!(store.table_changes().await.unwrap(), []);
     store.close().await;
 }
 
+/// Serves the migrated database. Only the pending events may be delivered at first; the others
+/// follow, in order, once an operator has released them.
 async fn resume(app: &TestApp) {
     let receiver = Receiver::start(None);
     app.edit(WEBHOOK_URL, &receiver.url);
@@ -129,6 +133,7 @@ async fn resume(app: &TestApp) {
     accepted.dedup();
     assert_eq!(accepted, expected);
 
+    // The fixture's own append statement still adds an event, which is delivered.
     execute(app, &read(app.path().join("append.sql"))).await;
     let newest =
         column(app, "SELECT event_id FROM countersign.outbox_event ORDER BY position DESC").await;
@@ -164,6 +169,7 @@ pub(crate) async fn load(app: &TestApp) {
     }
 }
 
+/// Sends recorded records, each with a `partition`, `key`, `headers` and `value`.
 pub(crate) async fn produce(app: &TestApp, topic: &str, records: &[Value]) {
     let producer: FutureProducer =
         rdkafka::ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();

@@ -27,6 +27,7 @@ macro_rules! client_suites {
 client_suites!(current_libraries, run_suite);
 client_suites!(unchanged_libraries, run_unchanged_suite);
 
+/// Many more than the topic has partitions, so that both relays have events to send.
 const AGGREGATES: u64 = 60;
 
 /// A relay of the released binary, which ends with the test.
@@ -48,8 +49,10 @@ async fn released_binary_relays_beside_the_current_one() {
 
     let serve = || ReleasedRelay(released(&binary, &app).arg("serve").spawn().unwrap());
     let mut old = serve();
+
+    // Each round appends one event to every aggregate, with the round's number as its `total`.
     let mut rounds = 0;
-    let mut round = async || {
+    let mut append_round = async || {
         rounds += 1;
         let append = format!(
             r#"SELECT countersign.append('shop.order.placed', 'order-' || n, '{{"customer": "Ada", "total": "{rounds}", "lines": []}}')
@@ -58,15 +61,15 @@ async fn released_binary_relays_beside_the_current_one() {
         execute(&app, &append).await;
     };
 
-    let drained = async || {
+    let wait_until_drained = async || {
         wait_for_sql_value(&app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await
     };
-    round().await;
-    drained().await;
+    append_round().await;
+    wait_until_drained().await;
 
     // The schema changes under the running release, and the current relay takes a share of its
-    // lanes.
-    round().await;
+    // lanes, which are the parts of the outbox that go to one partition each.
+    append_round().await;
     app.run(&["migrate"]);
     app.run(&["contracts", "publish"]);
 
@@ -78,12 +81,12 @@ async fn released_binary_relays_beside_the_current_one() {
                JOIN countersign.outbox_window b ON b.worker = w.number AND b.written_at > '{since}'"
         );
         eventually("both relays send a batch", async || {
-            round().await;
+            append_round().await;
             (column(&app, &senders).await == ["2"]).then_some(())
         })
         .await;
 
-        round().await;
+        append_round().await;
         crate::app::signal(old.0.id(), "-TERM");
         assert!(old.0.wait().unwrap().success());
 
@@ -93,8 +96,8 @@ async fn released_binary_relays_beside_the_current_one() {
         }
     }
 
-    round().await;
-    drained().await;
+    append_round().await;
+    wait_until_drained().await;
     assert_eq!(current.stop().await, Some(0));
 
     let mut delivered = BTreeMap::<_, Vec<u64>>::new();

@@ -1,4 +1,5 @@
-//! Drives the product as its users do. Shared by the recorder and the upgrade tests.
+//! Helpers that drive Countersign as its users do: the binary's commands, the operator API and a
+//! webhook receiver. They serve both to record a release's fixtures and to test upgrades.
 
 use crate::app::{Serving, TestApp, eventually};
 use crate::release::run;
@@ -38,6 +39,7 @@ struct Accepted {
 }
 
 impl Receiver {
+    /// Accepts every event, except that it answers 422 to the one with the ID `reject`.
     pub(crate) fn start(reject: Option<&'static str>) -> Self {
         Self::answering(move |id| if reject == Some(id) { 422 } else { 200 })
     }
@@ -74,7 +76,7 @@ impl Receiver {
     pub(crate) async fn wait_for(&self, ids: &[&str]) -> Vec<String> {
         eventually(&format!("the webhook accepts {ids:?}"), async || {
             let accepted = self.accepted.lock().unwrap();
-            let accepted: Vec<_> = accepted.iter().map(|it| it.id.clone()).collect();
+            let accepted: Vec<_> = accepted.iter().map(|event| event.id.clone()).collect();
             ids.iter().all(|id| accepted.iter().any(|one| one == id)).then_some(accepted)
         })
         .await
@@ -84,14 +86,14 @@ impl Receiver {
     pub(crate) async fn envelope(&self, id: &str) -> Value {
         self.wait_for(&[id]).await;
         let accepted = self.accepted.lock().unwrap();
-        let event = accepted.iter().find(|it| it.id == id).unwrap();
+        let event = accepted.iter().find(|event| event.id == id).unwrap();
         serde_json::from_slice(&event.body).unwrap()
     }
 
     /// A request header of an event that has been accepted.
     pub(crate) fn header(&self, id: &str, name: &str) -> Option<String> {
         let accepted = self.accepted.lock().unwrap();
-        let event = accepted.iter().find(|it| it.id == id).unwrap();
+        let event = accepted.iter().find(|event| event.id == id).unwrap();
         header(&event.head, name).map(str::to_owned)
     }
 }
@@ -140,12 +142,13 @@ pub(crate) fn run_action(app: &TestApp, arguments: &str) -> Vec<Value> {
     query(app, &format!("{arguments} --reference INC-1 --reason compatibility"))
 }
 
-/// Applies a disposition to an event in SQLite, through the operator API.
+/// Applies a disposition (an operator's action, such as `HOLD`) to an event in SQLite, through the
+/// operator API.
 pub(crate) async fn dispose(store: &Arc<SqliteStore>, event: &str, disposition: &str) {
     let (api, path) = (embedded_api(store), format!("{BASE}/outbox/{event}"));
-    let seen: Value = api.see(&path).await.unwrap();
+    let current: Value = api.see(&path).await.unwrap();
     let request = json!({
-        "disposition": disposition, "deliveryGeneration": seen["deliveryGeneration"], "rowVersion": seen["rowVersion"],
+        "disposition": disposition, "deliveryGeneration": current["deliveryGeneration"], "rowVersion": current["rowVersion"],
         "reasonCode": "TEST", "reason": "compatibility", "reference": "INC-1",
     });
     api.act(&format!("{path}/dispositions"), &format!("{disposition}-{event}"), &request)
@@ -153,6 +156,7 @@ pub(crate) async fn dispose(store: &Arc<SqliteStore>, event: &str, disposition: 
         .unwrap();
 }
 
+/// An in-process client of the operator API, as the operator `ada`, who has every permission.
 pub(crate) fn embedded_api(store: &Arc<SqliteStore>) -> Caller {
     let operators = inbound_operator_http::Api::of_outbox(store);
     let ada = Principal::owner(OperatorId::parse("ada").unwrap());

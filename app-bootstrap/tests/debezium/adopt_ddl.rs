@@ -2,6 +2,9 @@
 //! relay. After DDL on it, either its rows are still published, or the status reports a problem
 //! whose documented repair works. A row that cannot become an event is quarantined, and blocks the
 //! later rows of its key.
+//!
+//! In `execute_as_app`, `ROW(key, value)` inserts a row. `wait_for_values(key, total)` waits until
+//! the topic has `total` records of all keys, and returns the values of that key.
 
 use crate::adopt_fixture::{
     Adopted, OUTBOX, adopt_command, count, create_user, execute, run_expecting_exit,
@@ -11,6 +14,9 @@ use crate::app::eventually;
 use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 use testkit::service::billing::query_column;
+
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
 
 const RUNBOOK: &str = include_str!("../../../runbooks/adoption.md");
 
@@ -24,7 +30,10 @@ impl Adopted {
     async fn run_audited_repair(&self, arguments: &[&str], detail: &str) {
         let grants = "GRANT countersign_operator TO {user}; ALTER TABLE outbox OWNER TO {user}";
         let operator = create_user(&self.app, "operator", grants).await;
-        run_expecting_exit(0, adopt_command(&self.app, arguments).env("DATABASE_URL", operator));
+        run_expecting_exit(
+            EXIT_SUCCESS,
+            adopt_command(&self.app, arguments).env("DATABASE_URL", operator),
+        );
         let audit = format!(
             "countersign.outbox_audit WHERE reference = 'CHG-1' AND details::jsonb ? '{detail}'"
         );
@@ -37,7 +46,7 @@ impl Adopted {
         grants.extend(tables.iter().map(|table| format!("ALTER TABLE {table} OWNER TO {{user}}")));
         let owner = create_user(&self.app, "owner", &grants.join(";")).await;
         run_expecting_exit(
-            0,
+            EXIT_SUCCESS,
             adopt_command(&self.app, &["apply", "public.outbox"]).env("DATABASE_URL", owner),
         )
     }
@@ -141,6 +150,7 @@ async fn counts_missed_rows_whose_ids_were_used_before() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_a_table_that_becomes_a_partition() {
     let mut table = Adopted::new(OUTBOX).await;
+    // The new parent table has no trigger until the plan is applied again.
     table.alter("ALTER TABLE outbox RENAME TO first; CREATE TABLE outbox (LIKE first) PARTITION BY LIST (aggregateid); \
          ALTER TABLE outbox ATTACH PARTITION first FOR VALUES IN ('k'); CREATE TABLE rest PARTITION OF outbox DEFAULT; \
          GRANT ALL ON outbox TO PUBLIC").await;
@@ -170,9 +180,9 @@ async fn a_renamed_table_keeps_its_adoption() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_the_order_across_a_renamed_key_column() {
     let mut table = Adopted::new(OUTBOX).await;
-    let large = "00000000-0000-0000-0000-000000000001";
+    let oversized_row_id = "00000000-0000-0000-0000-000000000001";
     // The first row exceeds the record size limit, and blocks key `k` until it is discarded.
-    table.execute_as_app(&format!("INSERT INTO outbox VALUES ('{large}', current_database(), 'k', 'T', to_jsonb(repeat('x', 2000000))); ROW(k, 1)")).await;
+    table.execute_as_app(&format!("INSERT INTO outbox VALUES ('{oversized_row_id}', current_database(), 'k', 'T', to_jsonb(repeat('x', 2000000))); ROW(k, 1)")).await;
     wait_for_queue(&table.app, waiting(0).quarantined(1).blocked(1)).await;
 
     let rename = |table: &Adopted, change| {
@@ -180,7 +190,7 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     };
     rename(&table, "aggregateid=type");
     assert!(
-        run_expecting_exit(1, &mut adopt_command(&table.app, &["apply", "outbox"]))
+        run_expecting_exit(EXIT_FAILURE, &mut adopt_command(&table.app, &["apply", "outbox"]))
             .contains("the record key cannot change")
     );
 
@@ -189,7 +199,7 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     wait_for_queue(&table.app, waiting(0).quarantined(3).blocked(1)).await;
     rename(&table, "type=typo");
     assert!(
-        run_expecting_exit(1, &mut adopt_command(&table.app, &["apply", "outbox"]))
+        run_expecting_exit(EXIT_FAILURE, &mut adopt_command(&table.app, &["apply", "outbox"]))
             .contains("typo, which does not exist")
     );
 
@@ -197,10 +207,13 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     table.apply_as_owner(&["outbox"]).await;
     table.execute_as_app("ROW(k, 3)").await;
     wait_for_queue(&table.app, waiting(0).quarantined(1).blocked(3)).await;
-    run_expecting_exit(0, &mut adopt_command(&table.app, &["discard", "outbox", large]));
+    run_expecting_exit(
+        EXIT_SUCCESS,
+        &mut adopt_command(&table.app, &["discard", "outbox", oversized_row_id]),
+    );
     assert_eq!(table.wait_for_values("k", 4).await, ["1", "2", "3"]);
 
-    run_expecting_exit(0, &mut adopt_command(&table.app, &["revert", "outbox"]));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(&table.app, &["revert", "outbox"]));
 }
 
 /// The quarantined rows were queued with the temporary column name, so renaming the column back
@@ -249,12 +262,13 @@ async fn a_renamed_table_gets_a_topic_under_either_name() {
     let app = &table.app;
     table.alter("ALTER TABLE outbox RENAME TO events").await;
 
+    // Plans name the table by its old, its new and its qualified name. All update one adoption.
     let route = ["--set", "route.topic.replacement=${routedByValue}"];
     for (name, options) in [("outbox", &[][..]), ("events", &[]), ("public.outbox", &route)] {
         let topic = format!("{}.{name}", app.topic);
         app.create_topic(&topic, 1).await;
         app.run(&[&["adopt", "plan", name, "--topic", &topic], options].concat());
-        run_expecting_exit(0, &mut adopt_command(app, &["apply", name]));
+        run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["apply", name]));
         let routed = format!(
             "countersign.outbox_adoption WHERE name = 'public.outbox' AND mapping -> 'topics' ? '{topic}'"
         );

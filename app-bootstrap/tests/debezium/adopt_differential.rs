@@ -12,6 +12,8 @@ use crate::connect::{CONNECT_LIMIT, Connect, read};
 use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use application_core::history::ports::topic_reader::{Offsets, ReadFrom, TopicRecord};
 
+const EXIT_SUCCESS: i32 = 0;
+
 /// Documents that exercise escapes, number formats, nulls, arrays and scalars.
 /// `None` is an SQL null.
 const DOCUMENTS: [Option<&str>; 17] = [
@@ -38,6 +40,7 @@ const DOCUMENTS: [Option<&str>; 17] = [
 const NOT_JSON: [Option<&str>; 4] = [Some(""), Some(" \n"), Some("{broken"), Some("plain text")];
 /// With expansion and the JSON converter, Debezium's task fails on these.
 const ARRAYS: [Option<&str>; 2] = [Some("[1, 2]"), Some(r#"[{"a": 1}]"#)];
+/// Record keys that exercise numbers, escapes, spaces, empty and null keys, and UUIDs.
 const KEYS: [Option<&str>; 7] = [
     Some("order-1"),
     Some("4711"),
@@ -47,6 +50,7 @@ const KEYS: [Option<&str>; 7] = [
     None,
     Some("0b6f4f3c-6a0e-4d5b-9c53-0f2f1c1f7a11"),
 ];
+/// Additional columns, one for each type that the router can place in a header or an envelope.
 const COLUMNS: &str = "type text NOT NULL DEFAULT 'Other', created timestamp, created3 timestamp(3) DEFAULT now(), \
     zoned timestamptz DEFAULT now(), zoned3 timestamptz(3), zoned0 timestamptz(0), day date DEFAULT current_date, small smallint DEFAULT 3, \
     number integer, big bigint, flag boolean, code char(4), mood mood, extra json";
@@ -77,6 +81,7 @@ struct Comparable {
     timestamp: Option<i64>,
 }
 
+/// One case for each setting that changes the records. `app` makes the topics' names unique.
 fn cases(app: &str) -> Vec<Case> {
     let (headers, envelope) =
         (EVERY_COLUMN.replace('P', "header"), EVERY_COLUMN.replace('P', "envelope"));
@@ -93,16 +98,16 @@ fn cases(app: &str) -> Vec<Case> {
     };
 
     let json = ("value.converter", JSON);
-    let both = format!("{headers},{envelope}");
+    let headers_and_envelope = format!("{headers},{envelope}");
 
-    let time = |name, mode| {
+    let time_precision_case = |name, mode| {
         case(
             name,
             "jsonb",
             &[
                 json,
                 ("time.precision.mode", mode),
-                (PLACEMENT, &both),
+                (PLACEMENT, &headers_and_envelope),
                 (".route.by.field", "type"),
                 // Debezium ignores these.
                 (".debezium.expand.json.payload", "true"),
@@ -114,10 +119,10 @@ fn cases(app: &str) -> Vec<Case> {
     };
 
     vec![
-        time("time_connect", "connect"),
-        time("time_iso", "isostring"),
-        time("time_micros", "microseconds"),
-        time("time_nanos", "nanoseconds"),
+        time_precision_case("time_connect", "connect"),
+        time_precision_case("time_iso", "isostring"),
+        time_precision_case("time_micros", "microseconds"),
+        time_precision_case("time_nanos", "nanoseconds"),
         Case {
             properties: Vec::new(),
             topics: ["Order", "Customer"].map(|kind| format!("outbox.event.{app}-{kind}")).into(),
@@ -185,7 +190,7 @@ fn cases(app: &str) -> Vec<Case> {
 }
 
 impl Case {
-    fn has(&self, key: &str) -> bool {
+    fn has_property(&self, key: &str) -> bool {
         self.properties.iter().any(|(other, _)| *other == key)
     }
 
@@ -194,9 +199,10 @@ impl Case {
         if matches!(self.payload_type, "text" | "bytea") {
             payloads.extend(NOT_JSON);
         }
-        if !self.has(EXPAND.0) {
+        let (expand_property, _) = EXPAND;
+        if !self.has_property(expand_property) {
             payloads.extend(ARRAYS);
-        } else if self.has(PLACEMENT) {
+        } else if self.has_property(PLACEMENT) {
             // An empty array has no schema, so Debezium cannot put it in an envelope.
             payloads.retain(|payload| *payload != Some("[]"));
         }
@@ -213,6 +219,8 @@ impl Case {
             other => format!("payload::{other}"),
         };
 
+        // There is one row for each payload (`$1`), and the rows cycle through the seven keys
+        // (`$2`). `$3` starts the routing value, and `$4` makes the ids the same in every round.
         let insert = format!(
             "INSERT INTO {} SELECT md5($4 || n)::uuid, $3 || (ARRAY['-Order', '-Customer'])[n % 2 + 1], \
                     $2[n % 7 + 1], {payload}, 'Placed', at, at, zoned, zoned, zoned, day, small, n, big, flag, code, mood, extra \
@@ -259,7 +267,9 @@ impl Case {
             partition: record.key.as_ref().map(|_| record.partition),
             key: record.key.map(text),
             value: record.value.map(text),
-            timestamp: record.timestamp.filter(|_| self.has(".table.field.event.timestamp")),
+            timestamp: record
+                .timestamp
+                .filter(|_| self.has_property(".table.field.event.timestamp")),
         }
     }
 }
@@ -273,6 +283,7 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
     let connector = |case: &Case| format!("{}_{}", app.topic, case.name);
     execute(&mut database, "CREATE TYPE mood AS ENUM ('glad', 'sad')").await;
 
+    // Round 1: Debezium publishes the rows, which gives the expected records.
     let mut starts = Vec::new();
     for case in &cases {
         let (table, payload, name) = (case.name, case.payload_type, connector(case));
@@ -322,9 +333,13 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
             connect.client.status(&connector(case)).await.ok()??.is_stopped().then_some(())
         })
         .await;
+
+        // Round 2: the handover reads the rows from the stopped connector's slot.
         case.insert(&app).await;
-        run_expecting_exit(0, &mut adopt_command(&app, &["apply", case.name]));
+        run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(&app, &["apply", case.name]));
         assert_same(&case.records(&app, offsets).await, debezium, case.name);
+
+        // Round 3: the trigger queues the rows.
         case.insert(&app).await;
         assert_same(&case.records(&app, offsets).await, debezium, case.name);
     }

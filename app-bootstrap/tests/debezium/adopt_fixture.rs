@@ -9,6 +9,8 @@ use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 use std::process::{Command, Output};
 
+const EXIT_SUCCESS: i32 = 0;
+
 pub(crate) const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
 pub(crate) const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 pub(crate) const BINARY: &str = "io.debezium.converters.BinaryDataConverter";
@@ -105,28 +107,31 @@ pub(crate) fn run_expecting_exit(code: i32, command: &mut Command) -> String {
 }
 
 /// The expected numbers of waiting, quarantined and blocked rows. Those that are not named are 0.
-pub(crate) struct QueueCounts([u64; 3]);
+pub(crate) struct QueueCounts {
+    waiting: u64,
+    quarantined: u64,
+    blocked: u64,
+}
 
 pub(crate) fn waiting(rows: u64) -> QueueCounts {
-    QueueCounts([rows, 0, 0])
+    QueueCounts { waiting: rows, quarantined: 0, blocked: 0 }
 }
 
 impl QueueCounts {
-    pub(crate) fn quarantined(mut self, rows: u64) -> Self {
-        self.0[1] = rows;
-        self
+    pub(crate) fn quarantined(self, rows: u64) -> Self {
+        Self { quarantined: rows, ..self }
     }
 
-    pub(crate) fn blocked(mut self, rows: u64) -> Self {
-        self.0[2] = rows;
-        self
+    pub(crate) fn blocked(self, rows: u64) -> Self {
+        Self { blocked: rows, ..self }
     }
 }
 
 /// Polls `adopt status` until the first table's queue has these rows, and returns the status. A
 /// quarantined row could not become an event, and a blocked row is behind one with the same topic
 /// and key.
-pub(crate) async fn wait_for_queue(app: &TestApp, QueueCounts(rows): QueueCounts) -> Value {
+pub(crate) async fn wait_for_queue(app: &TestApp, expected: QueueCounts) -> Value {
+    let rows = [expected.waiting, expected.quarantined, expected.blocked];
     eventually(&format!("the queue has {rows:?} rows"), async || {
         let status = app.output(&["adopt", "status", "--json"]);
         let status: Value = serde_json::from_slice(&status.stdout).unwrap();
@@ -171,7 +176,7 @@ impl Adopted {
 
         app.run(&["migrate"]);
         let relay = app.serve_fast();
-        run_expecting_exit(0, &mut adopt_command(&app, &["apply", "outbox"]));
+        run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(&app, &["apply", "outbox"]));
         let app_connection = connect_as_application(&app).await;
         Self { relay, app_connection, app }
     }

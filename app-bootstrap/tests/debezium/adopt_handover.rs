@@ -23,6 +23,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
+const SIGKILL: i32 = 9;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Publisher {
     Debezium,
@@ -44,9 +48,24 @@ struct DebeziumDeployment {
 /// The running service and consumer. Neither knows of Countersign.
 struct Load {
     stop_writing: Arc<AtomicBool>,
-    writers: JoinSet<Vec<(String, i64, String)>>,
-    /// The key and id of each consumed record, and whether Debezium sent it.
-    consumed: Arc<Mutex<Vec<(String, String, bool)>>>,
+    writers: JoinSet<Vec<Written>>,
+    consumed: Arc<Mutex<Vec<Consumed>>>,
+}
+
+/// A committed event. Sorting orders the events by account, and then by the account's version.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Written {
+    account: String,
+    version: i64,
+    id: String,
+}
+
+/// A record that the consumer has read.
+#[derive(Clone)]
+struct Consumed {
+    key: String,
+    id: String,
+    publisher: Publisher,
 }
 
 /// A process that ends with the test.
@@ -98,17 +117,16 @@ impl DebeziumDeployment {
     }
 
     /// A command of the guide, as its reader's shell runs it.
-    fn shell(&self, line: &str) -> Command {
+    fn guide_command(&self, line: &str) -> Command {
         let binary = Path::new(env!("CARGO_BIN_EXE_countersign")).parent().unwrap();
-        let mut shell = Command::new("bash");
-        shell
-            .args(["-c", &format!("exec {line}")])
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &format!("exec {line}")])
             .current_dir(self.app.path())
             .env("PATH", format!("{}:{}", binary.display(), std::env::var("PATH").unwrap()))
             .env("DATABASE_URL", &self.app.url)
             .env("KAFKA", &self.app.brokers)
             .env("CONNECTOR", connector_url(&self.connect, &self.app.topic));
-        shell
+        bash
     }
 }
 
@@ -132,6 +150,7 @@ impl Load {
             Arc::downgrade(&consumed),
         );
 
+        // The thread ends when the `Load` is dropped.
         std::thread::spawn(move || {
             while let Some(log) = log.upgrade() {
                 let Some(Ok(record)) = consumer.poll(Duration::from_millis(100)) else {
@@ -145,8 +164,11 @@ impl Load {
                 let value: Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
                 assert_eq!(value["event"], id);
 
-                let debezium = headers.iter().any(|header| header.key.starts_with("__debezium."));
-                log.lock().unwrap().push((text(record.key()), id, debezium));
+                let is_from_debezium =
+                    headers.iter().any(|header| header.key.starts_with("__debezium."));
+                let publisher =
+                    if is_from_debezium { Publisher::Debezium } else { Publisher::Relay };
+                log.lock().unwrap().push(Consumed { key: text(record.key()), id, publisher });
             }
         });
         Self { stop_writing, writers, consumed }
@@ -154,13 +176,12 @@ impl Load {
 
     /// Waits until the consumer has got 200 more records from this publisher.
     async fn wait_for_records(&self, publisher: Publisher) {
-        let from_debezium = publisher == Publisher::Debezium;
         let count = || {
             self.consumed
                 .lock()
                 .unwrap()
                 .iter()
-                .filter(|(.., debezium)| *debezium == from_debezium)
+                .filter(|record| record.publisher == publisher)
                 .count()
         };
         let before = count();
@@ -179,14 +200,14 @@ impl Load {
         .await;
 
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
-        for (key, id, _) in self.consumed.lock().unwrap().iter().cloned() {
+        for Consumed { key, id, .. } in self.consumed.lock().unwrap().iter().cloned() {
             by_key.entry(key).or_default().push(id);
         }
 
         let consumed: Vec<_> = by_key.into_values().flatten().collect();
         assert_eq!(consumed.len(), written.len());
-        for (consumed, (key, version, id)) in consumed.iter().zip(&written) {
-            assert_eq!(consumed, id, "account {key}, version {version}");
+        for (consumed, Written { account, version, id }) in consumed.iter().zip(&written) {
+            assert_eq!(consumed, id, "account {account}, version {version}");
         }
         println!("{} events were consumed once and in order", written.len());
     }
@@ -194,15 +215,11 @@ impl Load {
 
 /// Inserts the event before it locks the account, as Hibernate does. Odd writers delete the row
 /// again, and every twentieth transaction rolls back. Any error fails the test.
-async fn write(
-    url: String,
-    route: String,
-    number: usize,
-    stop: Arc<AtomicBool>,
-) -> Vec<(String, i64, String)> {
+async fn write(url: String, route: String, number: usize, stop: Arc<AtomicBool>) -> Vec<Written> {
     let mut connection = PgConnection::connect(&url).await.unwrap();
     let mut written = Vec::new();
     while !stop.load(Ordering::Relaxed) {
+        // The random id also chooses the account, a pause of up to 15 ms, and the rollback.
         let id = Uuid::new_v4();
         let account = (id.as_u128() % ACCOUNTS).to_string();
         let mut tx = connection.begin().await.unwrap();
@@ -225,7 +242,7 @@ async fn write(
             tx.rollback().await.unwrap();
         } else {
             tx.commit().await.unwrap();
-            written.push((account, version, id.to_string()));
+            written.push(Written { account, version, id: id.to_string() });
         }
     }
     written
@@ -252,13 +269,18 @@ async fn the_guide_migrates_a_running_service_and_back() {
     load.wait_for_records(Publisher::Debezium).await;
 
     let migration = guide_commands("Migrate");
+    // The guide's migration must stay short.
     assert!(migration.len() <= 5, "{migration:?}");
     let mut background = Vec::new();
     for line in migration {
         match line.strip_suffix(" &") {
-            Some(line) => background
-                .push(Background(deployment.shell(line).stderr(Stdio::null()).spawn().unwrap())),
-            None => println!("$ {line}\n{}", run_expecting_exit(0, &mut deployment.shell(line))),
+            Some(line) => background.push(Background(
+                deployment.guide_command(line).stderr(Stdio::null()).spawn().unwrap(),
+            )),
+            None => println!(
+                "$ {line}\n{}",
+                run_expecting_exit(EXIT_SUCCESS, &mut deployment.guide_command(line))
+            ),
         }
     }
 
@@ -270,7 +292,10 @@ async fn the_guide_migrates_a_running_service_and_back() {
     assert_eq!(count(&mut deployment.app.connect().await, slots).await, 0);
 
     for line in guide_commands("Go back to Debezium") {
-        println!("$ {line}\n{}", run_expecting_exit(0, &mut deployment.shell(line)));
+        println!(
+            "$ {line}\n{}",
+            run_expecting_exit(EXIT_SUCCESS, &mut deployment.guide_command(line))
+        );
     }
 
     load.wait_for_records(Publisher::Debezium).await;
@@ -301,15 +326,15 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     );
     execute(&mut app.connect().await, &format!("ALTER ROLE {}_owner REPLICATION", app.topic)).await;
 
-    let crash = |action: &str, step: &str| {
+    let kill_after_step = |action: &str, step: &str| {
         let killed = output(adopt(action).env("COUNTERSIGN_TEST_KILL_AFTER", step));
-        assert_eq!(killed.status.signal(), Some(9), "{step}: {killed:?}");
+        assert_eq!(killed.status.signal(), Some(SIGKILL), "{step}: {killed:?}");
     };
 
     // An abort discards the held rows, and the connector publishes them from its slot.
-    crash("apply", "install-trigger");
+    kill_after_step("apply", "install-trigger");
     let abort = ["cutover", "abort", "--reference", "CHG-1", "--reason", "test"];
-    run_expecting_exit(0, app.command(&abort).env("DATABASE_URL", &owner));
+    run_expecting_exit(EXIT_SUCCESS, app.command(&abort).env("DATABASE_URL", &owner));
     load.wait_for_records(Publisher::Debezium).await;
 
     for step in [
@@ -320,10 +345,10 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
         "drop-slot",
         "release-rows",
     ] {
-        crash("apply", step);
+        kill_after_step("apply", step);
     }
 
-    run_expecting_exit(0, &mut adopt("apply"));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt("apply"));
     load.wait_for_records(Publisher::Relay).await;
     // A failed event would keep the connector from starting after the point of no return.
     let failed = "INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id)
@@ -345,10 +370,10 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
         "start-connector",
         "finish",
     ] {
-        crash("revert", step);
+        kill_after_step("revert", step);
     }
 
-    run_expecting_exit(0, &mut adopt("revert"));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt("revert"));
     load.wait_for_records(Publisher::Debezium).await;
     load.verify().await;
 }
@@ -374,8 +399,10 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
 
     // On a busy machine the deadline can pass while the connector stops, before the lock is tried.
     eventually("the handover gives up on the lock", async || {
-        let printed =
-            run_expecting_exit(1, &mut adopt_command(app, &["apply", "outbox", "--deadline", "8"]));
+        let printed = run_expecting_exit(
+            EXIT_FAILURE,
+            &mut adopt_command(app, &["apply", "outbox", "--deadline", "8"]),
+        );
         printed.contains("an open transaction holds a lock on public.outbox").then_some(())
     })
     .await;
@@ -383,7 +410,7 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
     assert_eq!(deployment.wait_for_values(2).await, ["before", "meanwhile"]);
 
     execute(&mut open, "COMMIT").await;
-    run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox"]));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["apply", "outbox"]));
     deployment.insert("after").await;
     assert_eq!(deployment.wait_for_values(4).await, ["before", "meanwhile", "slow", "after"]);
 }
@@ -409,7 +436,7 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
 
     deployment.plan(&connector_url(&deployment.connect, &app.topic));
     let _relay = app.serve();
-    run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox"]));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["apply", "outbox"]));
     deployment.insert("after").await;
     let values = eventually("the last row arrives", async || {
         Some(deployment.wait_for_values(5).await).filter(|values| values.last().unwrap() == "after")
@@ -453,18 +480,23 @@ async fn takes_over_from_a_connector_that_the_operator_stops() {
     let offsets = eventually("the offsets", async || client.offsets(&app.topic).await.ok()).await;
     let offset = json!(offsets[0].offset).to_string();
     deployment.insert("unpublished").await;
-    let printed =
-        run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox", "--offset", &offset]));
+    let printed = run_expecting_exit(
+        EXIT_SUCCESS,
+        &mut adopt_command(app, &["apply", "outbox", "--offset", &offset]),
+    );
     assert!(printed.contains("queued 1 rows"), "{printed}");
 
     deployment.insert("after").await;
     assert_eq!(deployment.wait_for_values(3).await, ["published", "unpublished", "after"]);
 
     let replan = ["adopt", "plan", "outbox", "--set", "route.by.field=type"];
-    assert!(run_expecting_exit(1, &mut app.command(&replan)).contains("pass --connector again"));
+    assert!(
+        run_expecting_exit(EXIT_FAILURE, &mut app.command(&replan))
+            .contains("pass --connector again")
+    );
     execute(&mut app.connect().await, "DROP TABLE outbox").await;
     run_expecting_exit(
-        0,
+        EXIT_SUCCESS,
         &mut adopt_command(app, &["revert", "public.outbox", "--without-connector"]),
     );
     assert!(app.run(&["adopt", "status"]).contains("no table is adopted"));

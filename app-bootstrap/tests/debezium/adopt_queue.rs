@@ -1,6 +1,9 @@
 //! A trigger copies each row of an adopted table (an application's own outbox table) to the queue
 //! `outbox_adopted_row`. The relay admits the rows, which turns them into events, in commit order
 //! and in bounded batches. A row that cannot be published is quarantined instead.
+//!
+//! In `execute_as_app`, `ROW(key, value)` inserts a row. `wait_for_values(key, total)` waits until
+//! the topic has `total` records of all keys, and returns the values of that key.
 
 use crate::adopt_fixture::{
     Adopted, BINARY, JSON, OUTBOX, adopt_command, count, execute, run_expecting_exit,
@@ -9,6 +12,8 @@ use crate::adopt_fixture::{
 use crate::connect::records;
 use sqlx::PgConnection;
 use testkit::postgres::buffers_of_one_run;
+
+const EXIT_SUCCESS: i32 = 0;
 
 /// About 880 kB of JSON, which takes over 1.2 MB as a JSON string.
 const DOCUMENT: &str = "INSERT INTO outbox SELECT gen_random_uuid(), current_database(), 'k', 'T', jsonb_agg('x'::text) FROM generate_series(1, 176000)";
@@ -40,6 +45,7 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
     wait_for_queue(&app, waiting(0).quarantined(1)).await;
 
     let _relay = app.serve_fast();
+    // Every row but the quarantined 570 is published, in order.
     let records = records(&app, &app.topic, 689).await.into_iter();
     let numbers = records
         .map(|record| serde_json::from_slice::<(u32, String)>(&record.value.unwrap()).unwrap().0);
@@ -84,6 +90,7 @@ async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
     let (mut owner, mut total) = (table.app.connect().await, 0);
 
     for mode in ["inline", "queue"] {
+        // The column's name has the characters that generated SQL must quote or escape.
         let prepare = format!(
             r#"ALTER TABLE outbox ADD "it's ""%s" integer; SELECT countersign.set_capture_mode('public.outbox', '{mode}')"#
         );
@@ -100,6 +107,7 @@ async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
             table.execute_as_app(&format!("ROW({mode}, 1); ROW(k, 1); COMMIT")).await;
             total += 2;
         }
+        // One row with the mode as its key for each of the four changes.
         assert_eq!(table.wait_for_values(mode, total).await, ["1"; 4]);
     }
 }
@@ -111,14 +119,15 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     let mut owner = app.connect().await;
     execute(&mut owner, "ALTER TABLE outbox ADD added text DEFAULT 'later'").await;
 
-    let insert = |n| {
+    // Row `n` has `n` as its key and as its value.
+    let insert = |n: usize| {
         format!(
             "INSERT INTO outbox VALUES (gen_random_uuid(), current_database(), '{n}', 'T', '{n}')"
         )
     };
 
     for n in 0..40 {
-        let level = ["SERIALIZABLE", "READ COMMITTED"][n / 20];
+        let level = if n < 20 { "SERIALIZABLE" } else { "READ COMMITTED" };
         execute(
             &mut app_connection,
             &format!("BEGIN ISOLATION LEVEL {level}; {}; COMMIT", insert(n)),
@@ -133,6 +142,7 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
 
     let relay = app.serve_fast();
     let records = records(&app, &app.topic, 40).await.into_iter();
+    // Within each partition, the values ascend.
     let places: Vec<(i32, u32)> = records
         .map(|record| (record.partition, serde_json::from_slice(&record.value.unwrap()).unwrap()))
         .collect();
@@ -177,7 +187,8 @@ async fn queued_rows_count_toward_the_backlog_unless_appends_are_frozen() {
     assert_eq!(json(&["outbox", "status", "--json"])["unresolved"], 0);
 }
 
-const RELEASE: &str = "SELECT countersign.release_adopted_rows(500)";
+/// One poll of the relay, which admits up to 500 queued rows.
+const POLL: &str = "SELECT countersign.release_adopted_rows(500)";
 
 fn insert_rows(key: &str, rows: u32) -> String {
     format!(
@@ -188,8 +199,9 @@ fn insert_rows(key: &str, rows: u32) -> String {
 /// Queues rows and polls until they are events. Returns the number of all events.
 async fn admit(database: &mut PgConnection, key: &str, rows: u32) -> i64 {
     execute(database, &insert_rows(key, rows)).await;
+    // One poll for each full batch, and three to spare.
     for _ in 0..rows / 500 + 3 {
-        execute(database, RELEASE).await;
+        execute(database, POLL).await;
     }
     count(database, "countersign.outbox_event").await
 }
@@ -208,20 +220,32 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
     execute(dump, hold).await;
     execute(database, "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off").await;
 
-    let mut costs = [[i64::MAX; 2]; 2];
-    for (cost, (rows, total)) in costs.iter_mut().zip([(1_000, 1_000), (9_000, 10_000)]) {
-        assert_eq!(admit(database, "k", rows).await, total);
-        // DDL in any database can reset the catalog cache.
-        for _ in 0..5 {
-            cost[0] = cost[0].min(buffers_of_one_run(database, RELEASE).await);
-            cost[1] = cost[1]
-                .min(buffers_of_one_run(database, "SELECT countersign.queued_depths(100)").await);
-        }
-    }
+    assert_eq!(admit(database, "k", 1_000).await, 1_000);
+    let few = idle_buffers(database).await;
+    assert_eq!(admit(database, "k", 9_000).await, 10_000);
+    let many = idle_buffers(database).await;
 
-    let [few, many] = costs;
+    // Ten times as many deleted rows may at most double the cost.
     println!("a poll and the backlog: {few:?} buffers, then {many:?}");
-    assert!(many[0] <= 2 * few[0] && many[1] <= 2 * few[1]);
+    assert!(many.poll <= 2 * few.poll && many.backlog <= 2 * few.backlog);
+}
+
+/// The buffers that one poll and one backlog query read from an empty queue.
+#[derive(Debug)]
+struct IdleBuffers {
+    poll: i64,
+    backlog: i64,
+}
+
+/// Takes the least of five runs, because DDL in any database can reset the catalog cache.
+async fn idle_buffers(database: &mut PgConnection) -> IdleBuffers {
+    let backlog_query = "SELECT countersign.queued_depths(100)";
+    let mut least = IdleBuffers { poll: i64::MAX, backlog: i64::MAX };
+    for _ in 0..5 {
+        least.poll = least.poll.min(buffers_of_one_run(database, POLL).await);
+        least.backlog = least.backlog.min(buffers_of_one_run(database, backlog_query).await);
+    }
+    least
 }
 
 /// A poll starts after the queue numbers that it has finished, to skip deleted rows. It must still
@@ -241,6 +265,8 @@ async fn admits_rows_that_appear_below_those_already_admitted() {
 
     execute(&mut app_connection, "COMMIT").await;
     assert_eq!(admit(database, "late", 1).await, 602);
+
+    // The two `late` rows became events in the order of their inserts, which `ctid` shows.
     let in_order = "(SELECT array_agg(o.ctid ORDER BY e.position) = array_agg(o.ctid ORDER BY o.ctid) AS same \
                        FROM outbox o JOIN countersign.outbox_event e ON e.event_id = o.id::text WHERE aggregateid = 'late') t WHERE same";
     assert_eq!(count(database, in_order).await, 1);
@@ -275,7 +301,7 @@ async fn publishes_rows_that_are_inserted_under_the_replica_role() {
     let report = String::from_utf8_lossy(&preflight.stdout);
     assert!(report.contains("session_replication_role = replica"), "{report}");
 
-    run_expecting_exit(0, &mut adopt_command(&table.app, &["apply", "outbox"]));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(&table.app, &["apply", "outbox"]));
     execute(&mut owner, insert).await;
     assert_eq!(table.wait_for_values("k", 2).await, ["1", "1"]);
 }

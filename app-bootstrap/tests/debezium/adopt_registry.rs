@@ -9,16 +9,13 @@ mod release_tier {
     use serde_json::json;
     use testkit::service::registry::{convert, request, write_schema};
 
+    const EXIT_SUCCESS: i32 = 0;
     const GUIDE: &str = include_str!("../../../docs/guides/schema-registry.md");
 
+    /// The recipe's first code block in this language.
     fn guide_block(language: &str) -> &'static str {
-        GUIDE
-            .split_once("## Serialize in the application")
-            .unwrap()
-            .1
-            .split("```")
-            .find_map(|block| block.strip_prefix(language))
-            .unwrap()
+        let (_, recipe) = GUIDE.split_once("## Serialize in the application").unwrap();
+        recipe.split("```").find_map(|block| block.strip_prefix(language)).unwrap()
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -32,6 +29,7 @@ mod release_tier {
             ["avro", "protobuf"].map(|format| (format, format!("{}.{format}", app.topic)));
         for (_, topic) in &formats {
             app.create_topic(topic, 1).await;
+            // Turns the guide's first shell command into arguments for this topic.
             let plan = guide_block("sh\n")
                 .replace("\\\n", "")
                 .replace(['\'', '"'], "")
@@ -42,9 +40,10 @@ mod release_tier {
 
         app.run(&["migrate"]);
         let _relay = app.serve();
-        run_expecting_exit(0, &mut adopt_command(&app, &["apply", "outbox"]));
+        run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(&app, &["apply", "outbox"]));
 
         for (format, topic) in &formats {
+            // `convert` runs Confluent's serializer on a payload, or its deserializer on bytes.
             let (schema, payload) = (write_schema(&app, format, 1), json!({"item": "café"}));
             let encoded = convert(&app, &url, &[request(topic, &schema, &payload)]).remove(0);
             let bytes: Vec<u8> = serde_json::from_value(encoded).unwrap();

@@ -6,6 +6,11 @@ use crate::adopt_fixture::{OUTBOX, empty_app, execute, run_expecting_exit};
 use crate::app::TestApp;
 use serde_json::{Value, json};
 
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
+
+// One connector in three formats: for Kafka Connect, for Debezium Server and as Strimzi resources.
+// It routes the aggregate type `Order` to the topic `shop.Order`.
 const CONNECT: &str = include_str!("connectors/connect.properties");
 const SERVER: &str = include_str!("connectors/application.properties");
 const STRIMZI: &str = include_str!("connectors/strimzi.yaml");
@@ -21,7 +26,7 @@ async fn app_with_outbox_table() -> TestApp {
 }
 
 /// Writes `text` to the file `name`, runs `adopt plan` on it, asserts the exit code and returns the
-/// output.
+/// output. The file can refer to the variables `STAGE` (`live`) and `PASSWORD` (`hunter2`).
 #[track_caller]
 fn plan(app: &TestApp, code: i32, name: &str, text: &str) -> String {
     std::fs::write(app.path().join(name), text).unwrap();
@@ -36,7 +41,7 @@ fn plan(app: &TestApp, code: i32, name: &str, text: &str) -> String {
 async fn every_file_format_gives_the_same_plan() {
     let app = app_with_outbox_table().await;
     let planned = |name: &str, text: &str| {
-        plan(&app, 0, name, text);
+        plan(&app, EXIT_SUCCESS, name, text);
         let file = app.path().join("adoptions/public.outbox.json");
         let plan: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
         std::fs::remove_file(file).unwrap();
@@ -81,12 +86,12 @@ async fn resolves_debezium_servers_expressions_from_its_own_file() {
         ("${stage:sandbox}", "stage=file", "live"),
     ] {
         let file = SERVER.replace("${SHOP_TOPIC_PREFIX:shop}", expression) + lines;
-        let printed = plan(&app, 0, "application.properties", &file);
+        let printed = plan(&app, EXIT_SUCCESS, "application.properties", &file);
         assert!(printed.contains(&format!("topic    {topic}.Order")), "{printed}");
     }
 
     let cycle = SERVER.replace("SHOP_TOPIC_PREFIX", "shop.a") + "shop.a=${shop.a}${shop.a}";
-    plan(&app, 1, "application.properties", &cycle);
+    plan(&app, EXIT_FAILURE, "application.properties", &cycle);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,7 +106,7 @@ async fn explains_unusable_files_without_quoting_them() {
         ("c.properties", &SERVER.replace("type=kafka", "type=redis"), "must be kafka"),
         ("c.properties", &format!("{SERVER}%prod.debezium.format.value=avro"), "! value.converter"),
     ] {
-        let printed = plan(&app, 1, name, text);
+        let printed = plan(&app, EXIT_FAILURE, name, text);
         assert!(printed.contains(cause), "{printed}");
     }
 }
@@ -119,24 +124,36 @@ async fn judges_each_setting_as_debezium_does() {
     // The exit code, the added settings and a part of the output.
     // `@` stands for the router's prefix.
     for (code, settings, verdict) in [
-        (0, "@route.by.id=Id", "? transforms.route.route.by.id: Debezium 3.6 ignores"),
-        (0, "internal.key.converter=x", "? internal.key.converter"),
-        (0, "@route.topic.replacement=${env:STAGE}.${routedByValue}", "topic    live.Order"),
-        (0, "@route.topic.replacement=${file:values:topic}", "topic    from-file"),
-        (1, "slot.name=${file:latin:topic}", "cannot read latin: line 2 is not valid UTF-8"),
-        (1, "slot.name=${vault:shop:slot}", "--set slot.name=VALUE"),
-        (1, "table.include.list=${env:NOT_SET}", "--set table.include.list=VALUE"),
-        (1, "@table.field.event.key=${env:PASSWORD}", "has no column ${...}"),
-        (0, "@table.field.event.payload.id=type", "key      column aggregateid"),
-        (0, "topic.prefix=\n@table.field.event.payload.id=type", "key      column type"),
-        (1, "time.precision.mode=connect\n@table.field.event.key=at", "worker's time zone"),
-        (1, "key.converter.converter.encoding=UTF-16", "UTF-8"),
-        (1, "plugin.name=", "default is decoderbufs"),
-        (1, "skipped.operations=u,c", "skips inserts"),
-        (1, "schema.include.list=other", "skip the rows of public.outbox"),
-        (1, "table.include.list=public.outbox, PUBLIC.beat", "also match public.beat"),
+        (EXIT_SUCCESS, "@route.by.id=Id", "? transforms.route.route.by.id: Debezium 3.6 ignores"),
+        (EXIT_SUCCESS, "internal.key.converter=x", "? internal.key.converter"),
         (
-            0,
+            EXIT_SUCCESS,
+            "@route.topic.replacement=${env:STAGE}.${routedByValue}",
+            "topic    live.Order",
+        ),
+        (EXIT_SUCCESS, "@route.topic.replacement=${file:values:topic}", "topic    from-file"),
+        (
+            EXIT_FAILURE,
+            "slot.name=${file:latin:topic}",
+            "cannot read latin: line 2 is not valid UTF-8",
+        ),
+        (EXIT_FAILURE, "slot.name=${vault:shop:slot}", "--set slot.name=VALUE"),
+        (EXIT_FAILURE, "table.include.list=${env:NOT_SET}", "--set table.include.list=VALUE"),
+        (EXIT_FAILURE, "@table.field.event.key=${env:PASSWORD}", "has no column ${...}"),
+        (EXIT_SUCCESS, "@table.field.event.payload.id=type", "key      column aggregateid"),
+        (EXIT_SUCCESS, "topic.prefix=\n@table.field.event.payload.id=type", "key      column type"),
+        (
+            EXIT_FAILURE,
+            "time.precision.mode=connect\n@table.field.event.key=at",
+            "worker's time zone",
+        ),
+        (EXIT_FAILURE, "key.converter.converter.encoding=UTF-16", "UTF-8"),
+        (EXIT_FAILURE, "plugin.name=", "default is decoderbufs"),
+        (EXIT_FAILURE, "skipped.operations=u,c", "skips inserts"),
+        (EXIT_FAILURE, "schema.include.list=other", "skip the rows of public.outbox"),
+        (EXIT_FAILURE, "table.include.list=public.outbox, PUBLIC.beat", "also match public.beat"),
+        (
+            EXIT_SUCCESS,
             "table.include.list=public.(outbox|beat)\nheartbeat.action.query=INSERT INTO beat(at) VALUES (now())",
             "? heartbeat",
         ),

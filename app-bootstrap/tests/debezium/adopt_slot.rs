@@ -14,6 +14,11 @@ use serde_json::json;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
+const SIGKILL: i32 = 9;
+
+/// An outbox table that is partitioned by the row's number `n`: 1, 2, and all the others.
 const TABLE: &str = "CREATE TABLE outbox (id uuid DEFAULT gen_random_uuid(), aggregatetype text DEFAULT current_database(), \
         aggregateid text DEFAULT 'k', payload text, n integer) PARTITION BY RANGE (n); \
     CREATE TABLE outbox_1 PARTITION OF outbox FOR VALUES FROM (1) TO (2); \
@@ -55,10 +60,11 @@ impl Source {
     /// Leaves the slot of a connector that is down, and returns its file.
     async fn stopped_connector_file(&self) -> &'static str {
         self.sql("SELECT pg_create_logical_replication_slot(current_database(), 'pgoutput')").await;
-        self.file(&[])
+        self.connector_file(&[])
     }
 
-    fn file(&self, properties: &[(&str, &str)]) -> &'static str {
+    /// Writes the connector's configuration to a file, and returns the file's name.
+    fn connector_file(&self, properties: &[(&str, &str)]) -> &'static str {
         std::fs::write(
             self.app.path().join("c.json"),
             json!(self.config(properties).0).to_string(),
@@ -94,9 +100,10 @@ impl Source {
 
     fn kill_after_step(&self, action: &str, step: &str) {
         let killed = output(self.adopt(action).env("COUNTERSIGN_TEST_KILL_AFTER", step));
-        assert_eq!(killed.status.signal(), Some(9), "{killed:?}");
+        assert_eq!(killed.status.signal(), Some(SIGKILL), "{killed:?}");
     }
 
+    /// Inserts the rows with these numbers, each of which is also its row's payload.
     async fn insert(&self, first: usize, last: usize) {
         self.sql(&format!(
             "INSERT INTO outbox (payload, n) SELECT n, n FROM generate_series({first}, {last}) n"
@@ -143,12 +150,12 @@ async fn takes_over_from_a_connector_that_drops_its_slot() {
         .await;
 
     source.assert_published_through(1).await;
-    assert!(source.plan(0, &connector).contains("? slot.drop.on.stop"));
+    assert!(source.plan(EXIT_SUCCESS, &connector).contains("? slot.drop.on.stop"));
     let _relay = source.serve();
     source.kill_after_step("apply", "stop-connector");
     source.await_dropped_slot().await;
     source.insert(2, 20).await;
-    run_expecting_exit(0, &mut source.adopt("apply"));
+    run_expecting_exit(EXIT_SUCCESS, &mut source.adopt("apply"));
     source.assert_published_through(21).await;
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 0);
 }
@@ -158,7 +165,7 @@ async fn an_abort_restores_a_dropped_slot() {
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
     let connector = source.start(&[("slot.drop.on.stop", "true")]).await;
     source.assert_published_through(1).await;
-    source.plan(0, &connector);
+    source.plan(EXIT_SUCCESS, &connector);
 
     let _relay = source.serve();
     source.kill_after_step("apply", "stop-connector");
@@ -166,6 +173,8 @@ async fn an_abort_restores_a_dropped_slot() {
     source.insert(2, 5).await;
     source.kill_after_step("apply", "install-trigger");
     source.insert(6, 9).await;
+
+    // The abort leaves only the connector's slot, from which Debezium publishes rows 2 to 9.
     source.app.run(&["cutover", "abort", "--reference", "CHG-1", "--reason", "test"]);
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 1);
 
@@ -186,15 +195,15 @@ async fn the_table_list_must_match_the_partitions_in_both_directions() {
     let root = [("table.include.list", "public.outbox")];
     assert!(
         source
-            .plan(1, source.file(&root))
+            .plan(EXIT_FAILURE, source.connector_file(&root))
             .contains("skip the rows of public.outbox_1, public.outbox_2")
     );
 
-    source.plan(0, &connector);
+    source.plan(EXIT_SUCCESS, &connector);
     let _relay = source.serve();
     source.kill_after_step("apply", "stop-connector");
     source.insert(2, 19).await;
-    run_expecting_exit(0, &mut source.adopt("apply"));
+    run_expecting_exit(EXIT_SUCCESS, &mut source.adopt("apply"));
     source.assert_published_through(20).await;
 
     let config = source.config(&[root[0], (".table.field.event.key", "renamed")]);
@@ -212,11 +221,11 @@ async fn publishes_the_rows_of_dropped_and_detached_partitions() {
         "ALTER TABLE outbox_2 RENAME TO outbox_old; CREATE PUBLICATION :name FOR TABLE outbox",
     )
     .await;
-    source.plan(0, source.stopped_connector_file().await);
+    source.plan(EXIT_SUCCESS, source.stopped_connector_file().await);
     let _relay = source.serve();
     source.insert(1, 3).await;
     source.sql("DROP TABLE outbox_1; ALTER TABLE outbox DETACH PARTITION outbox_old").await;
-    run_expecting_exit(0, &mut source.adopt("apply"));
+    run_expecting_exit(EXIT_SUCCESS, &mut source.adopt("apply"));
     source.assert_published_through(4).await;
 }
 
@@ -227,7 +236,7 @@ async fn publishes_the_rows_of_dropped_and_detached_partitions() {
 async fn asks_about_relations_that_may_have_been_partitions() {
     let source = Source::new("ALTER TABLE outbox_2 RENAME TO outbox_old; CREATE TABLE scratch (LIKE outbox INCLUDING ALL); \
          CREATE TABLE orders (id integer); CREATE PUBLICATION :name FOR ALL TABLES").await;
-    source.plan(0, source.stopped_connector_file().await);
+    source.plan(EXIT_SUCCESS, source.stopped_connector_file().await);
 
     let _relay = source.serve();
     let owner = "GRANT countersign_operator, countersign_relay TO {user}; ALTER ROLE {user} REPLICATION; \
@@ -237,7 +246,8 @@ async fn asks_about_relations_that_may_have_been_partitions() {
     source.sql("INSERT INTO scratch (payload) VALUES (0); INSERT INTO orders VALUES (0); DROP TABLE outbox_1, outbox_old, scratch, orders").await;
 
     for (relation, publish) in [("public.outbox_old", "true"), ("public.scratch", "false")] {
-        let printed = run_expecting_exit(1, source.adopt("apply").env("DATABASE_URL", &owner));
+        let printed =
+            run_expecting_exit(EXIT_FAILURE, source.adopt("apply").env("DATABASE_URL", &owner));
         let decision = printed
             .split('`')
             .find(|part| part.starts_with("INSERT") && part.contains(relation))
@@ -247,18 +257,19 @@ async fn asks_about_relations_that_may_have_been_partitions() {
             .await;
     }
 
-    run_expecting_exit(0, source.adopt("apply").env("DATABASE_URL", &owner));
+    run_expecting_exit(EXIT_SUCCESS, source.adopt("apply").env("DATABASE_URL", &owner));
     source.assert_published_through(4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_an_offset_beyond_the_wal() {
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
-    source.plan(0, source.stopped_connector_file().await);
+    source.plan(EXIT_SUCCESS, source.stopped_connector_file().await);
     let _relay = source.serve();
     source.insert(1, 3).await;
 
-    let offset = json!({ "lsn": 1_u64 << 60, "lsn_commit": 1_u64 << 60 }).to_string();
+    let far_future_lsn = 1_u64 << 60;
+    let offset = json!({ "lsn": far_future_lsn, "lsn_commit": far_future_lsn }).to_string();
     assert!(
         run_expecting_exit(EXIT_REJECTED, source.adopt("apply").args(["--offset", &offset]))
             .contains("beyond the end of the WAL")
@@ -272,7 +283,7 @@ async fn refuses_an_offset_beyond_the_wal() {
     let error = read.execute(&mut source.app.connect().await).await.unwrap_err();
     assert!(error.to_string().contains("beyond the end of the WAL"), "{error}");
 
-    run_expecting_exit(0, &mut source.adopt("apply"));
+    run_expecting_exit(EXIT_SUCCESS, &mut source.adopt("apply"));
     source.assert_published_through(4).await;
 }
 
@@ -282,24 +293,24 @@ async fn refuses_an_offset_beyond_the_wal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn irreversible_steps_check_the_next_publisher() {
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
-    source.plan(0, source.stopped_connector_file().await);
+    source.plan(EXIT_SUCCESS, source.stopped_connector_file().await);
     let _relay = source.serve();
     source.kill_after_step("apply", "install-trigger");
     source.sql("ALTER PUBLICATION :name SET TABLE outbox_1, outbox_2").await;
-    source.assert_refused("apply", 1, "does not carry the inserts of public.outbox_3");
+    source.assert_refused("apply", EXIT_FAILURE, "does not carry the inserts of public.outbox_3");
     source.sql("ALTER PUBLICATION :name SET TABLE outbox").await;
 
     source.kill_after_step("apply", "catch-up");
     source.sql("DROP TRIGGER countersign_adopt ON outbox").await;
-    source.assert_refused("apply", 1, "has been restored");
+    source.assert_refused("apply", EXIT_FAILURE, "has been restored");
 
     // The connector's slot and the handover's copy of it both remain.
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 2);
-    run_expecting_exit(0, &mut source.adopt("apply"));
+    run_expecting_exit(EXIT_SUCCESS, &mut source.adopt("apply"));
 
     source.kill_after_step("revert", "create-slot");
     source.sql("DROP PUBLICATION :name CASCADE").await;
-    source.assert_refused("revert", 1, "does not carry the inserts");
+    source.assert_refused("revert", EXIT_FAILURE, "does not carry the inserts");
     source.assert_published_through(1).await;
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 0);
 }
@@ -312,15 +323,18 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
     const REMARK: &str =
         "! message.prefix.include.list: the connector also forwards pg_logical_emit_message";
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
-    let (app, file) = (&source.app, source.stopped_connector_file().await);
+    let (app, connector_file) = (&source.app, source.stopped_connector_file().await);
     let topic = format!("{}.message", app.topic);
     app.create_topic(&topic, 1).await;
 
     let emit = "SELECT pg_logical_emit_message(true, 'audit', 'event')";
     source.sql(&format!("SET synchronous_commit = on; {emit}")).await;
-    assert!(source.plan(1, file).contains(REMARK));
+    assert!(source.plan(EXIT_FAILURE, connector_file).contains(REMARK));
 
-    source.plan(0, source.file(&[("message.prefix.exclude.list", "a{1,2}udit")]));
+    source.plan(
+        EXIT_SUCCESS,
+        source.connector_file(&[("message.prefix.exclude.list", "a{1,2}udit")]),
+    );
     assert_eq!(count(&mut app.connect().await, SLOTS).await, 1);
 
     // A user that cannot read the slot learns it from Kafka Connect.
@@ -333,5 +347,5 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
 
     let reader = create_user(app, "reader", "GRANT SELECT ON outbox TO {user}").await;
     let mut plan = app.command(&["adopt", "plan", "outbox", "--connector", &connector]);
-    assert!(run_expecting_exit(1, plan.env("DATABASE_URL", reader)).contains(REMARK));
+    assert!(run_expecting_exit(EXIT_FAILURE, plan.env("DATABASE_URL", reader)).contains(REMARK));
 }

@@ -9,17 +9,20 @@ use crate::adopt_fixture::{
 use crate::app::{Serving, TestApp};
 use serde_json::json;
 
+const EXIT_SUCCESS: i32 = 0;
+
 fn create_tenant_sql(schema: &str) -> String {
     format!("CREATE SCHEMA {schema}; {}", OUTBOX.replace("outbox", &format!("{schema}.outbox")))
 }
 
 fn plan(app: &TestApp, table: &str, options: &[&str]) -> String {
     let plan = ["adopt", "plan", table, "--topic", &app.topic, "--brokers", &app.brokers];
-    run_expecting_exit(0, app.command(&plan).args(options))
+    run_expecting_exit(EXIT_SUCCESS, app.command(&plan).args(options))
 }
 
-/// Plans `shop_a.outbox` from the file of a stopped connector, and returns the plan's output.
-async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
+/// Plans `shop_a.outbox` from the file of a stopped connector, and starts a relay. Returns the
+/// relay and the plan's output. `slot_options` are further arguments for the slot's creation.
+async fn plan_and_serve(app: &TestApp, slot_options: &str) -> (Serving, String) {
     let (database, name) = (&mut app.connect().await, &app.topic);
     execute(
         database,
@@ -46,13 +49,14 @@ async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_new_table_that_the_connector_would_have_read() {
     let app = &empty_app().await;
-    let (_relay, warning) = planned(app, "").await;
-    let apply = |table| run_expecting_exit(0, &mut adopt_command(app, &["apply", table]));
+    let (_relay, warning) = plan_and_serve(app, "").await;
+    let apply =
+        |table| run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["apply", table]));
     let status = |code| run_expecting_exit(code, &mut app.command(&["adopt", "status"]));
     let database = &mut app.connect().await;
     apply("shop_a.outbox");
     execute(database, &create_tenant_sql("billing")).await;
-    status(0);
+    status(EXIT_SUCCESS);
 
     execute(database, &create_tenant_sql("shop_b")).await;
     // An unrelated change of the plan does not accept the table.
@@ -66,14 +70,14 @@ async fn reports_a_new_table_that_the_connector_would_have_read() {
     apply("shop_b.outbox");
     assert!(status(EXIT_PROBLEM_FOUND).contains("adopt acknowledge"));
 
-    run_expecting_exit(0, &mut adopt_command(app, &["acknowledge", "shop_b.outbox"]));
-    status(0);
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["acknowledge", "shop_b.outbox"]));
+    status(EXIT_SUCCESS);
 
     execute(database, &create_tenant_sql("shop_archive")).await;
     status(EXIT_PROBLEM_FOUND);
     plan(app, "shop_a.outbox", &["--connector", "c.json", "--ignore", "table.include.list"]);
     apply("shop_a.outbox");
-    status(0);
+    status(EXIT_SUCCESS);
 }
 
 /// PostgreSQL 16 has no failover slots. `cargo xtask matrix` runs this on the later versions too.
@@ -83,25 +87,25 @@ async fn a_failover_slot_is_recreated_as_one() {
     let database = &mut app.connect().await;
     let is_supported =
         count(database, "pg_settings WHERE name = 'sync_replication_slots'").await == 1;
-    let _relay = planned(app, if is_supported { ", failover => true" } else { "" }).await;
-    let crash = |action, step| {
+    let _relay = plan_and_serve(app, if is_supported { ", failover => true" } else { "" }).await;
+    let kill_after_step = |action, step| {
         output(
             adopt_command(app, &[action, "shop_a.outbox"]).env("COUNTERSIGN_TEST_KILL_AFTER", step),
         )
     };
     let drop_slot = "SELECT pg_drop_replication_slot(current_database())";
 
-    crash("apply", "stop-connector");
+    kill_after_step("apply", "stop-connector");
     execute(database, drop_slot).await;
     // The abort restores the slot from its copy.
     // SQL cannot set the failover option there, so it prints the command that can.
     let abort = run_expecting_exit(
-        0,
+        EXIT_SUCCESS,
         &mut app.command(&["cutover", "abort", "--reference", "CHG-1", "--reason", "test"]),
     );
 
-    run_expecting_exit(0, &mut adopt_command(app, &["apply", "shop_a.outbox"]));
-    crash("revert", "create-slot");
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["apply", "shop_a.outbox"]));
+    kill_after_step("revert", "create-slot");
     let failover = "pg_replication_slots s WHERE slot_name = current_database() AND to_jsonb(s) -> 'failover' = 'true'";
     let has_failover = count(database, failover).await == 1;
     execute(database, drop_slot).await;

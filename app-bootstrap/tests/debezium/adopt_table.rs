@@ -1,6 +1,9 @@
 //! The relay publishes the rows of an adopted table (an application's own outbox table) in commit
 //! order. A row that cannot become an event is quarantined, and blocks only its topic and key.
 //! `adopt plan` names every Debezium setting that the relay cannot reproduce.
+//!
+//! In `execute_as_app`, `ROW(key, value)` inserts a row. `wait_for_values(key, total)` waits until
+//! the topic has `total` records of all keys, and returns the values of that key.
 
 use crate::adopt_fixture::{
     Adopted, OUTBOX, adopt_command, count, create_user, empty_app, execute, router_config,
@@ -10,6 +13,9 @@ use crate::app::TestApp;
 use crate::connect::records;
 use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use serde_json::{Value, json};
+
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_inserted_rows_in_commit_order() {
@@ -26,12 +32,14 @@ async fn publishes_inserted_rows_in_commit_order() {
     execute(&mut other, &format!("BEGIN; {first}; UPDATE account SET version = 1; COMMIT")).await;
     table.execute_as_app("UPDATE account SET version = 2; COMMIT").await;
 
+    // A row is published as it was inserted, even if it is then updated and deleted.
     table
         .execute_as_app(
             "BEGIN; ROW(k, 3); UPDATE outbox SET payload = '0'; DELETE FROM outbox; COMMIT",
         )
         .await;
 
+    // The rows with the value 0 are rolled back. The isolation level does not change the order.
     table.execute_as_app("BEGIN; ROW(k, 0); ROLLBACK").await;
     table.execute_as_app("BEGIN; SAVEPOINT s; ROW(k, 0); ROLLBACK TO s; ROW(k, 4); COMMIT").await;
     table
@@ -84,8 +92,9 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
             .contains("has quarantined rows")
     );
 
+    // A retry queues the two quarantined and three blocked rows, which fail in the same way.
     assert!(
-        run_expecting_exit(0, &mut adopt_command(app, &["retry", "outbox"]))
+        run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["retry", "outbox"]))
             .contains("queued 5 rows")
     );
 
@@ -100,12 +109,13 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         EXIT_REJECTED,
         &mut adopt_command(app, &["discard", "outbox", "no-such-row"]),
     );
-    run_expecting_exit(0, &mut adopt_command(app, &["discard", "outbox", too_large]));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["discard", "outbox", too_large]));
     assert_eq!(table.wait_for_values("b", 4).await, ["1"]);
 
+    // Adding the topic to the plan releases its three rows.
     app.create_topic(&new_topic, 1).await;
     app.run(&["adopt", "plan", "outbox", "--topic", &new_topic]);
-    run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox"]));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["apply", "outbox"]));
     let released = records(app, &new_topic, 3).await.into_iter();
     let released: Vec<_> = released.map(|record| record.value.unwrap()).collect();
     assert_eq!(released, [&b"\"secret\""[..], b"1", b"2"]);
@@ -114,7 +124,7 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
     let log = table.relay.log();
     assert!(!log.contains("DESTINATION_MISSING") && !log.contains("secrets reloaded"), "{log}");
 
-    run_expecting_exit(0, &mut app.command(&["adopt", "status"]));
+    run_expecting_exit(EXIT_SUCCESS, &mut app.command(&["adopt", "status"]));
     let audit = "countersign.outbox_audit WHERE act IN ('retry_quarantine', 'discard_quarantined_row', 'update_adoption')";
     assert_eq!(count(&mut app.connect().await, audit).await, 3);
 }
@@ -127,6 +137,7 @@ async fn rows_wait_during_a_freeze_and_resume_in_order() {
     };
     gate(&table.app, "freeze");
 
+    // A freeze makes appends fail, so 199 rows wait in the queue. Row 200 must not overtake them.
     let rows: Vec<_> = (1..=200).map(|number| format!("ROW(k, {number})")).collect();
     table.execute_as_app(&rows[..199].join("; ")).await;
     wait_for_queue(&table.app, waiting(199)).await;
@@ -159,7 +170,7 @@ async fn reports_and_restores_a_disabled_or_dropped_trigger() {
 
         table.relay.logged("ADOPTION_TRIGGER").await;
         assert!(
-            run_expecting_exit(0, &mut adopt_command(&table.app, &["apply", "outbox"]))
+            run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(&table.app, &["apply", "outbox"]))
                 .contains("restored its trigger")
         );
 
@@ -186,7 +197,7 @@ async fn inserts_survive_a_change_of_the_table() {
         "table.field.event.payload=body",
     ];
     table.app.run(&[&["adopt", "plan", "outbox"][..], &settings].concat());
-    run_expecting_exit(0, &mut adopt_command(&table.app, &["apply", "outbox"]));
+    run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(&table.app, &["apply", "outbox"]));
     assert_eq!(table.wait_for_values("k", 2).await, ["1", "2"]);
 }
 
@@ -216,11 +227,11 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
     std::fs::write(app.path().join("connector.json"), json!(config.0).to_string()).unwrap();
 
     let plan = ["adopt", "plan", "outbox", "--connector", "connector.json", "--topic", "t"];
-    let printed = run_expecting_exit(1, app.command(&plan).arg("--json"));
+    let printed = run_expecting_exit(EXIT_FAILURE, app.command(&plan).arg("--json"));
     assert!(!printed.contains("hunter2"), "{printed}");
 
     let report: Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
-    let settings = |blocking: bool| {
+    let settings_with_remarks = |blocking: bool| {
         let remarks = report["remarks"]
             .as_array()
             .unwrap()
@@ -232,6 +243,7 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         settings
     };
 
+    // The placement appears twice, once for each of its two entries.
     let expected = [
         "column.truncate.to.5.chars",
         "key.converter",
@@ -244,24 +256,33 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         "transforms.outbox.table.fields.additional.placement",
         "value.converter",
     ];
+    let blockers = settings_with_remarks(true);
+    let warnings = settings_with_remarks(false);
     assert_eq!(
-        (settings(true), settings(false)),
+        (blockers, warnings),
         (expected.to_vec(), vec!["header.converter", "heartbeat.interval.ms"])
     );
+    // The failed plan has written nothing beside `connector.json`.
     assert_eq!(std::fs::read_dir(app.path()).unwrap().count(), 1);
 
+    // `--ignore` turns a blocker (`!`) into a warning (`?`).
     let config =
         router_config(&app, "p", "outbox", &[("column.exclude.list", "public.outbox.amount")]);
     std::fs::write(app.path().join("connector.json"), json!(config.0).to_string()).unwrap();
-    assert!(run_expecting_exit(1, &mut app.command(&plan)).contains("! column.exclude.list"));
     assert!(
-        run_expecting_exit(0, app.command(&plan).args(["--ignore", "column.exclude.list"]))
-            .contains("? column.exclude.list")
+        run_expecting_exit(EXIT_FAILURE, &mut app.command(&plan)).contains("! column.exclude.list")
+    );
+    assert!(
+        run_expecting_exit(
+            EXIT_SUCCESS,
+            app.command(&plan).args(["--ignore", "column.exclude.list"])
+        )
+        .contains("? column.exclude.list")
     );
 
     app.run(&["config", "check"]);
     assert!(
-        run_expecting_exit(1, &mut app.command(&["adopt", "plan", "absent"]))
+        run_expecting_exit(EXIT_FAILURE, &mut app.command(&["adopt", "plan", "absent"]))
             .contains("does not exist")
     );
 }
@@ -286,7 +307,7 @@ async fn each_command_names_its_missing_privilege() {
         ("cdc verify", operator),
     ] {
         let mut command = app.command(&command.split(' ').collect::<Vec<_>>());
-        let error = run_expecting_exit(1, command.env("DATABASE_URL", &user));
+        let error = run_expecting_exit(EXIT_FAILURE, command.env("DATABASE_URL", &user));
         assert!(error.contains(advice) && !error.contains("countersign_relay"), "{error}");
     }
 }
@@ -305,26 +326,26 @@ async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
         run_expecting_exit(code, app.command(&[]).args(arguments))
     };
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    plan(0, text.as_bytes());
+    plan(EXIT_SUCCESS, text.as_bytes());
     let written = app.path().join("adoptions/public.outbox.json");
     let expected = std::fs::read_to_string(&written).unwrap();
 
-    let marked = windows(&text);
-    let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for file in [marked.as_bytes(), &utf16] {
+    let with_byte_order_mark = windows(&text);
+    let utf16: Vec<u8> = with_byte_order_mark.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for file in [with_byte_order_mark.as_bytes(), &utf16] {
         std::fs::write(&written, windows(&expected)).unwrap();
-        plan(0, file);
+        plan(EXIT_SUCCESS, file);
         assert_eq!(std::fs::read_to_string(&written).unwrap(), expected);
     }
 
-    let printed = plan(1, b"topic.prefix=caf\xE9");
+    let printed = plan(EXIT_FAILURE, b"topic.prefix=caf\xE9");
     assert!(printed.contains("connector.json: line 1 is not valid UTF-8; save"), "{printed}");
 
     for (file, cause) in [
         (r#"{"database.password": "hunter2",}"#, "trailing comma at line 1 column 33"),
         (r#""hunter2""#, "expected a JSON object"),
     ] {
-        let error = plan(1, file.as_bytes());
+        let error = plan(EXIT_FAILURE, file.as_bytes());
         assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
     }
 }

@@ -1,7 +1,10 @@
 //! Under change data capture (CDC), a Debezium connector publishes the outbox instead of the relay.
-//! It must publish only the events that were appended under its authority, and stop rather than
-//! skip one. Retention deletes such an event only with a proof: its record was found in the topic
-//! (`confirm`), and the connector's offset and slot have passed it.
+//! It must publish only the events that were appended under its *authority*, that is, while it was
+//! the outbox's publisher, and stop rather than skip one. Retention deletes such an event only with
+//! a proof: its record was found in the topic (`confirm`), and the connector's offset and slot have
+//! passed it.
+//!
+//! `outbox.published(n)` waits for `n` records, and returns the sorted ids of the topic's events.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::eventually;
@@ -13,7 +16,11 @@ use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
 use sqlx::{AssertSqlSafe, Executor as _};
 
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
+
 const STATES: &str = "SELECT string_agg(event_id || ' ' || state, ', ' ORDER BY position) FROM countersign.outbox_status";
+/// Runs retention with a period of zero, and returns the number of events that it deleted.
 const REMOVE_OLD: &str = "SELECT countersign.remove_old('0 s', 100)";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,10 +52,13 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         outbox.value(STATES).await,
         format!("{others}, first DELIVERY_RECORDED, held DELIVERY_RECORDED")
     );
-    assert!(outbox.run_expecting_exit(0, "events show first").contains("DELIVERY_RECORDED"));
+    assert!(
+        outbox.run_expecting_exit(EXIT_SUCCESS, "events show first").contains("DELIVERY_RECORDED")
+    );
     assert_eq!(outbox.value(REMOVE_OLD).await, "0");
 
     outbox.await_caught_up().await;
+    // Both events have their proof now, but `held` is under a legal hold.
     let proof = "SELECT sum(events) FROM countersign.outbox_cdc_proof WHERE least(connect_lsn, slot_lsn) >= seen_lsn";
     assert_eq!(outbox.value(proof).await, "2");
     assert_eq!(outbox.value(REMOVE_OLD).await, "1");
@@ -61,8 +71,9 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         assert!(refusal(outbox.try_sql(change).await).contains("append-only"));
     }
 
+    // The connector survives a new column, and a `migrate` that reinstalls the functions.
     outbox.sql("ALTER TABLE countersign.outbox_event ADD COLUMN added_later text; UPDATE countersign.installation SET source_digest = ''").await;
-    outbox.run_expecting_exit(0, "migrate");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "migrate");
     outbox.append(&["migrated"]).await;
 
     // Other tables' writes do not pile up behind an idle outbox.
@@ -72,9 +83,11 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
 
     let heartbeats = records(app, &format!("{}.heartbeat", app.topic), 1).await;
     assert!(heartbeats.iter().all(|record| record.header("id").is_none()));
-    let report = outbox.json(0, "cdc verify");
+    let report = outbox.json(EXIT_SUCCESS, "cdc verify");
     assert_eq!((&report["phase"], &report["events"]["matched"]), (&"active".into(), &3.into()));
-    assert!(outbox.run_expecting_exit(1, "cdc remove").contains("cut over to polling first"));
+    assert!(
+        outbox.run_expecting_exit(EXIT_FAILURE, "cdc remove").contains("cut over to polling first")
+    );
 
     // CDC publishes in commit order, not in sequence order, which is why it refuses ordered
     // contracts by default.
@@ -93,14 +106,16 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
 
     // An erased event does not count as missing, and its record stays in the topic.
     let why = "--reference DSR-1 --reason test";
-    outbox.json(0, &format!("events erase --aggregate same --key gone {why}"));
+    outbox.json(EXIT_SUCCESS, &format!("events erase --aggregate same --key gone {why}"));
     approve_erasure(app, "gone").await;
-    let erased = outbox.json(0, &format!("erasures apply gone --discard-undelivered {why}"));
+    let erased =
+        outbox.json(EXIT_SUCCESS, &format!("erasures apply gone --discard-undelivered {why}"));
     assert!(erased["erased"]["events"] == 2 && erased["offsets"] == 2, "{erased}");
 
     outbox.await_caught_up().await;
     assert_eq!(cdc.confirm(Production).await.unwrap().missing, 0);
-    let report = outbox.json(0, "outbox verify --destination shop-events");
+    let report = outbox.json(EXIT_SUCCESS, "outbox verify --destination shop-events");
+    // Of the five records, only `held` and `migrated` still have their events.
     assert!(report["found"] == 2 && report["records"] == 5, "{report}");
 }
 
@@ -131,6 +146,8 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         .sql("DELETE FROM countersign.outbox_waiting; DELETE FROM countersign.outbox_event")
         .await;
 
+    // Binds a destination to a topic of 6 partitions, with payloads of up to 1 MB, optional tenants
+    // and hashed keys. Only the topic and the wire format matter here.
     let bind = |destination: &str, topic: &str, format: &str| {
         format!(
             "SELECT countersign.publish_binding('{destination}', '{topic}', 6, 1000000, 'optional', '{format}', 'hash')"
@@ -148,14 +165,15 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     assert!(report.contains("absent does not exist"), "{report}");
 
     outbox.sql(&bind("shop-events", name, "envelope")).await;
-    outbox.run_expecting_exit(0, "cdc verify");
-    let generated = outbox.json(0, "cdc config");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cdc verify");
+    let generated = outbox.json(EXIT_SUCCESS, "cdc config");
     assert!(
         generated["publication"].as_str().unwrap().contains("WHERE (dispatch_authority = 'CDC')")
     );
     assert_eq!(generated["config"]["transforms.route0.replacement"], **name);
     assert!(generated["config"]["database.password"].is_null());
 
+    // Production also needs a limit on the slot's WAL, and encrypted connections.
     let mut outbox = outbox;
     outbox.cdc.settings.policy.allow_ordered = true;
     outbox.cdc.settings.production = true;
@@ -164,6 +182,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         assert!(blockers.contains(blocker), "{blockers}");
     }
 
+    // After the switch, an append needs the hash of the schema that its writer has validated with.
     outbox.cdc.settings.production = false;
     outbox.switch_to_cdc().await;
     let append =
@@ -189,7 +208,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         let refusal = refusal(outbox.try_sql(&change).await);
         assert!(refusal.contains(problem), "{refusal}");
     }
-    outbox.run_expecting_exit(0, "contracts publish");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "contracts publish");
 }
 
 /// `outbox epoch` changes the authority without a cutover, so no event is assigned to the prepared
@@ -199,7 +218,10 @@ async fn a_manual_switch_to_cdc_stays_unmanaged() {
     let outbox = CdcOutbox::new(ALLOW).await;
     outbox.cdc.prepare(Production).await.unwrap();
     for action in ["freeze", "epoch CDC --expected 1 --approval CHG-2", "unfreeze"] {
-        outbox.run_expecting_exit(0, &format!("outbox {action} --reference CHG-1 --reason test"));
+        outbox.run_expecting_exit(
+            EXIT_SUCCESS,
+            &format!("outbox {action} --reference CHG-1 --reason test"),
+        );
     }
     outbox.append(&["manual"]).await;
     assert_eq!(outbox.value(STATES).await, "manual LEGACY_RECORDED_UNVERIFIED");
@@ -232,7 +254,7 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     );
     assert_eq!(outbox.published(0).await, [""; 0]);
 
-    outbox.run_expecting_exit(0, "cdc update");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cdc update");
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(1).await, ["poison"]);
     eventually("no finding remains", async || {
@@ -247,7 +269,7 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     let status = outbox.until("the route fails the task", failed).await;
     assert!(status.failure().unwrap().contains("InvalidTopicException"), "{status:?}");
 
-    outbox.run_expecting_exit(0, "cdc update");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cdc update");
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(2).await, ["poison", "unrouted"]);
 

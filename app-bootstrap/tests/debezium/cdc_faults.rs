@@ -12,9 +12,16 @@ use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
 use std::path::Path;
 
+const EXIT_SUCCESS: i32 = 0;
+
 /// The broker's only SASL user.
 /// The relay uses the plaintext listener here, so that this user is the connector's.
 const USER: &str = "relay";
+
+/// The bytes of the producer id in the header of a Kafka record batch.
+const PRODUCER_ID_BYTES: std::ops::Range<usize> = 43..51;
+/// Kafka's default for `max.message.bytes`.
+const DEFAULT_MAX_MESSAGE_BYTES: &str = "1048588";
 
 /// One test, because a broker and a worker take long to start.
 #[tokio::test(flavor = "multi_thread")]
@@ -43,6 +50,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         source.0.insert(format!("producer.override.{key}"), value.to_owned());
     }
 
+    // The relay (`ANONYMOUS`) may read the topic, and at first the connector may not write to it.
     let (app, topic) = (&outbox.app, &outbox.app.topic);
     acls::grant(address, "ANONYMOUS", topic, &[Describe, DescribeConfigs, Read]);
     acls::grant(address, USER, topic, &[Describe]);
@@ -54,9 +62,10 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     );
 
     outbox.switch_to_cdc().await;
-    let checks = outbox.run_expecting_exit(0, "preflight");
+    let checks = outbox.run_expecting_exit(EXIT_SUCCESS, "preflight");
     assert!(checks.contains(&format!("  reading topic {topic}")), "{checks}");
 
+    // The stored configuration must not contain the connector's Kafka login.
     outbox.start_connector().await;
     assert!(
         !outbox
@@ -64,7 +73,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
             .await
             .contains("PlainLoginModule")
     );
-    outbox.run_expecting_exit(0, "contracts publish");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "contracts publish");
 
     outbox.append(&["denied"]).await;
     let status = outbox.until("the ACL fails the task", |status| status.failure().is_some()).await;
@@ -78,11 +87,11 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     outbox.wait_until_ready().await;
     relay.stop().await;
 
-    // Only an idempotent producer has an id, which is at byte 43 of a record batch.
+    // Only an idempotent producer has an id; any other writes -1. This reads the first segment.
     let segment =
         Path::new(ca).with_file_name(format!("kafka/data/{topic}-{partition}/{:020}.log", 0));
     let batch = std::fs::read(segment).unwrap();
-    assert!(i64::from_be_bytes(batch[43..51].try_into().unwrap()) >= 0);
+    assert!(i64::from_be_bytes(batch[PRODUCER_ID_BYTES].try_into().unwrap()) >= 0);
 
     let offsets = format!("connect-{}-offsets", worker.address().port());
     let limit_offset_size = async |bytes: &str| {
@@ -104,9 +113,10 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
     assert!(!outbox.cdc.verify(Production).await.unwrap().unwrap().covers(lsn));
 
+    // The restarted worker resumes at the last committed offset, and sends `twice` again.
     worker.kill().await;
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
-    limit_offset_size("1048588").await;
+    limit_offset_size(DEFAULT_MAX_MESSAGE_BYTES).await;
     worker.start_again().await;
     assert!(report.contains("Kafka Connect is unavailable"), "{report}");
     assert_eq!(outbox.published(3).await, ["denied", "twice", "twice"]);

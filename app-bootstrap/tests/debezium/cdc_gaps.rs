@@ -1,6 +1,9 @@
 //! While a Debezium connector publishes the outbox (CDC), a lost slot, lost WAL, a failover or a
 //! skipped event must be reported as a gap: events may be missing from the topic. After a switch
 //! back to the relay (`POLLING_V2`), `cdc backfill` resends only the missing events.
+//!
+//! `remove_old('0 s', 100)` runs retention with a period of zero, and returns how many events it
+//! deleted. `outbox.published(n)` waits for `n` records, and returns the topic's sorted event ids.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::{TestApp, environment, eventually, get, within};
@@ -11,6 +14,9 @@ use domain_core::cdc::ConnectorRole::Production;
 use domain_core::cdc::GapCause;
 use serde_json::json;
 use std::collections::BTreeSet;
+
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
 
 const BACKFILL: &str = "cdc backfill --reference INC-1 --reason gap";
 const RULES: &str = include_str!("../../../config/deploy/prometheus/alerts.yml");
@@ -31,6 +37,7 @@ async fn wait_for_gap(outbox: &CdcOutbox) -> GapCause {
     .await
 }
 
+/// An outbox on a private PostgreSQL server, with `extra` lines in the profile's `[cdc]` table.
 async fn on_server(server: &mut Server, extra: &str) -> CdcOutbox {
     let app =
         TestApp::on(server.url().await, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await;
@@ -51,7 +58,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     outbox.start_connector().await;
 
     let relay = outbox.serve();
-    let metric = async |line: &str| {
+    let wait_for_metric = async |line: &str| {
         eventually(line, async || get(&address, "/metrics")?.contains(line).then_some(())).await
     };
 
@@ -64,41 +71,44 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     .await;
 
     outbox.wait_until_ready().await;
-    metric("countersign_cdc_streaming{role=\"production\"} 1").await;
+    wait_for_metric("countersign_cdc_streaming{role=\"production\"} 1").await;
     assert!(!monitored_metrics().is_empty());
 
     for name in monitored_metrics() {
-        metric(&format!("\n{name}{{role=\"production\"}} ")).await;
+        wait_for_metric(&format!("\n{name}{{role=\"production\"}} ")).await;
     }
-    assert!(!outbox.run_expecting_exit(0, "outbox status").contains("UNVERIFIED"));
+    assert!(!outbox.run_expecting_exit(EXIT_SUCCESS, "outbox status").contains("UNVERIFIED"));
 
     outbox.append(&["sent"]).await;
     outbox.await_caught_up().await;
     outbox.stop().await;
     outbox.append(&["lost-1", "lost-2"]).await;
     outbox.wait_until_unready("CDC_CONNECTOR_DOWN").await;
-    metric("countersign_reason_seconds{code=\"CDC_CONNECTOR_DOWN\"}").await;
+    wait_for_metric("countersign_reason_seconds{code=\"CDC_CONNECTOR_DOWN\"}").await;
 
-    metric("countersign_cdc_unconfirmed_events{role=\"production\"} 2").await;
+    wait_for_metric("countersign_cdc_unconfirmed_events{role=\"production\"} 2").await;
     outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     outbox.wait_until_unready("DATA_GAP_SUSPECTED").await;
-    metric("countersign_reason_seconds{code=\"DATA_GAP_SUSPECTED\"}").await;
+    wait_for_metric("countersign_reason_seconds{code=\"DATA_GAP_SUSPECTED\"}").await;
     let status = outbox.app.output(&["outbox", "status"]).stdout;
     assert!(String::from_utf8(status).unwrap().contains("DATA_GAP_SUSPECTED"));
 
     outbox.sql(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     assert_eq!(outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"], "SLOT_MISSING");
-    assert!(outbox.run_expecting_exit(1, "cdc update").contains("cannot be used again"));
-    assert!(outbox.run_expecting_exit(1, BACKFILL).contains("cut over to polling first"));
+    assert!(outbox.run_expecting_exit(EXIT_FAILURE, "cdc update").contains("cannot be used again"));
+    assert!(
+        outbox.run_expecting_exit(EXIT_FAILURE, BACKFILL).contains("cut over to polling first")
+    );
     assert_eq!(outbox.value("SELECT countersign.remove_old('0 s', 100)").await, "0");
     assert_eq!(outbox.value("SELECT authority FROM countersign.outbox_gate").await, "CDC");
     assert_eq!(outbox.published(2).await, ["proved", "sent"]);
 
+    // Back on the relay, the backfill finds `proved` and `sent`, and resends the other two.
     outbox.switch("POLLING_V2", "").await.unwrap();
-    assert!(outbox.run_expecting_exit(0, "cdc remove").contains("data gap remains"));
+    assert!(outbox.run_expecting_exit(EXIT_SUCCESS, "cdc remove").contains("data gap remains"));
     assert!(outbox.cdc.blockers(Production).await.unwrap()[0].contains("cdc backfill"));
-    assert_eq!(outbox.json(0, BACKFILL), json!({"matched": 2, "resent": 2, "lost": 0}));
-    assert_eq!(outbox.json(0, BACKFILL)["resent"], 0);
+    assert_eq!(outbox.json(EXIT_SUCCESS, BACKFILL), json!({"matched": 2, "resent": 2, "lost": 0}));
+    assert_eq!(outbox.json(EXIT_SUCCESS, BACKFILL)["resent"], 0);
     assert_eq!(outbox.published(4).await, ["lost-1", "lost-2", "proved", "sent"]);
 
     outbox.wait_until_ready().await;
@@ -108,8 +118,9 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
         "cdc_create, cdc_activate, cdc_gap, cdc_remove, cdc_backfill INC-1"
     );
 
-    outbox.run_expecting_exit(0, "cdc verify");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cdc verify");
     assert_eq!(relay.stop().await, Some(0));
+    // Retention can now delete `sent`, `lost-1` and `lost-2`.
     assert_eq!(outbox.value("SELECT countersign.remove_old('0 s', 100)").await, "3");
 }
 
@@ -122,7 +133,7 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
     outbox.start_connector().await;
     outbox.stop().await;
 
-    // A backfill resends 500 events per batch.
+    // A backfill resends 500 events per batch, so these take three.
     outbox.app.append(0..1_200).await;
     outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     outbox.sql(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
@@ -131,8 +142,8 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
     // Put all 1,200 events past their requeue horizon, so that the backfill needs an approval.
     outbox.switch("POLLING_V2", "").await.unwrap();
     outbox.sql("SET session_replication_role = replica; UPDATE countersign.outbox_contract SET requeue_horizon = '0 s'").await;
-    assert!(outbox.run_expecting_exit(1, BACKFILL).contains("--approval"));
-    assert_eq!(outbox.json(0, &format!("{BACKFILL} --approval CHG-1"))["resent"], 1_200);
+    assert!(outbox.run_expecting_exit(EXIT_FAILURE, BACKFILL).contains("--approval"));
+    assert_eq!(outbox.json(EXIT_SUCCESS, &format!("{BACKFILL} --approval CHG-1"))["resent"], 1_200);
     assert_eq!(outbox.value("SELECT count(*) FROM countersign.outbox_waiting").await, "1200");
 }
 
@@ -152,7 +163,7 @@ async fn detects_an_event_that_a_running_connector_skipped() {
         .await;
     outbox.until("the event is overdue", |status| status.connector.overdue.is_some()).await;
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
-    outbox.run_expecting_exit(0, "cdc verify");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cdc verify");
 
     // For one event, the publication's row filter matches nothing.
     let filter = |rows| {
@@ -169,9 +180,9 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     assert_eq!(outbox.published(2).await, ["after", "overlooked"]);
 
     outbox.switch("POLLING_V2", "").await.unwrap();
-    assert!(outbox.run_expecting_exit(1, BACKFILL).contains("still streaming"));
+    assert!(outbox.run_expecting_exit(EXIT_FAILURE, BACKFILL).contains("still streaming"));
     outbox.stop().await;
-    assert_eq!(outbox.json(0, BACKFILL), json!({"matched": 2, "resent": 1, "lost": 0}));
+    assert_eq!(outbox.json(EXIT_SUCCESS, BACKFILL), json!({"matched": 2, "resent": 1, "lost": 0}));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -55,6 +55,7 @@ async fn manages_a_connector_and_reads_its_topic() {
     assert_eq!(found[0].value.as_deref(), Some(&b"one"[..]));
     assert_eq!(found[1].value, None);
 
+    // Reading can start at an offset or at a time. An hour later, there is no record.
     let after_first = ReadFrom::Offsets([(found[0].partition, 1)].into());
     assert_eq!(read(&app, name, after_first).await, found[1..]);
     let time = found[0].timestamp.unwrap();
@@ -80,6 +81,7 @@ async fn sends_basic_auth_and_distinguishes_rejections_from_outages() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/connect/", listener.local_addr().unwrap());
 
+    // The stub sends these responses in order, and returns the head of each request.
     let server = std::thread::spawn(move || {
         [
             ("401 Unauthorized", "<html>"),
@@ -107,10 +109,12 @@ async fn sends_basic_auth_and_distinguishes_rejections_from_outages() {
     assert!(matches!(error().await, ConnectError::Rejected(why) if why.contains("credentials")));
     assert!(matches!(error().await, ConnectError::Unavailable(_)));
 
-    // The request is repeated after a rebalance.
+    // The third and fourth responses mean a rebalance, so the client repeats its request. The fifth
+    // is not JSON, which suggests a wrong URL.
     assert!(matches!(error().await, ConnectError::Rejected(why) if why.contains("check the URL")));
     let [head, ..] = server.join().unwrap();
     assert_eq!(head[0], "GET /connect/connectors/a%2Fb/config HTTP/1.1");
+    // `YWRhOnB3` is `ada:pw` in Base64.
     assert!(head.contains(&"authorization: Basic YWRhOnB3".to_owned()), "{head:?}");
     assert!(ConnectClient::new("http://ada:pw@localhost/").is_err());
 }

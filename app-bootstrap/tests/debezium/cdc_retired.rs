@@ -9,10 +9,13 @@ use application_core::debezium::cutover::publisher::SwitchStore as _;
 use domain_core::cdc::ConnectorRole::Production;
 use outbound_persistence_postgres::{PostgresStore, TlsPolicy};
 
+const EXIT_SUCCESS: i32 = 0;
+
 const RETIRE: &str = "contracts retire shop.old.v1 --force --reference CHG-1 --reason unused";
 const APPEND: &str = "SELECT countersign.append('shop.old', 'a', '{}')";
 
-/// Publishes a second destination, and returns the name of its topic.
+/// Publishes the destination `old` with this wire format, and its contract `shop.old`. Returns the
+/// name of its topic, which has one partition. The other SQL arguments do not matter here.
 async fn publish_old(outbox: &CdcOutbox, format: &str) -> String {
     let topic = format!("{}.old", outbox.app.topic);
     outbox.sql(&format!(
@@ -28,8 +31,8 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
     // CDC supports only the `envelope` format, so this destination blocks it until it is retired.
     publish_old(&outbox, "payload").await;
     outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
-    outbox.run_expecting_exit(0, RETIRE);
-    outbox.run_expecting_exit(0, "cdc verify");
+    outbox.run_expecting_exit(EXIT_SUCCESS, RETIRE);
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cdc verify");
     let store = PostgresStore::at(&outbox.app.url, TlsPolicy::Optional, 1).unwrap();
     assert_eq!(store.outbox_facts().await.unwrap().topics, [outbox.app.topic.as_str()]);
 
@@ -49,12 +52,13 @@ async fn events_are_confirmed_after_a_retired_topic_is_deleted() {
     outbox.sql(APPEND).await;
     outbox.start_connector().await;
     outbox.cdc.confirm(Production).await.unwrap();
-    outbox.run_expecting_exit(0, RETIRE);
+    outbox.run_expecting_exit(EXIT_SUCCESS, RETIRE);
     outbox.app.topic_named(&topic).delete().await;
 
     outbox.append(&["later"]).await;
     // This also checks that the connector's expected routes are unchanged.
     outbox.start_connector().await;
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
-    assert_eq!(outbox.json(0, "cdc verify")["events"]["matched"], 2);
+    // One event of each destination has been confirmed.
+    assert_eq!(outbox.json(EXIT_SUCCESS, "cdc verify")["events"]["matched"], 2);
 }

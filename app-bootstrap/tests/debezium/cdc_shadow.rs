@@ -12,6 +12,8 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use serde_json::json;
 
+const EXIT_SUCCESS: i32 = 0;
+
 /// A record without its offset and timestamp.
 /// Debezium sends an absent trace context as null headers.
 fn content(mut record: TopicRecord) -> impl PartialEq + std::fmt::Debug {
@@ -34,10 +36,12 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     // the connector's start.
     outbox.cdc.prepare(Shadow).await.unwrap();
     outbox.append(&["early"]).await;
-    let name = outbox.json(0, "cdc shadow start")["connector"].as_str().unwrap().to_owned();
+    let name =
+        outbox.json(EXIT_SUCCESS, "cdc shadow start")["connector"].as_str().unwrap().to_owned();
     app.append(0..20).await;
 
-    // Incompressible text, so that the envelope is stored out of line.
+    // The event `007` has what could be changed on the way: an id that looks like a number, quotes,
+    // a trace context and a future date. Its text is incompressible, so it is stored out of line.
     outbox
         .sql(
             "SELECT countersign.append('shop.order.placed', 'Zoë \"東京\"', \
@@ -50,7 +54,8 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         )
         .await;
 
-    let report = outbox.json(0, "cdc shadow compare");
+    let report = outbox.json(EXIT_SUCCESS, "cdc shadow compare");
+    // `early`, the 20 ordinary events and `007`. The relay sends `history` too, which makes 23.
     assert_eq!(report["events"], json!({"matched": 22, "mismatched": 0, "missing": 0}));
 
     let relay = app.serve();
@@ -103,7 +108,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     assert_eq!(report["events"], json!({"matched": 22, "mismatched": 2, "missing": 2}));
     assert_eq!(report["appendedLater"], 0);
 
-    assert!(outbox.run_expecting_exit(0, "cdc remove --shadow").contains(&name));
+    assert!(outbox.run_expecting_exit(EXIT_SUCCESS, "cdc remove --shadow").contains(&name));
     // Removal leaves no slot, publication, enabled trigger or unconfirmed event.
     let left = format!(
         "SELECT (SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}') + (SELECT count(*) FROM pg_publication) \
@@ -112,6 +117,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     );
     assert_eq!(outbox.value(&left).await, "0");
 
+    // The 22 matched events, `altered` and `rekeyed` have CDC columns, and a later event has none.
     outbox.append(&["later"]).await;
     assert_eq!(outbox.value(stamped).await, "24");
 }
@@ -135,8 +141,8 @@ async fn compare_succeeds_only_without_unconfirmed_events_and_counts_later_ones_
         ))
         .await;
 
-    outbox.run_expecting_exit(0, "cdc shadow start");
-    let report = outbox.json(0, "cdc shadow compare");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cdc shadow start");
+    let report = outbox.json(EXIT_SUCCESS, "cdc shadow compare");
     assert_eq!(report["events"]["missing"], 0, "{report}");
     assert_eq!(report["appendedLater"], 1, "{report}");
 }
@@ -160,11 +166,11 @@ async fn maps_a_partitioned_table_through_its_root() {
         )
         .await;
 
-    outbox.run_expecting_exit(0, "cdc shadow start");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cdc shadow start");
     outbox.app.append(0..10).await;
     assert_eq!(
         outbox.value("SELECT count(DISTINCT tableoid) FROM countersign.outbox_event").await,
         "2"
     );
-    assert_eq!(outbox.json(0, "cdc shadow compare")["events"]["matched"], 10);
+    assert_eq!(outbox.json(EXIT_SUCCESS, "cdc shadow compare")["events"]["matched"], 10);
 }

@@ -1,7 +1,10 @@
 //! A cutover changes the outbox's publisher from the relay (`polling`) to Debezium (`cdc`), or
 //! back. Under load it must lose and reorder no event, even if it is killed or aborted at any step,
-//! or the connector is lost. `gate()` shows the publisher, the epoch and whether appends are open
-//! or frozen.
+//! or the connector is lost.
+//!
+//! `gate()` shows the publisher (`POLLING_V2` is the relay), the epoch, which rises with each
+//! cutover, and whether appends are open or frozen. `approved(flags)` plans and approves a cutover,
+//! and returns its steps. `load.advance()` waits until the writers have committed more events.
 
 use crate::EXIT_REJECTED;
 use crate::app::within;
@@ -12,8 +15,11 @@ use application_core::history::ports::topic_reader::ReadFrom;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+const EXIT_SUCCESS: i32 = 0;
+
 pub(crate) async fn start_writers(outbox: &Outbox) -> Load {
-    Load::start(&outbox.app, 2, Duration::from_millis(40)).await
+    let (writers, pause_between_events) = (2, Duration::from_millis(40));
+    Load::start(&outbox.app, writers, pause_between_events).await
 }
 
 /// Kills the runner after each step's effect, and again after the step is recorded.
@@ -26,7 +32,7 @@ async fn crash_after_every_step(outbox: &Outbox, flags: &str) {
             outbox.kill_after(&format!("{step}:recorded"), "cutover run");
         }
     }
-    outbox.run_expecting_exit(0, "cutover run");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cutover run");
     assert_eq!(outbox.status()["state"], "COMPLETED");
 }
 
@@ -43,7 +49,7 @@ async fn abort_after_every_step(outbox: &Outbox, load: &Load, flags: &str) {
         outbox.kill_after(&format!("{step}:undone"), "cutover abort");
         assert!(outbox.run_expecting_exit(EXIT_REJECTED, "cutover run").contains("being aborted"));
 
-        outbox.run_expecting_exit(0, "cutover abort");
+        outbox.run_expecting_exit(EXIT_SUCCESS, "cutover abort");
         assert_eq!(outbox.status()["state"], "ABORTED");
         let after = (outbox.gate().await, outbox.replication_objects().await);
         assert_eq!(after, before, "after {step}");
@@ -55,6 +61,7 @@ async fn abort_after_every_step(outbox: &Outbox, load: &Load, flags: &str) {
     }
 }
 
+/// Stops the connector and waits until its slot is idle. Returns the name that both have.
 async fn stop_connector(outbox: &Outbox) -> String {
     let name = outbox.replication_objects().await;
     within(CONNECT_LIMIT, "the connector stops", async || {
@@ -85,7 +92,8 @@ async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
     assert_eq!(outbox.gate().await, "POLLING_V2 3 OPEN");
     let records = outbox.assert_delivered(&load.finish().await).await;
 
-    // The connector sent exactly the events of its epoch, which are those without a lane.
+    // The connector sent exactly the events of its epoch, which are those without a lane: the
+    // relay's queue for one partition.
     let by_connector = records.iter().filter(|record| is_from_connector(record));
     let by_connector: BTreeSet<_> = by_connector.map(id).collect();
     let of_epoch = "SELECT string_agg(event_id, ' ') FROM countersign.outbox_event \
@@ -130,6 +138,8 @@ async fn sends_sentinels_to_their_own_topic_and_republishes_no_history() {
         (id, is_from_connector(record))
     });
 
+    // Each sentinel is named after its cutover and step, and `true` means that Debezium sent it.
+    // The old publisher sends those before the switch, and the new one that of the switch.
     let mut sentinels: Vec<_> = sentinels.collect();
     sentinels.dedup();
     assert_eq!(
@@ -226,7 +236,7 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     let audited = "EXISTS (SELECT FROM countersign.outbox_audit WHERE act LIKE '%backfill%' AND reference = 'CHG-1')";
     assert_eq!(outbox.value(audited).await, "true");
 
-    outbox.run_expecting_exit(0, "cutover plan --to cdc");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cutover plan --to cdc");
 }
 
 #[tokio::test(flavor = "multi_thread")]

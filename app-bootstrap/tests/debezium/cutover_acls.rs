@@ -15,6 +15,9 @@ pub(crate) use testkit::kafka::acls;
 use testkit::kafka::kafka_process;
 use testkit::shared::Shared;
 
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
+
 const RELAY: &str = "relay";
 /// Kafka Connect uses the plaintext listener.
 const CONNECTOR: &str = "ANONYMOUS";
@@ -100,12 +103,13 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     // Metadata is applied in order, so the revocation is in force once this topic exists.
     outbox.app.create_topic("revoked", 1).await;
 
+    // Each cutover has its target, and the principals that lose and gain the Write ACL.
     for (to, old, new) in [("cdc", RELAY, CONNECTOR), ("polling", CONNECTOR, RELAY)] {
         outbox.approved(&format!("--to {to} {principal}"));
         let log = outbox.app.path().join("cutover.log");
         let mut runner = outbox.command("cutover run");
         let mut runner = runner.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
-        let mut printed = async |instruction: &str| {
+        let mut wait_for_instruction = async |instruction: &str| {
             within(CONNECT_LIMIT, instruction, async || {
                 let text = fs::read_to_string(&log).unwrap();
                 assert_eq!(runner.try_wait().unwrap(), None, "{text}");
@@ -113,12 +117,12 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
             })
             .await
         };
-        printed("ACTION REQUIRED: revoke Write").await;
+        wait_for_instruction("ACTION REQUIRED: revoke Write").await;
         load.advance().await;
-        assert!(!printed("revoke Write").await.contains("grant Write"));
+        assert!(!wait_for_instruction("revoke Write").await.contains("grant Write"));
 
         revoke(old);
-        printed("ACTION REQUIRED: grant Write").await;
+        wait_for_instruction("ACTION REQUIRED: grant Write").await;
         load.advance().await;
         grant(new);
         let exit =
@@ -146,9 +150,11 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
 
     // The topic has records of both publishers.
     let verify = "outbox verify --destination shop-events";
-    outbox.run_expecting_exit(0, verify);
+    outbox.run_expecting_exit(EXIT_SUCCESS, verify);
+
+    // Without the Read ACL, verification fails and names it. The new topic again waits for the ACL.
     acls::revoke(address, RELAY, &topics[0], &[Read]);
     outbox.app.create_topic("unreadable", 1).await;
-    let output = outbox.run_expecting_exit(1, verify);
+    let output = outbox.run_expecting_exit(EXIT_FAILURE, verify);
     assert!(output.contains("Read"), "{output}");
 }

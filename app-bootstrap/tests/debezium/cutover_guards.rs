@@ -1,7 +1,7 @@
 //! A cutover changes the outbox's publisher between the relay and Debezium. It needs an approval,
 //! has one runner (a `cutover run` process) at a time, limits how long appends are frozen, and
-//! rejects writers and runners that are out of date. `gate()` shows the publisher, the epoch and
-//! whether appends are open or frozen.
+//! rejects writers and runners that are out of date. `gate()` shows the publisher (`POLLING_V2` is
+//! the relay), the epoch, which rises with each cutover, and whether appends are open or frozen.
 
 use crate::app::signal;
 use crate::cutover::start_writers;
@@ -10,6 +10,9 @@ use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use sqlx::Executor as _;
 use std::process::Stdio;
 use tokio::task::block_in_place;
+
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn needs_an_approval_and_audits_every_transition() {
@@ -26,7 +29,7 @@ async fn needs_an_approval_and_audits_every_transition() {
         assert!(output.contains(reason), "{line}: {output}");
     }
 
-    let plan = outbox.run_expecting_exit(0, "cutover plan --to cdc --freeze-limit 120");
+    let plan = outbox.run_expecting_exit(EXIT_SUCCESS, "cutover plan --to cdc --freeze-limit 120");
     assert!(plan.contains("(point of no return)"), "{plan}");
     assert_eq!(outbox.replication_objects().await, "");
 
@@ -40,9 +43,9 @@ async fn needs_an_approval_and_audits_every_transition() {
         assert!(output.contains(reason), "{line}: {output}");
     }
 
-    outbox.run_expecting_exit(0, "cutover approve 1 --approval CAB-1");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cutover approve 1 --approval CAB-1");
     // An operator's own freeze outlasts the cutover.
-    outbox.run_expecting_exit(0, "outbox freeze");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "outbox freeze");
 
     // The documented privileges are enough.
     let (user, mut admin) = (format!("{}_cutover", outbox.app.topic), outbox.app.connect().await);
@@ -59,8 +62,9 @@ async fn needs_an_approval_and_audits_every_transition() {
     };
     as_operator("cutover run");
     assert_eq!(outbox.gate().await, "CDC 2 FROZEN");
-    outbox.run_expecting_exit(0, "outbox unfreeze");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "outbox unfreeze");
 
+    // The audit log has every action with its approval, one denied action, and each step in order.
     let audit = "SELECT string_agg(concat_ws(':', coalesce(details::json ->> 'step', act), approval), ' ' ORDER BY number) \
                    FROM countersign.outbox_audit WHERE subject = 'cutover-1' OR act = 'switch_epoch'";
     assert_eq!(
@@ -85,17 +89,17 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     let stall = async |flags| {
         outbox.approved(flags);
         outbox.kill_after("catch-up:recorded", "cutover run");
-        outbox.run_expecting_exit(0, "outbox pause --all");
+        outbox.run_expecting_exit(EXIT_SUCCESS, "outbox pause --all");
         load.advance().await;
     };
     stall("--to cdc --freeze-limit 1").await;
 
-    let output = outbox.run_expecting_exit(1, "cutover run");
+    let output = outbox.run_expecting_exit(EXIT_FAILURE, "cutover run");
     assert!(output.contains("timed out"), "{output}");
     assert_eq!(outbox.gate().await, "POLLING_V2 1 OPEN");
 
-    outbox.run_expecting_exit(0, "outbox unpause --all");
-    outbox.run_expecting_exit(0, "cutover abort");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "outbox unpause --all");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cutover abort");
 
     stall("--to cdc").await;
     let mut runner = outbox.command("cutover run");
@@ -116,8 +120,8 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     assert_eq!(outbox.gate().await, "POLLING_V2 1 OPEN");
 
-    outbox.run_expecting_exit(0, "outbox unpause --all");
-    outbox.run_expecting_exit(0, "cutover run");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "outbox unpause --all");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cutover run");
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
 
     outbox.assert_delivered(&load.finish().await).await;
@@ -141,16 +145,16 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     assert!(output.contains("cutover 1 is in progress"), "{output}");
 
     // The resumed run must freeze and drain again.
-    outbox.run_expecting_exit(0, "outbox unfreeze");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "outbox unfreeze");
     load.advance().await;
-    outbox.run_expecting_exit(0, "cutover run");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "cutover run");
     assert!(!outbox.app.run(&["outbox", "status"]).contains("CUTOVER_STALLED"));
 
-    outbox.run_expecting_exit(0, "outbox freeze");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "outbox freeze");
     let output = outbox.run_expecting_exit(EXIT_REJECTED, "outbox epoch --expected 2 POLLING_V2");
     assert!(output.contains("managed CDC connector"), "{output}");
 
-    outbox.run_expecting_exit(0, "outbox unfreeze");
+    outbox.run_expecting_exit(EXIT_SUCCESS, "outbox unfreeze");
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
     outbox.assert_delivered(&load.finish().await).await;
 }
@@ -161,7 +165,11 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     outbox.approved("--to cdc");
     outbox.kill_after("catch-up:recorded", "cutover run");
 
+    // Each run of a cutover gets a number, its ticket, which a later run invalidates.
     let stale_ticket = outbox.status()["run"].clone();
+
+    // Three transactions begin before the switch: one with a fixed snapshot, one that has only
+    // read, and one that has appended.
     let [mut snapshot, mut idle, mut open] =
         [outbox.app.connect().await, outbox.app.connect().await, outbox.app.connect().await];
     let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM countersign.outbox_route";
@@ -187,7 +195,8 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     // A snapshot that still shows the relay's epoch cannot append.
     // Another transaction joins the new epoch.
     let error = append(&mut snapshot, "stale").await.unwrap_err();
-    assert_eq!(sqlstate(&error), "40001");
+    let serialization_failure = "40001";
+    assert_eq!(sqlstate(&error), serialization_failure);
 
     let after = append(&mut idle, "after").await.unwrap();
     idle.execute("COMMIT").await.unwrap();

@@ -10,6 +10,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
 const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
+/// The settings of one connector.
 struct Router {
     table: &'static str,
     converter: &'static str,
@@ -51,7 +52,7 @@ impl Event for Erased {
     }
 }
 
-async fn note(
+async fn insert_effect(
     mut tx: countersign_consumer::Transaction,
     effect: String,
 ) -> Result<countersign_consumer::Transaction, countersign_consumer::Error> {
@@ -111,10 +112,13 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
     let consumer = Consumer::new("clinic", &pool)
         .mapping(mapping)
         .on(|tx, booked: Received<Booked>| {
-            note(tx, format!("{} booked {}", booked.event.aggregate.id(), booked.payload.patient))
+            insert_effect(
+                tx,
+                format!("{} booked {}", booked.event.aggregate.id(), booked.payload.patient),
+            )
         })
         .on(|tx, erased: Received<Erased>| {
-            note(
+            insert_effect(
                 tx,
                 format!("{} erased {}", erased.event.aggregate.id(), erased.event.is_tombstone()),
             )

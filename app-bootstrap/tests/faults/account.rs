@@ -24,6 +24,7 @@ pub(crate) struct Event {
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
     pub(crate) id: String,
+    /// Its partition and offset.
     pub(crate) location: (i32, i64),
     pub(crate) value: Vec<u8>,
 }
@@ -32,11 +33,11 @@ pub(crate) struct Record {
 pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<String> {
     let known: HashMap<_, _> = events.iter().map(|event| (event.id.as_str(), event)).collect();
     let mut violations = Vec::new();
-    let mut first = HashMap::new();
+    let mut first_locations = HashMap::new();
     let mut ids_by_location = HashMap::new();
 
     // The partition and the last sequence of each aggregate.
-    let mut last = HashMap::new();
+    let mut latest_by_aggregate = HashMap::new();
     for record in records {
         let Some(event) = known.get(record.id.as_str()) else {
             violations.push(format!("invented: {} was never committed", record.id));
@@ -49,28 +50,33 @@ pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<Strin
 
         ids_by_location.insert(record.location, event.id.as_str());
         // Only the first copy counts, because an inbox ignores duplicates.
-        if first.insert(event.id.as_str(), record.location).is_some() {
+        if first_locations.insert(event.id.as_str(), record.location).is_some() {
             continue;
         }
 
-        let now = (record.location.0, event.sequence);
-        let before = last.insert(event.aggregate.as_str(), now);
-        if before.is_some_and(|before| before.0 != now.0 || before.1 >= now.1) {
+        // An aggregate stays in one partition, and its sequences ascend there.
+        let (partition, _) = record.location;
+        let before =
+            latest_by_aggregate.insert(event.aggregate.as_str(), (partition, event.sequence));
+        if before.is_some_and(|(earlier_partition, earlier_sequence)| {
+            earlier_partition != partition || earlier_sequence >= event.sequence
+        }) {
             let location = format!("{} of {}", event.sequence, event.aggregate);
             violations.push(format!("out of order: {location} came after {before:?}"));
         }
     }
 
     for event in events {
-        if !first.contains_key(event.id.as_str()) {
+        if !first_locations.contains_key(event.id.as_str()) {
             violations.push(format!("lost: {}", event.id));
         }
         if !event.document.ends_with(format!("\"payload\":{}}}", event.payload).as_bytes()) {
             violations.push(format!("not what the business wrote: {}", event.id));
         }
 
-        let there = event.recorded.and_then(|location| ids_by_location.get(&location));
-        if there != Some(&event.id.as_str()) {
+        let id_at_recorded_location =
+            event.recorded.and_then(|location| ids_by_location.get(&location));
+        if id_at_recorded_location != Some(&event.id.as_str()) {
             violations
                 .push(format!("not where it was recorded: {} at {:?}", event.id, event.recorded));
         }
@@ -78,7 +84,8 @@ pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<Strin
     violations
 }
 
-/// Six events of two aggregates; the fourth was sent twice.
+/// Six events that alternate between two aggregates. `event-N` is at offset N of partition 0, and
+/// `event-3` was sent a second time.
 fn correct_run() -> (Vec<Event>, Vec<Record>) {
     let event = |offset: i64| Event {
         id: format!("event-{offset}"),
@@ -122,7 +129,8 @@ fn detects_each_kind_of_violation() {
             records[4].location = location;
         }),
         ("out of order: 3 of order-1 ", |events, records| {
-            records[5].location.0 = 1;
+            // Moves an aggregate's last event to another partition.
+            records[5].location = (1, 5);
             events[5].recorded = Some((1, 5));
         }),
         ("changed: event-1 ", |_, records| records[1].value.push(b' ')),

@@ -17,7 +17,7 @@ const RULES: &str = include_str!("../../../config/deploy/prometheus/alerts.yml")
 const DASHBOARD: &str = include_str!("../../../config/deploy/grafana/countersign.json");
 /// Metrics without a value here: there is no consumer, CDC connector, client certificate or NATS
 /// executor, and the whole backlog is counted.
-const EMPTY: [&str; 6] = [
+const METRICS_WITHOUT_VALUES: [&str; 6] = [
     "countersign_cdc_",
     "countersign_client_certificate_",
     "countersign_nats_",
@@ -55,6 +55,7 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     app.records(10).await;
     prometheus.wait_for_no_alerts().await;
 
+    // A payload that violates its contract's schema becomes a failed event.
     let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}', event_id => 'bad')";
     sqlx::query(append).execute(&mut app.connect().await).await.unwrap();
     prometheus.wait_for_alert("CountersignTrouble", "TROUBLE").await;
@@ -118,12 +119,15 @@ async fn suspend_past_the_lease(app: &TestApp, relay: &Serving, kafka: &Server) 
     stop(relay.id()).await;
     resume(kafka.id());
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
-    let (quiet, _) = profile.split_once("[metrics]").unwrap();
-    let (_, kafka) = profile.split_once("[relay]").unwrap();
-    std::fs::write(app.path().join("other.toml"), format!("{quiet}[relay]{kafka}")).unwrap();
+
+    // The second relay's profile lacks the tables from `[metrics]` up to `[relay]`, so that it does
+    // not use the same port.
+    let (head, _) = profile.split_once("[metrics]").unwrap();
+    let (_, tail) = profile.split_once("[relay]").unwrap();
+    std::fs::write(app.path().join("other.toml"), format!("{head}[relay]{tail}")).unwrap();
     let other = app.serve_profile("other.toml");
 
-    // It takes over the suspended relay's lanes, and redelivers the unsettled batch.
+    // It takes over the suspended relay's partitions, and redelivers the batch in flight.
     await_drained(&mut session).await;
     resume(relay.id());
     other
@@ -134,6 +138,8 @@ async fn send_to_hung_broker(app: &TestApp, kafka: &Server) -> PgConnection {
     stop(kafka.id()).await;
     app.append(0..10).await;
     let mut session = app.connect().await;
+
+    // A batch has an `OPENED` row before it is sent, and a `SETTLED` row with its result.
     let open = "SELECT count(*) FROM countersign.outbox_window o WHERE phase = 'OPENED'
         AND NOT EXISTS (SELECT FROM countersign.outbox_window s WHERE s.phase = 'SETTLED' AND s.window_id = o.window_id)";
     eventually("a batch is in flight", async || {
@@ -206,10 +212,12 @@ impl Prometheus {
         let dashboard: serde_json::Value = serde_json::from_str(DASHBOARD).unwrap();
         let panels = dashboard["panels"].as_array().unwrap().iter();
         let targets = panels.filter_map(|panel| panel["targets"].as_array());
-        let shown = targets.flatten().map(|target| target["expr"].as_str().unwrap());
-        let empty: Vec<_> = shown
-            .filter(|shown| !EMPTY.iter().any(|name| shown.contains(name)))
-            .filter(|shown| !self.has_seen(shown))
+        let expressions = targets.flatten().map(|target| target["expr"].as_str().unwrap());
+        let empty: Vec<_> = expressions
+            .filter(|expression| {
+                !METRICS_WITHOUT_VALUES.iter().any(|name| expression.contains(name))
+            })
+            .filter(|expression| !self.has_seen(expression))
             .collect();
         assert!(empty.is_empty(), "never shown: {empty:#?}");
     }

@@ -19,21 +19,25 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::{ConnectOptions as _, Executor as _, PgConnection, Row as _};
 use std::time::{Duration, Instant};
 
+/// The test's own name, which the consumer processes run.
 const TEST: &str = "chaos::every_event_is_accounted_for_whatever_fails";
 /// A broker outage longer than every relay and producer timeout.
-/// Only runs of at least [`WITH_OUTAGE`] have one.
+/// Only runs of at least [`SHORTEST_RUN_WITH_OUTAGE`] have one.
 const OUTAGE: Duration = Duration::from_secs(75);
-const WITH_OUTAGE: Duration = Duration::from_mins(4);
+const SHORTEST_RUN_WITH_OUTAGE: Duration = Duration::from_mins(4);
 /// The deadline for draining after the last fault, and for replacing a suspended relay.
 const TIMEOUT: Duration = Duration::from_mins(10);
 
 pub(crate) const UNSENT: &str = "SELECT (SELECT count(*) FROM countersign.outbox_waiting)
                            + (SELECT count(*) FROM countersign.outbox_parked)";
+/// Counts the lanes that the relay with process id `$1` owns. A lane is the part of the outbox that
+/// goes to one partition.
 const LANES_OF: &str = "SELECT count(*) FROM countersign.outbox_lane l
                           JOIN countersign.outbox_worker w ON w.token = l.owner WHERE w.worker LIKE '%:' || $1";
 /// `serve` audits its own settings, which is not an operator's action.
 const AUDIT_ROWS: &str = "SELECT count(*) FROM countersign.outbox_audit WHERE act <> 'use_profile'";
 pub(crate) const FAILED_EVENTS: &str = "SELECT count(*) FROM countersign.outbox_delivery";
+/// Counts the events that retention has deleted. The test's table `appended` still has them.
 const DELETED: &str =
     "SELECT (SELECT count(*) FROM appended) - (SELECT count(*) FROM countersign.outbox_event)";
 const NOT_RECORDED: &str =
@@ -42,7 +46,9 @@ const NOT_RECORDED: &str =
 #[derive(Debug, Clone, Copy)]
 enum RelayFault {
     Killed,
+    /// Suspended with SIGSTOP.
     Stopped,
+    /// Its database connections are terminated.
     Cut,
 }
 
@@ -118,6 +124,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
         "{deleted} events are gone; {server_faults:?}"
     );
 
+    // The run must have had every kind of write.
     let kinds =
         [writes.committed, writes.rolled_back, writes.savepoint_rollbacks, writes.interrupted];
     assert!(!kinds.contains(&0), "{writes:?}");
@@ -211,6 +218,8 @@ struct ServerFaultCounts {
     removed: i64,
 }
 
+/// Fails the database and the broker in random order for this long, and runs retention in between.
+/// An old snapshot is held throughout.
 async fn fail_servers(
     app: &TestApp,
     database: &mut Server,
@@ -251,13 +260,13 @@ async fn fail_servers(
                     snapshot = OldSnapshot::hold(app).await;
                 }
                 ServerFault::BrokerStopped => {
-                    let time = 1_000 + random.below(7_000);
-                    broker.hang(Duration::from_millis(u64::try_from(time).unwrap())).await;
+                    let hang_millis = 1_000 + random.below(7_000);
+                    broker.hang(Duration::from_millis(u64::try_from(hang_millis).unwrap())).await;
                     done.broker_stopped += 1;
                 }
                 ServerFault::BrokerKilled => {
                     broker.kill().await;
-                    if time >= WITH_OUTAGE && done.outages_beyond_every_deadline == 0 {
+                    if time >= SHORTEST_RUN_WITH_OUTAGE && done.outages_beyond_every_deadline == 0 {
                         pass(OUTAGE).await;
                         assert!(
                             query_number(app, UNSENT).await > 0,

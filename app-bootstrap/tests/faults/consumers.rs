@@ -1,7 +1,8 @@
 //! Consumer processes that insert a row for every event and are killed at random.
 //!
 //! Invariant: each `effect` row has its event's id, so it can be compared with the committed
-//! events.
+//! events, which the writers list in `written` with their aggregate and sequence. The handler fails
+//! on the event that the table `refused` names.
 
 use crate::Random;
 use crate::app::{PARTITIONS, TestApp, within};
@@ -107,11 +108,11 @@ impl<'s> Consumers<'s> {
         let mut killed = 0;
         while killed == 0 || Instant::now() < until {
             random.pause(2_000, 12_000).await;
-            let one = &mut self.members[random.below(3)];
-            one.kill().unwrap();
-            one.wait().unwrap();
+            let victim = &mut self.members[random.below(3)];
+            victim.kill().unwrap();
+            victim.wait().unwrap();
             random.pause(0, 2_000).await;
-            *one = member(self.app, self.test);
+            *victim = member(self.app, self.test);
             killed += 1;
         }
         killed
@@ -121,7 +122,7 @@ impl<'s> Consumers<'s> {
     /// no lag left.
     pub(crate) async fn finish(mut self) {
         let app = self.app;
-        let wait = async |description, query, wanted| {
+        let wait_for_count = async |description, query, wanted| {
             within(TIMEOUT, description, async || {
                 (query_number(app, query).await == wanted).then_some(())
             })
@@ -131,7 +132,8 @@ impl<'s> Consumers<'s> {
         let blocked = query_number(app, blocked).await;
         assert!(blocked > 0, "nothing was refused");
 
-        wait("only the rejected event and its successors are missing", MISSING, blocked).await;
+        wait_for_count("only the rejected event and its successors are missing", MISSING, blocked)
+            .await;
         app.connect().await.execute("TRUNCATE refused").await.unwrap();
         let held = app.run(&["inbox", "list"]);
         let record = held.split_whitespace().next().unwrap();
@@ -145,8 +147,8 @@ impl<'s> Consumers<'s> {
             "the business takes it now",
         ]);
 
-        wait("every event is applied", MISSING, 0).await;
-        wait("nothing is held", HELD, 0).await;
+        wait_for_count("every event is applied", MISSING, 0).await;
+        wait_for_count("nothing is held", HELD, 0).await;
         assert_eq!(query_number(app, INVENTED).await, 0, "effects without an event");
         assert_eq!(query_number(app, OUT_OF_ORDER).await, 0, "effects out of order");
 
@@ -160,6 +162,7 @@ impl<'s> Consumers<'s> {
     }
 }
 
+/// Starts this test binary again, as a consumer.
 fn member(app: &TestApp, test: &str) -> Child {
     Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])

@@ -1,4 +1,6 @@
-//! Reads the results of a fault run: committed rows, delivery history and topic records.
+//! Reads the results of a fault run: committed rows, delivery history and topic records. The
+//! writers list each committed event in their table `written`, and `appended` keeps a copy of each
+//! stored envelope.
 
 use crate::account::{Event, Record};
 use crate::app::{PARTITIONS, TestApp, within};
@@ -28,6 +30,7 @@ pub(crate) const KEEP_DISCREPANCIES: &str = "
 /// Lets reconciliation examine every remaining event, and asserts that it has found nothing since
 /// [`KEEP_DISCREPANCIES`].
 pub(crate) async fn assert_no_discrepancy(app: &TestApp) {
+    // Runs one step of reconciliation. The loop ends when a step returns false, as 0.
     const STEP: &str = "SELECT countersign.reconcile('shop-events', false, 10000)::int::bigint";
     const UNFINISHED: &str = "SELECT count(*) FROM countersign.reconciliation_status()
                                WHERE behind IS NOT NULL OR not_checked IS NOT NULL";
@@ -66,6 +69,8 @@ pub(crate) async fn query_number_with(app: &TestApp, query: &'static str, name: 
 /// Every committed event, with its recorded partition and offset. If a business row or its event is
 /// missing, the missing side has placeholder values.
 pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
+    // A settled batch (`outbox_window`) has its events' positions and Kafka offsets, and its lane
+    // has the partition.
     let all = "
         WITH recorded AS MATERIALIZED (
             SELECT t.position, l.partition, t.place
@@ -79,14 +84,15 @@ pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
     let rows = sqlx::query(all).fetch_all(&mut app.connect().await).await.unwrap();
 
     let event = |row: &sqlx::postgres::PgRow| {
-        let location: (Option<i32>, Option<i64>) = (row.get(5), row.get(6));
+        let partition: Option<i32> = row.get("partition");
+        let offset: Option<i64> = row.get("place");
         Event {
             id: row.get(0),
             aggregate: row.get(1),
             sequence: row.get(2),
             payload: row.get(3),
             document: row.get(4),
-            recorded: location.0.zip(location.1),
+            recorded: partition.zip(offset),
         }
     };
     rows.iter().map(event).collect()

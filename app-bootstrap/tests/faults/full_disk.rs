@@ -18,15 +18,16 @@ async fn reports_full_broker_and_recovers() {
     prepare(&app).await;
 
     let relay = app.serve_fast();
-    let ready = async |ready: bool| {
+    let wait_for_readiness = async |ready: bool| {
         eventually("readiness has the expected value", async || {
             (app.described().first()?["ready"] == ready).then_some(())
         })
         .await;
     };
-    ready(true).await;
+    wait_for_readiness(true).await;
 
-    broker.limit_files(256 << 10);
+    // Six writes of 1,000 events each exceed the limit of 256 KiB.
+    broker.limit_files(256 * 1024);
     let mut connection = app.connect().await;
     for _ in 0..6 {
         write(&mut connection, 1_000).await;
@@ -36,7 +37,7 @@ async fn reports_full_broker_and_recovers() {
     let log = std::fs::read_to_string(broker.folder().join("log")).unwrap();
     assert!(log.contains("Error while appending records"), "{log}");
     relay.logged("BROKER_UNAVAILABLE").await;
-    ready(false).await;
+    wait_for_readiness(false).await;
     assert!(query_number(&app, UNSENT).await > 0);
 
     broker.start_again().await;
@@ -45,7 +46,7 @@ async fn reports_full_broker_and_recovers() {
     })
     .await;
 
-    ready(true).await;
+    wait_for_readiness(true).await;
     let events = committed_events(&app).await;
     assert_eq!(events.len(), 6_000);
     assert_eq!(find_violations(&events, &topic_records(&app).await), [""; 0]);

@@ -3,8 +3,8 @@
 //! pauses, retention, erasures, replays and renames.
 //!
 //! Invariant: the oracle is the application's table of orders and the receiver's own record. Each
-//! committed order is accepted, first in its key's order, and no other event is, not even one that was
-//! erased unread.
+//! committed order is accepted, first in its key's order, and no other event is, not even one that
+//! was erased unread.
 
 use crate::app::{Serving, TestApp, environment, eventually, within};
 use crate::server::{self, Server};
@@ -21,6 +21,8 @@ use testkit::service::billing::{
 use testkit::service::receiver::append;
 use testkit::service::second_operator::approve_erasure;
 
+/// The bound of the random numbers that make names unique.
+const UNIQUE_NUMBERS: usize = 1 << 30;
 const WRITERS: usize = 3;
 const RECOVERY_LIMIT: Duration = Duration::from_mins(5);
 
@@ -49,6 +51,7 @@ struct Run {
     processes: Vec<Serving>,
     app: TestApp,
     database: Server,
+    /// The subscription's receiver, which records the events that it accepts.
     billing: Billing,
     random: Random,
     /// The subscription's present name.
@@ -125,7 +128,7 @@ impl Run {
             "allow-http = true\nretry-schedule = ['1s', '1s', '1s', '1s', '1s', '1s', '1s', '1s']",
         )
         .await;
-        fail_at_random(&billing, Random(random.0));
+        fail_at_random(&billing, random.clone());
         use_production(&app).await;
         if delivery == Delivery::Worker {
             billing.switch_to_workers(&app);
@@ -181,7 +184,8 @@ impl Run {
     async fn erase(&mut self) {
         run_audited(&self.app, &format!("subscriptions pause {}", self.name));
         await_subscription(&self.app, json!({"state": "PAUSED"})).await;
-        let id = format!("erasure{}", self.random.below(1 << 30));
+        let id = format!("erasure{}", self.random.below(UNIQUE_NUMBERS));
+        // Five events of one aggregate, whose name is `ID-0`.
         append(&self.app, &id, 5, 1).await;
 
         run_audited(&self.app, &format!("events erase --aggregate {id}-0 --key {id}"));
@@ -192,7 +196,7 @@ impl Run {
 
     /// Replays what retention has left. Later faults may hit it while it runs.
     async fn replay(&mut self) {
-        let id = format!("replay{}", self.random.below(1 << 30));
+        let id = format!("replay{}", self.random.below(UNIQUE_NUMBERS));
         run_audited(
             &self.app,
             &format!("replay count {} --topic @shop-events --key {id}", self.name),
@@ -203,7 +207,8 @@ impl Run {
         run_audited(&self.app, &format!("replay begin {id}"));
     }
 
-    /// Follows the runbook, while the writers go on.
+    /// Renames the subscription as the runbook says, while the writers go on: the new name starts
+    /// where the former one stopped, which is then retired.
     async fn rename(&mut self) {
         // A stored record would be transferred behind later ones of its key.
         self.billing.respond(|_| 200);
@@ -212,8 +217,10 @@ impl Run {
             process.stop().await;
         }
 
-        let former =
-            std::mem::replace(&mut self.name, format!("billing{}", self.random.below(1 << 30)));
+        let former = std::mem::replace(
+            &mut self.name,
+            format!("billing{}", self.random.below(UNIQUE_NUMBERS)),
+        );
         let profile = self.app.path().join("countersign.toml");
         let text = std::fs::read_to_string(&profile).unwrap();
         let lines = text.lines().filter(|line| !line.starts_with("start = "));
@@ -224,6 +231,8 @@ impl Run {
         self.processes = vec![self.app.serve_fast(), self.app.serve_fast()];
         let started = format!("inbox_partition WHERE consumer_id = '{}'", self.name);
         await_row_count(&self.app, &started, 1).await;
+
+        // A subscription can be retired only a minute after its last report.
         let age = format!(
             "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute' \
               WHERE consumer_id = '{former}' RETURNING topic"
@@ -235,12 +244,13 @@ impl Run {
         fail_at_random(&self.billing, self.random.branch());
     }
 
-    /// Deletes every event that retention lets go.
+    /// Runs retention with a period of zero.
     async fn remove_old(&self) {
         query_column(&self.app, "SELECT countersign.remove_old('0 s', 100000)::text").await;
     }
 
-    /// Returns the number of events.
+    /// Asserts that the receiver has exactly the committed orders, in order, and that the status
+    /// becomes healthy. Returns the number of events.
     async fn check(&self) -> usize {
         let orders = BTreeSet::from_iter(query_column(&self.app, "SELECT event FROM orders").await);
         within(RECOVERY_LIMIT, "every order is accepted", async || {

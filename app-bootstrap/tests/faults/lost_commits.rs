@@ -22,6 +22,7 @@ const TIMEOUT: Duration = Duration::from_mins(5);
 const STEP_EVENTS: i64 = 300;
 
 const WRITTEN: &str = "SELECT count(*) FROM written";
+/// Counts the events in batches whose result is stored.
 const RECORDED: &str =
     "SELECT coalesce(sum(cardinality(countersign.numbers(positions))), 0)::bigint
        FROM countersign.outbox_window WHERE phase = 'SETTLED'";
@@ -41,8 +42,8 @@ async fn a_standby_that_lacks_the_last_commits_takes_over() {
     );
     configure_recovery(&copy, "standby.signal", &follow);
 
-    let mut second = Server::start_on(copy, "postgres", KEEP_WAL);
-    let url = second.url().await;
+    let mut replacement = Server::start_on(copy, "postgres", KEEP_WAL);
+    let url = replacement.url().await;
     deployment.await_events(STEP_EVENTS).await;
 
     let mut standby = PgConnection::connect(&url).await.unwrap();
@@ -60,7 +61,7 @@ async fn a_standby_that_lacks_the_last_commits_takes_over() {
     deployment.await_events(STEP_EVENTS).await;
     deployment.primary.kill().await;
     standby.execute("SELECT pg_promote()").await.unwrap();
-    deployment.fail_over_and_verify(second).await;
+    deployment.fail_over_and_verify(replacement).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,8 +85,8 @@ async fn a_database_is_restored_to_a_point_in_time() {
         log.display()
     );
     configure_recovery(&copy, "recovery.signal", &restore);
-    let second = Server::start_on(copy, "postgres", KEEP_WAL);
-    deployment.fail_over_and_verify(second).await;
+    let replacement = Server::start_on(copy, "postgres", KEEP_WAL);
+    deployment.fail_over_and_verify(replacement).await;
 }
 
 /// A logical restore brings back stale leases, and loads the tables in its own order.
@@ -93,10 +94,10 @@ async fn a_database_is_restored_to_a_point_in_time() {
 async fn a_dump_is_restored_into_a_new_server() {
     let mut deployment = Deployment::start().await;
     deployment.await_events(STEP_EVENTS).await;
-    let mut second = Server::start("postgres", KEEP_WAL);
-    let url = second.url().await;
+    let mut replacement = Server::start("postgres", KEEP_WAL);
+    let url = replacement.url().await;
     let mut session = PgConnection::connect(&url).await.unwrap();
-    let name = deployment.app.url.rsplit_once('/').unwrap().1;
+    let (_, name) = deployment.app.url.rsplit_once('/').unwrap();
 
     // A dump has no roles: they belong to the server.
     for role in ["business", "relay", "operator", "reader", "consumer", "session", "executor"] {
@@ -115,11 +116,14 @@ async fn a_dump_is_restored_into_a_new_server() {
     // The clients keep their credentials, so the new server needs the same password.
     let password = format!("ALTER ROLE postgres PASSWORD '{}'", deployment.password());
     session.execute(AssertSqlSafe(password)).await.unwrap();
-    std::fs::copy(deployment.primary.folder().join("password"), second.folder().join("password"))
-        .unwrap();
+    std::fs::copy(
+        deployment.primary.folder().join("password"),
+        replacement.folder().join("password"),
+    )
+    .unwrap();
     deployment.await_events(STEP_EVENTS).await;
     deployment.primary.kill().await;
-    deployment.fail_over_and_verify(second).await;
+    deployment.fail_over_and_verify(replacement).await;
 }
 
 /// Adds recovery settings and a signal file to a copied data directory.
@@ -184,11 +188,11 @@ impl Deployment {
         }
     }
 
-    /// Switches the clients to `second`, drains the outbox and checks the topic.
-    async fn fail_over_and_verify(mut self, mut second: Server) {
-        second.url().await;
+    /// Switches the clients to `replacement`, drains the outbox and checks the topic.
+    async fn fail_over_and_verify(mut self, mut replacement: Server) {
+        replacement.url().await;
         self.proxy.cut().await;
-        self.proxy.restore_to(second.address()).await;
+        self.proxy.restore_to(replacement.address()).await;
         within(TIMEOUT, "the new server accepts writes", async || {
             (query_number(&self.app, IN_RECOVERY).await == 0).then_some(())
         })

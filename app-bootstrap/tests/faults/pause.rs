@@ -7,6 +7,7 @@ use crate::chaos::UNSENT;
 use crate::evidence::{committed_events, query_number, topic_records};
 use crate::writers::{prepare, write};
 
+/// Counts the events that are set aside behind a pause.
 const PARKED: &str = "SELECT count(*) FROM countersign.outbox_parked";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -17,6 +18,7 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
     let mut connection = app.connect().await;
     write(&mut connection, 1).await;
 
+    // Every write of one event goes to the same aggregate, whose key is read here.
     let key = sqlx::query_scalar("SELECT partition_key_text FROM countersign.outbox_event");
     let key: String = key.fetch_one(&mut connection).await.unwrap();
     let (stop, mut stopped) = tokio::sync::oneshot::channel();

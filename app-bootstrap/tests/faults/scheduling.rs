@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 use testkit::service::billing::{await_row_count, query_column};
 
 const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
+const SERIALIZATION_FAILURE: &str = "40001";
+const UNIQUE_VIOLATION: &str = "23505";
 const WRITERS: usize = 6;
 /// An id cannot be used again once it is sent, so the writers move on to another after this many
 /// transactions.
@@ -45,14 +47,16 @@ const RECORD_COMMITS: &str = "
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_the_order_of_commits_in_a_short_seed() {
-    run(RunSettings::from_environment().seed, 900).await;
+    let transactions = 900;
+    run(RunSettings::from_environment().seed, transactions).await;
 }
 
 mod release_tier {
     #[tokio::test(flavor = "multi_thread")]
     async fn follows_the_order_of_commits_in_ten_long_seeds() {
         for seed in 2..12 {
-            super::run(seed, 6000).await;
+            let transactions = 6000;
+            super::run(seed, transactions).await;
         }
     }
 }
@@ -68,8 +72,8 @@ async fn run(seed: u64, transactions: usize) {
     let mut random = Random(seed);
     let progress = Progress { begun: AtomicUsize::new(0), total: transactions };
     let kill_at = transactions / 3 + random.below(transactions / 3);
-    let writers =
-        (0..WRITERS).map(|number| write(&app, LEVELS[number % 3], random.branch(), &progress));
+    let writers = (0..WRITERS)
+        .map(|number| write(&app, LEVELS[number % LEVELS.len()], random.branch(), &progress));
     let writers = futures_util::future::join_all(writers.collect::<Vec<_>>());
 
     let kill = async {
@@ -78,8 +82,8 @@ async fn run(seed: u64, transactions: usize) {
         killed.kill();
     };
     let (duplicates, (), ()) = tokio::join!(writers, kill, move_often(&app, random, &progress));
-    let settled = "outbox_scheduled WHERE failure IS NULL";
-    await_row_count(&app, settled, 0).await;
+    let still_scheduled = "outbox_scheduled WHERE failure IS NULL";
+    await_row_count(&app, still_scheduled, 0).await;
     await_row_count(&app, "outbox_waiting", 0).await;
 
     let model = Model::replay(&app).await;
@@ -135,8 +139,8 @@ async fn write(app: &TestApp, level: &str, mut random: Random, progress: &Progre
             Ok(()) => commits += 1,
             Err(error) => {
                 match error.as_database_error().and_then(|error| error.code()).as_deref() {
-                    Some("40001") if level != LEVELS[0] => {}
-                    Some("23505") if calls.concat().contains(&id) => duplicates.push(id),
+                    Some(SERIALIZATION_FAILURE) if level != "READ COMMITTED" => {}
+                    Some(UNIQUE_VIOLATION) if calls.concat().contains(&id) => duplicates.push(id),
                     _ => panic!("{level}: {calls:#?}: {error}"),
                 }
                 connection.execute("ROLLBACK").await.unwrap();
@@ -167,6 +171,9 @@ async fn transact(
 /// It takes its keys in order, so that a deadlock is the product's fault.
 fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
     let mut calls = Vec::new();
+
+    // A statement that schedules an event, and logs the call in `call` under `name`. `function` is
+    // the SQL call up to its argument for the due time, and `options` are its last arguments.
     let schedule = |random: &mut Random, name: &str, function: &str, options: &str| {
         let content = format!("{number}-{}", random.next());
         let delay = [0, 10, 40, 500][random.below(4)];
@@ -178,6 +185,7 @@ fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
         )
     };
 
+    // A third of the transactions cancel by event id, and mostly schedule that id again.
     if random.one_in(3) {
         calls.push(format!("INSERT INTO call (action, name, cancelled) SELECT 'cancel', '{id}', countersign.cancel_scheduled('{id}')"));
         if !random.one_in(3) {
@@ -186,6 +194,7 @@ fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
         return calls;
     }
 
+    // The others schedule or cancel by one or two keys, each of which has a tenant in SQL.
     let keys = [("k1", "NULL"), ("k1", "'acme'"), ("k2", "NULL"), ("k3", "NULL")];
     let mut chosen: Vec<_> =
         (0..=random.below(2)).map(|_| keys[random.below(keys.len())]).collect();
@@ -260,6 +269,7 @@ impl Model {
                     );
                     removed.map_or("nothing to cancel", |_| "cancelled")
                 }
+                // A runner has moved the event into the outbox.
                 _ => {
                     let id: &str = row.get("event_id");
                     let moved = model.pending.extract_if(.., |_, event| event.id == id).next();

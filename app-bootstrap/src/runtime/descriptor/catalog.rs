@@ -1,5 +1,6 @@
-//! Reads the part of `countersign describe` that comes from the database: contract hashes, bindings
-//! and the authority.
+//! Reads the part of `countersign describe` that comes from the database: hashes of the contracts
+//! (event types), the revision of each destination's binding to its topic, and the authority. That
+//! is the system that publishes the events, and each change of it starts a new epoch.
 
 use crate::release::evidence::digest;
 use application_core::operator::ports::OperatorView as _;
@@ -26,7 +27,9 @@ pub(super) struct Catalog {
 
 impl Catalog {
     pub(super) async fn read(store: &PostgresStore, job: &Liveness) -> Result<Self, StoreError> {
-        let epoch = job.call(store.outbox(1)).await?.epoch;
+        // Only the epoch is needed, so the store may stop counting events at the first.
+        let count_limit = 1;
+        let epoch = job.call(store.outbox(count_limit)).await?.epoch;
         let contracts = job.call(store.contracts()).await?;
         Ok(Self {
             contract_catalog_hash: Some(hash(&contracts, definition)),

@@ -1,5 +1,8 @@
 //! The description of a running process that `countersign describe` prints.
 //!
+//! It includes the process's *cards*, each of which describes a capability and how far it is
+//! qualified for production, and its *tuple*: the combination of cards that is tested together.
+//!
 //! Invariant: no address, credential or payload is in it; topics and destinations are.
 
 mod catalog;
@@ -39,6 +42,7 @@ pub(crate) struct Descriptor {
     worker: String,
     profile: String,
     environment: &'static str,
+    /// False for a production profile in a test build, which skips the check of its cards.
     #[serde(skip)]
     qualified: bool,
     tuple_id: String,
@@ -117,7 +121,8 @@ impl Descriptor {
             evidence_fingerprint: card.evidence_fingerprint.clone(),
         };
 
-        let not = tuple.cards.iter().flat_map(|card| card.explicit_non_guarantees.iter().cloned());
+        let non_guarantees =
+            tuple.cards.iter().flat_map(|card| card.explicit_non_guarantees.iter().cloned());
         let production = profile.environment == Environment::Production;
         let settings = profile.settings.iter().fold(String::new(), |mut all, setting| {
             if let Some(value) = &setting.value {
@@ -140,7 +145,7 @@ impl Descriptor {
             tuple_id: tuple.tuple_id.clone(),
             cards: tuple.cards.iter().map(line).collect(),
             operator_endpoint: profile.operators.is_some(),
-            explicit_non_guarantees: not.collect(),
+            explicit_non_guarantees: non_guarantees.collect(),
             settings_digest: Sha256Digest::of(settings.as_bytes()).to_hex(),
             destinations: profile
                 .destinations

@@ -1,17 +1,25 @@
 //! A NATS pipeline must finish, and store each message once, if its executor is killed just before
 //! or after any database commit, or loses the commit's reply. The pipeline `approveSite` runs
 //! `inspect`, which asks three peers, and then publishes a notice. A proxy in front of PostgreSQL
-//! injects the fault.
+//! injects the fault. The *executor* is the process that runs the pipeline.
 
-use super::harness::{INPUT, PlantHarness, Process, on_version};
+use super::harness::{INPUT, PEERS, PlantHarness, Process, on_version};
 use super::proxy::{contains, proxy};
 use crate::server::{VERSIONS, until};
 use rustix::process::Signal;
 use serde_json::json;
 use std::sync::{Arc, Mutex};
 
-/// Announces each write to an operation that is not listed in `earlier` to the proxy, inside its
-/// transaction.
+/// The version and the checksums of the oldest supported NATS server.
+const OLDEST_SERVER: (&str, &str) = VERSIONS[0];
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
+/// PostgreSQL's `ReadyForQuery` message with the status `I`: no transaction is open.
+const READY_OUTSIDE_TRANSACTION: &str = "Z\0\0\0\x05I";
+
+/// A trigger that sends the notice `wrote NAME REVISION;` for each write to an operation, so that
+/// the proxy sees it before the commit. Operations that are listed in `earlier` are left out.
 const ANNOUNCE: &str = "
     CREATE TABLE public.earlier (id text COLLATE \"C\");
     CREATE FUNCTION public.announce() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -35,21 +43,23 @@ enum Fault {
 struct Trap {
     process: Process,
     fault: Fault,
-    write: String,
-    sprung: bool,
+    write_notice: String,
+    has_fired: bool,
 }
 
 impl Trap {
-    fn springs(&mut self, history: &[u8]) -> bool {
-        let reached = contains(history, &self.write)
+    /// Injects the fault once the server's responses in `history` have reached its moment. Returns
+    /// whether the proxy must cut the connection.
+    fn fire_if_reached(&mut self, history: &[u8]) -> bool {
+        let reached = contains(history, &self.write_notice)
             && (self.fault == Fault::KillBeforeCommit || contains(history, "COMMIT\0"));
-        if self.sprung || !reached {
+        if self.has_fired || !reached {
             return false;
         }
         if self.fault != Fault::LoseCommitReply {
             self.process.signal(Signal::KILL);
         }
-        self.sprung = true;
+        self.has_fired = true;
         true
     }
 }
@@ -60,12 +70,13 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     let url = harness.database.clone().unwrap();
     harness.execute(&url, ANNOUNCE).unwrap();
     let trap: Arc<Mutex<Option<Trap>>> = Arc::default();
-    let (shared, mut proxied) = (trap.clone(), url::Url::parse(&url).unwrap());
+    let (proxy_trap, mut proxied) = (trap.clone(), url::Url::parse(&url).unwrap());
     let upstream = format!("{}:{}", proxied.host_str().unwrap(), proxied.port().unwrap_or(5432));
     let port = proxy(upstream, move |history| {
-        let cut = shared.lock().unwrap().as_mut().is_some_and(|trap| trap.springs(history));
-        // ReadyForQuery outside a transaction.
-        if contains(history, "Z\0\0\0\x05I") {
+        let cut =
+            proxy_trap.lock().unwrap().as_mut().is_some_and(|trap| trap.fire_if_reached(history));
+        // The history covers one transaction, so that a `COMMIT` in it belongs to its writes.
+        if contains(history, READY_OUTSIDE_TRANSACTION) {
             history.clear();
         }
         cut
@@ -76,6 +87,8 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     harness.write_profile("proxied", &harness.nats.urls(), Some(proxied.as_str()));
     harness.start_workers();
 
+    // Every commit raises an operation's revision. The first revision that is never written ends
+    // the inner loop.
     let mut keys = Vec::new();
     for name in ["inspect", "approveSite"] {
         for revision in 1.. {
@@ -90,16 +103,16 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
             *armed = Some(Trap {
                 process,
                 fault,
-                write: format!("wrote {name} {revision};"),
-                sprung: false,
+                write_notice: format!("wrote {name} {revision};"),
+                has_fired: false,
             });
             drop(armed);
             keys.push(key);
 
-            let output = until("the command ends", || {
+            let finished = until("the command ends", || {
                 trap.lock().unwrap().take_if(|trap| trap.process.0.try_wait().unwrap().is_some())
             });
-            if !output.sprung {
+            if !finished.has_fired {
                 println!("{fault:?}: {name} has {} commits", revision - 1);
                 assert!(revision > 2, "{name} has at least an admission and a decision");
                 break;
@@ -111,6 +124,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
         }
     }
 
+    // Starting with a used key returns the existing pipeline. Its second step is the notice.
     let _executor = harness.serve();
     let ids: Vec<_> = keys.iter().map(|key| harness.start("approveSite", key)).collect();
     for id in &ids {
@@ -120,28 +134,28 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     let count = ids.len() as u64;
     assert_eq!(
         (harness.stored_count("ask"), harness.stored_count("notice")),
-        (count * 3, count),
+        (count * PEERS.len() as u64, count),
         "each message is stored once"
     );
 }
 
 #[test]
 fn resumes_after_sigkill_before_every_commit() {
-    on_version(VERSIONS[0], |deployment| {
+    on_version(OLDEST_SERVER, |deployment| {
         at_every_commit(PlantHarness::on_postgres(deployment, &[]), Fault::KillBeforeCommit)
     });
 }
 
 #[test]
 fn resumes_after_sigkill_after_every_commit() {
-    on_version(VERSIONS[1], |deployment| {
+    on_version(NEWEST_SERVER, |deployment| {
         at_every_commit(PlantHarness::on_postgres(deployment, &[]), Fault::KillAfterCommit)
     });
 }
 
 #[test]
 fn resumes_after_losing_the_reply_to_every_commit() {
-    on_version(VERSIONS[1], |deployment| {
+    on_version(NEWEST_SERVER, |deployment| {
         at_every_commit(PlantHarness::on_postgres(deployment, &[]), Fault::LoseCommitReply)
     });
 }

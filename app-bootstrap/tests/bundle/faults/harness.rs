@@ -1,9 +1,6 @@
 //! Runs `examples/plant` on its own NATS servers and store, with the real binary as the executor of
 //! its operations. There, a planner asks three peers to approve a site (`crew.PEER.ask`), and their
 //! workers answer (`crew.PEER.answer`).
-//!
-//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and
-//! worker's contracts, `C` their shared schemas and `S` its stream configuration.
 
 use crate::capture;
 use crate::plant::Plant;
@@ -23,30 +20,39 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use tokio::sync::watch;
 
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+const WORKER: &str = "worker/asyncapi/asyncapi.yaml";
+const STREAMS: &str = "shared/streams.json";
+
 pub(super) const PEERS: [&str; 3] = ["east", "north", "south"];
+/// An operation's input: the group of peers to ask, and the site that they should approve.
 pub(super) const INPUT: &str = r#"{"crew":"day","site":"hall 7"}"#;
 
 /// Every peer must approve, and the notice goes to the stream, so that the message counts are
-/// exact.
+/// exact. An unacknowledged message is redelivered after 1 second instead of 30.
 const EDITS: [[&str; 3]; 5] = [
-    ["P", "numerator: 2", "numerator: 3"],
-    ["P", "address: sites.inspected", "address: crew.all.notice"],
+    [PLANNER, "numerator: 2", "numerator: 3"],
+    [PLANNER, "address: sites.inspected", "address: crew.all.notice"],
     [
-        "P",
+        PLANNER,
         "{api: core, confirmation: none}",
         "{api: jetstream, confirmation: stream-ack, stream: crew}",
     ],
-    ["P", "ack_wait: 30000000000", "ack_wait: 1000000000"],
-    ["W", "ack_wait: 30000000000", "ack_wait: 1000000000"],
+    [PLANNER, "ack_wait: 30000000000", "ack_wait: 1000000000"],
+    [WORKER, "ack_wait: 30000000000", "ack_wait: 1000000000"],
 ];
 
-/// A server version and a number of nodes.
+/// A NATS server's version with its checksums, and a number of nodes.
 #[derive(Clone, Copy)]
 pub(super) struct Deployment {
     pub(super) version: (&'static str, &'static str),
     pub(super) nodes: usize,
 }
 
+/// A provisioned NATS deployment, an operation store and an edited copy of the example. Its
+/// profiles (configuration files) are known by name; `direct` is the one that it starts with.
 pub(super) struct PlantHarness {
     pub(super) nats: Nats,
     plant: Plant,
@@ -78,6 +84,7 @@ fn is_cluster_run() -> bool {
     std::env::var_os("COUNTERSIGN_NATS_CLUSTER").is_some()
 }
 
+/// Runs a test on each selected server version at once, each with this many nodes.
 pub(super) fn with_nodes(nodes: usize, test: fn(Deployment)) {
     std::thread::scope(|scope| {
         for version in versions() {
@@ -92,9 +99,9 @@ impl PlantHarness {
     pub(super) fn on_sqlite(deployment: Deployment, edits: &[[&str; 3]]) -> Self {
         let plant = Plant::new();
         EDITS.iter().chain(edits).for_each(|edit| plant.edit(edit));
-        plant.edit(&["P", "num_replicas: 3", &format!("num_replicas: {}", deployment.nodes)]);
+        plant.edit(&[PLANNER, "num_replicas: 3", &format!("num_replicas: {}", deployment.nodes)]);
         plant.edit(&[
-            "S",
+            STREAMS,
             "\"num_replicas\": 3",
             &format!("\"num_replicas\": {}", deployment.nodes),
         ]);
@@ -126,6 +133,7 @@ impl PlantHarness {
         harness
     }
 
+    /// Creates the bundle's streams and consumers, unless they exist.
     pub(super) fn provision(&self) {
         let values = [("peer".to_owned(), PEERS.map(str::to_owned).into())].into();
         let resources = Bundle::read(self.plant.folder()).unwrap().resources(
@@ -160,7 +168,10 @@ impl PlantHarness {
         self.client.get_or_init(|| {
             let _context = self.runtime.enter();
             let store = match &self.database {
-                Some(url) => Store::Postgres(PostgresStore::at(url, false, 2).unwrap()),
+                Some(url) => {
+                    let (requires_tls, connections) = (false, 2);
+                    Store::Postgres(PostgresStore::at(url, requires_tls, connections).unwrap())
+                }
                 None => Store::Sqlite(self.path("operations.db")),
             };
             let mut config = Config::new(self.plant.folder().to_owned(), store);
@@ -191,10 +202,10 @@ impl PlantHarness {
     /// Writes the profile `next`, whose bundle has another version of the planner.
     pub(super) fn write_next_version(&self) {
         let next = Plant::new();
-        for name in ["P", "W", "S"] {
+        for name in [PLANNER, WORKER, STREAMS] {
             std::fs::copy(self.plant.path(name), next.path(name)).unwrap();
         }
-        next.edit(&["P", "Planner, version: 1.0.0", "Planner, version: 1.1.0"]);
+        next.edit(&[PLANNER, "Planner, version: 1.0.0", "Planner, version: 1.1.0"]);
         next.lock().unwrap();
         std::fs::rename(next.folder(), self.path("next")).unwrap();
         self.write_profile("next", &self.nats.urls(), self.database.as_deref());
@@ -395,6 +406,7 @@ impl Drop for Process {
     }
 }
 
+/// The approving answer to a request. It repeats the fields that identify the request.
 fn approval(mut ask: Value) -> Value {
     ask.as_object_mut().unwrap().remove("site");
     ask["approved"] = true.into();

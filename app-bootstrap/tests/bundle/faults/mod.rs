@@ -1,11 +1,10 @@
 //! A NATS operation must reach one correct decision despite lost acknowledgements, full or emptied
 //! streams, bad results and killed executors. Here the real binary runs `inspect`, which asks three
 //! peers for their votes. Each request is a branch, and its fence is a number that rises with each
-//! attempt, so that a replaced worker's result is ignored.
+//! attempt, so that a replaced worker's result is ignored. An executor is a process that runs
+//! operations, and the pipeline `approveSite` runs `inspect` and then publishes a notice.
 //!
 //! `cargo xtask faults` repeats each test on three-node clusters that lose their leader.
-//!
-//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 mod commits;
 mod deployments;
@@ -19,16 +18,27 @@ use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
-/// Leases of five seconds, with enough attempts for a slow machine.
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `stale_approval` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+
+/// The version and the checksums of the oldest supported NATS server.
+const OLDEST_SERVER: (&str, &str) = VERSIONS[0];
+
+/// Longer than a lease of [`LEASES`].
+const PAST_ONE_LEASE_MS: u64 = 6000;
+
+/// Gives a peer its branch under a lease, which its worker renews by pulling from its consumer.
+/// The leases last five seconds, with enough attempts for a slow machine.
 const LEASES: [[&str; 3]; 3] = [
-    ["P", "maxAttempts: 1,", "maxAttempts: 16,"],
+    [PLANNER, "maxAttempts: 1,", "maxAttempts: 16,"],
     [
-        "P",
+        PLANNER,
         "    store: {kind",
         "    claims: {kind: ownership, version: pulling.v1, description: Held while a peer pulls}\n    store: {kind",
     ],
     [
-        "P",
+        PLANNER,
         "adapter: outbox, ",
         "adapter: outbox, ownership: {adapter: claims, leaseMs: 5000, renewEveryMs: 500, onLoss: retry}, ",
     ],
@@ -36,13 +46,13 @@ const LEASES: [[&str; 3]; 3] = [
 
 /// Asks only one peer at a time, starting with the lowest id.
 const ONE_ELIGIBLE: [[&str; 3]; 3] = [
-    ["P", "mode: independent,", "mode: one-eligible, selector: least,"],
+    [PLANNER, "mode: independent,", "mode: one-eligible, selector: least,"],
     [
-        "P",
+        PLANNER,
         "    store: {kind",
         "    least: {kind: selection, version: least.v1, description: The least id}\n    store: {kind",
     ],
-    ["P", "unit: distinct-peers", "unit: distinct-branches"],
+    [PLANNER, "unit: distinct-peers", "unit: distinct-branches"],
 ];
 
 fn all_branches_are(operation: &Value, state: &str) -> bool {
@@ -51,6 +61,7 @@ fn all_branches_are(operation: &Value, state: &str) -> bool {
         .is_some_and(|branches| branches.iter().all(|branch| branch["state"] == state))
 }
 
+/// Waits until the wall clock has passed a Unix time.
 fn wait_past(time_ms: u64) {
     until("the time has passed", || {
         (UNIX_EPOCH.elapsed().unwrap().as_millis() > u128::from(time_ms)).then_some(())
@@ -61,12 +72,12 @@ fn wait_past(time_ms: u64) {
 fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
     on_each_version(|deployment| {
         let mut harness = PlantHarness::on_sqlite(deployment, &[]);
-        let lost = AtomicBool::new(false);
+        let is_proxy_down = AtomicBool::new(false);
         let port = proxy::proxy(format!("127.0.0.1:{}", harness.nats.port()), move |history| {
             // The proxy stays down from the first acknowledgement on, or the command might confirm
             // its own retry.
             let acknowledged = proxy::contains(history, "{\"stream\":\"CREW\"");
-            lost.fetch_or(acknowledged, Ordering::SeqCst) || acknowledged
+            is_proxy_down.fetch_or(acknowledged, Ordering::SeqCst) || acknowledged
         });
         harness.write_profile("proxied", &[format!("nats://127.0.0.1:{port}")], None);
 
@@ -108,10 +119,11 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
 #[test]
 fn reports_a_full_stream_and_resumes_when_it_has_room() {
     on_each_version(|deployment| {
-        // A replicated 2.11 stream blocks a refused message id; the adapter's tests show that.
-        let nodes = if deployment.version == VERSIONS[0] { 1 } else { deployment.nodes };
+        // In NATS 2.11, a replicated stream blocks the id of a message that it has refused, so that
+        // version runs on one node.
+        let nodes = if deployment.version == OLDEST_SERVER { 1 } else { deployment.nodes };
         let mut harness = PlantHarness::on_sqlite(harness::Deployment { nodes, ..deployment }, &[]);
-        let limit = |harness: &PlantHarness, messages: u64| {
+        let set_max_messages = |harness: &PlantHarness, messages: u64| {
             until("the stream is updated", || {
                 let mut config =
                     harness.nats.answer("STREAM.INFO.CREW", &json!({})).get("config")?.clone();
@@ -119,7 +131,8 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
                 harness.nats.answer("STREAM.UPDATE.CREW", &config).get("config").cloned()
             })
         };
-        limit(&harness, 1);
+        // The stream has room for only one of the three requests.
+        set_max_messages(&harness, 1);
 
         let _executor = harness.serve();
         let id = harness.start("inspect", "key");
@@ -130,9 +143,10 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
         assert_eq!(harness.stored_count("ask"), 1);
 
         harness.lose_leader();
-        limit(&harness, 100);
+        set_max_messages(&harness, 100);
         harness.start_workers();
 
+        // The refusals have not used up an attempt, and each peer's request is stored once.
         let operation = harness.wait_for_success(&id);
         assert!(
             operation["branches"].as_array().unwrap().iter().all(|branch| branch["attempt"] == 1),
@@ -159,7 +173,7 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
         harness.answer("east", &east);
         harness.lose_leader();
 
-        let bad = [
+        let bad_results = [
             ("duplicate", "east", east),
             ("wrong-peer", "east", north.clone()),
             ("wrong-peer", "east", changed("peer", json!("east"))),
@@ -170,13 +184,15 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
         ];
 
         harness.answer("north", &json!("not an answer"));
-        for (_, peer, answer) in &bad {
+        for (_, peer, answer) in &bad_results {
             harness.answer(peer, answer);
         }
 
         let operation = harness.wait_for(&id, "every bad result is counted", |operation| {
-            let sent = |reason| bad.iter().filter(|(other, ..)| *other == reason).count() as u64;
-            bad.iter()
+            let sent =
+                |reason| bad_results.iter().filter(|(other, ..)| *other == reason).count() as u64;
+            bad_results
+                .iter()
                 .all(|(reason, ..)| operation["ignored"][reason].as_u64() >= Some(sent(*reason)))
         });
         assert_eq!(
@@ -195,8 +211,11 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
 #[test]
 fn judges_results_by_when_they_were_stored_after_sigkill() {
     on_each_version(|deployment| {
-        let edits =
-            [["P", "deadlineMs: 1800000, onTimeout: fail", "deadlineMs: 8000, onTimeout: partial"]];
+        let edits = [[
+            PLANNER,
+            "deadlineMs: 1800000, onTimeout: fail",
+            "deadlineMs: 8000, onTimeout: partial",
+        ]];
         let mut harness = PlantHarness::on_sqlite(deployment, &edits);
         harness.replace_leader();
 
@@ -238,9 +257,10 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
         harness.wait_for_executor();
 
         let id = harness.start("inspect", "first");
-        let old = harness.approval("east");
+        let stale_approval = harness.approval("east");
         wait_past(
-            harness.wait_for(&id, "it is shown", |_| true)["createdMs"].as_u64().unwrap() + 6000,
+            harness.wait_for(&id, "it is shown", |_| true)["createdMs"].as_u64().unwrap()
+                + PAST_ONE_LEASE_MS,
         );
 
         let renewed = harness.wait_for(&id, "it is shown", |_| true);
@@ -252,7 +272,7 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
         harness.wait_for(&id, "the branch moves", |operation| {
             operation["branches"][0]["peer"] == "north"
         });
-        harness.answer("east", &old);
+        harness.answer("east", &stale_approval);
 
         let fenced = harness.wait_for(&id, "the old fence is ignored", |operation| {
             operation["ignored"]["stale"].is_u64()
@@ -266,6 +286,7 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
             (&json!("north"), &json!(2))
         );
 
+        // The first executor resumes, and shows that it is running by finishing a new operation.
         drop(second);
         first.signal(Signal::CONT);
         harness.worker("east");
@@ -288,6 +309,7 @@ fn keeps_its_votes_and_asks_again_after_the_broker_is_emptied() {
 
         let id = harness.start("inspect", "key");
         let before = harness.wait_for(&id, "one peer has voted", |operation| {
+            // The branches are in the order of `PEERS`, so `north` and `south` are still open.
             let dispatched = |index: usize| operation["branches"][index]["state"] == "DISPATCHED";
             operation["votes"]["succeeded"] == 1 && dispatched(1) && dispatched(2)
         });

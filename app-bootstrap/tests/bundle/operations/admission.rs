@@ -1,8 +1,6 @@
 //! A NATS operation that cannot succeed is rejected before any request is sent, and `status` or
 //! `bundle check` explains why. The interaction `inspect` sends one request (a branch) to each of
 //! three peers, and the pipeline `approveSite` starts with it.
-//!
-//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 use super::{INPUT, REQUEST, Site};
 use crate::server::{Nats, VERSIONS};
@@ -14,7 +12,19 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
 use time::format_description::well_known::Rfc3339;
 
-const NOTICE: [&str; 4] = ["start", "sendNotice", "--key=notice", r#"--input={"approvals":1}"#];
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
+
+/// Starts `sendNotice`, which publishes one message and involves no peer.
+const START_NOTICE: [&str; 4] =
+    ["start", "sendNotice", "--key=notice", r#"--input={"approvals":1}"#];
 
 fn set_stream_limit(site: &Site, field: &str, value: u64) {
     let mut config = site.nats.answer("STREAM.INFO.CREW", &json!({}))["config"].clone();
@@ -38,16 +48,20 @@ fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
     site.provision();
     let id = site.admit("inspect", "old");
     let bytes = site.stored()["bytes"].as_u64().unwrap();
+
+    // The stream has that operation's three requests, and each limit leaves no room for more.
     for (field, value) in [("max_msgs", 3), ("max_bytes", bytes + 100)] {
         set_stream_limit(&site, field, value);
-        assert_rejected(&site, 1, "RUN_UNAVAILABLE: stream CREW is full");
+        assert_rejected(&site, EXIT_FAILURE, "RUN_UNAVAILABLE: stream CREW is full");
         assert!(site.status(EXIT_PROBLEM_FOUND).contains("stream CREW is full"));
+        // Repeating an admitted key needs no room.
         assert_eq!(site.admit("inspect", "old"), id);
         set_stream_limit(&site, field, 100_000);
     }
 
-    site.status(0);
+    site.status(EXIT_SUCCESS);
     site.admit("inspect", "new");
+    // Only the two admitted operations have stored their three requests.
     assert_eq!(site.stored()["messages"], 6);
 }
 
@@ -57,9 +71,9 @@ fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
 #[test]
 fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
     let mut site = Site::new(&[
-        ["P", "deadlineMs: 1800000", "deadlineMs: 3000"],
-        ["P", "settlementGraceMs: 60000", "settlementGraceMs: 1000"],
-        ["P", "waitFor: decision", "waitFor: settled"],
+        [PLANNER, "deadlineMs: 1800000", "deadlineMs: 3000"],
+        [PLANNER, "settlementGraceMs: 60000", "settlementGraceMs: 1000"],
+        [PLANNER, "waitFor: decision", "waitFor: settled"],
     ]);
     let users = json!([
         {"user": "admin", "password": "admin"},
@@ -67,7 +81,7 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
     ]);
 
     site.nats = Nats::configured(
-        VERSIONS[1],
+        NEWEST_SERVER,
         &format!("no_auth_user: admin\nauthorization {{ users: {users} }}"),
     );
 
@@ -77,7 +91,7 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
 
     // The first operation fills the stream with one request, which a peer may have received.
     for (key, last) in [("a", "INDETERMINATE"), ("b", "EXHAUSTED")] {
-        let failed = site.json(1, &["start", "inspect", "--key", key, "--input", INPUT]);
+        let failed = site.json(EXIT_FAILURE, &["start", "inspect", "--key", key, "--input", INPUT]);
         let mut states =
             [0, 1, 2].map(|index| failed["branches"][index]["state"].as_str().unwrap());
         states.sort_unstable();
@@ -95,11 +109,11 @@ fn a_revoked_principal_starts_nothing() {
     site.provision();
     site.configure("revoked = ['countersign']");
     let request = ["start", "getPlan", "--key=a", "--input=\"hall\"", "--parameter=peer=ada"];
-    for arguments in [&NOTICE[..], &request] {
+    for arguments in [&START_NOTICE[..], &request] {
         assert!(site.operation(EXIT_REJECTED, arguments).err.contains("nats.revoked"));
     }
     assert_rejected(&site, EXIT_REJECTED, "RUN_AUDIENCE");
-    assert_eq!(site.operation(0, &["list"]).out, "");
+    assert_eq!(site.operation(EXIT_SUCCESS, &["list"]).out, "");
 }
 
 /// The aggregation combines the peers' results into the output's `approvals`. Either edit alone
@@ -107,8 +121,8 @@ fn a_revoked_principal_starts_nothing() {
 /// aggregation, so it still runs.
 #[test]
 fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
-    let array = ["P", "approvals: {type: integer}", "approvals: {type: array}"];
-    let list = ["P", "count.v1", "list.v1"];
+    let array = [PLANNER, "approvals: {type: integer}", "approvals: {type: array}"];
+    let list = [PLANNER, "count.v1", "list.v1"];
 
     for (edit, reason) in
         [(array, "count.v1 returns an integer"), (list, "list.v1 returns an array")]
@@ -120,13 +134,13 @@ fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
 
         let checked = bundle(&site.plant, &["check", "plant"]);
         assert!(checked.code == Some(0) && checked.err.contains(reason), "{}", checked.err);
-        assert!(site.status(0).contains(reason));
+        assert!(site.status(EXIT_SUCCESS).contains(reason));
 
         let input = format!(
             "--input={}",
             json!({"approvals": if edit == array { json!([]) } else { json!(1) }})
         );
-        site.operation(0, &["start", "sendNotice", "--key=a", &input]);
+        site.operation(EXIT_SUCCESS, &["start", "sendNotice", "--key=a", &input]);
     }
 
     let site = Site::new(&[array, list]);
@@ -137,12 +151,12 @@ fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
 #[test]
 fn check_warns_of_a_result_consumer_per_peer() {
     let site = Site::new(&[[
-        "P",
+        PLANNER,
         "durable_name: planner, filter_subject: crew.*.answer",
         "durable_name: 'planner-{peer}', filter_subject: 'crew.{peer}.answer'",
     ]]);
     let remedy = "remove the placeholder from planner-{peer}";
-    assert_rejected(&site, 1, remedy);
+    assert_rejected(&site, EXIT_FAILURE, remedy);
     let checked = bundle(&site.plant, &["check", "plant"]);
     assert!(checked.code == Some(0) && checked.err.contains(remedy), "{}", checked.err);
 }
@@ -154,11 +168,13 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     let mut site = Site::new(&[]);
     let home = site.plant.folder().parent().unwrap().to_owned();
     let write = |name: &str, bytes: &[u8]| std::fs::write(home.join(name), bytes).unwrap();
+
+    // A production profile connects over TLS.
     let tls = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     write("server.pem", tls.cert.pem().as_bytes());
     write("server.key", tls.signing_key.serialize_pem().as_bytes());
     let tls = json!({"cert_file": home.join("server.pem"), "key_file": home.join("server.key"), "timeout": 30});
-    site.nats = Nats::configured(VERSIONS[1], &format!("tls: {tls}"));
+    site.nats = Nats::configured(NEWEST_SERVER, &format!("tls: {tls}"));
 
     let url = site.nats.url().replace("nats:", "tls:");
     let provision = [
@@ -180,7 +196,8 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     assert_rejected(&site, EXIT_REJECTED, "RUN_EVIDENCE");
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("set nats.evidence"));
 
-    let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let arbitrary_seed = [7; 32];
+    let key = Ed25519KeyPair::from_seed_unchecked(&arbitrary_seed).unwrap();
     // The prefix is the DER header of an Ed25519 public key.
     let public = format!("MCowBQYDK2VwAyEA{}", STANDARD.encode(key.public_key()));
     let profile = format!("{profile}evidence = 'evidence.json'\nevidence-keys = ['{public}']");
@@ -188,7 +205,7 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("cannot read nats.evidence"));
 
     let lock = std::fs::read(site.plant.path("bundle.lock.json")).unwrap();
-    let sign = |days: i64| {
+    let write_evidence_expiring_in_days = |days: i64| {
         let expiry = time::OffsetDateTime::now_utc() + time::Duration::days(days);
         let document = json!({
             "environment": "production", "binding": "plant", "bundleSha256": Sha256Digest::of(&lock).to_hex(),
@@ -200,13 +217,14 @@ fn status_reports_missing_expired_and_expiring_evidence() {
         write("evidence.json", &document);
         write("evidence.json.sig", key.sign(&document).as_ref());
     };
-    sign(-1);
+    write_evidence_expiring_in_days(-1);
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("evidence expired at"));
 
-    sign(2);
-    assert!(site.status(0).contains("? the NATS evidence expires in 47 hours"));
-    sign(60);
-    assert!(!site.status(0).contains('?'));
+    // `status` marks a warning with `?`, and rounds the remaining time down.
+    write_evidence_expiring_in_days(2);
+    assert!(site.status(EXIT_SUCCESS).contains("? the NATS evidence expires in 47 hours"));
+    write_evidence_expiring_in_days(60);
+    assert!(!site.status(EXIT_SUCCESS).contains('?'));
 
     site.admit("inspect", "a");
 }

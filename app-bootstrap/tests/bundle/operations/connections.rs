@@ -9,6 +9,15 @@ use crate::issuer::Issuer;
 use crate::server::{Nats, VERSIONS, until};
 use serde_json::json;
 
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
+const EXIT_SUCCESS: i32 = 0;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Readiness {
     Ready,
@@ -25,6 +34,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         file.display().to_string()
     };
 
+    // The operations are stored in PostgreSQL, whose URL is in a secret file.
     let (runtime, name) =
         (tokio::runtime::Runtime::new().unwrap(), testkit::unique_name("executor"));
     let admin = testkit::postgres::url(&testkit::postgres::server(), &name);
@@ -43,7 +53,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         write("countersign.toml", &text);
     };
 
-    let becomes = |readiness: Readiness| {
+    let wait_until_serve_is = |readiness: Readiness| {
         let is_ready = readiness == Readiness::Ready;
         until("the readiness changes", || {
             get(port, "/livez")?;
@@ -51,16 +61,18 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         })
     };
 
+    // Two provisioned servers accept both a password and an NKey.
     let key = nkeys::KeyPair::new_user();
     let users = json!([{"user": "ops", "password": "current"}, {"nkey": key.public_key()}]);
     let [first, second] = [(); 2]
-        .map(|()| Nats::configured(VERSIONS[1], &format!("authorization {{ users: {users} }}")));
+        .map(|()| Nats::configured(NEWEST_SERVER, &format!("authorization {{ users: {users} }}")));
     for server in [&first, &second] {
         let url = server.url().replace("//", "//ops:current@");
         let arguments = ["provision", "plant", "--apply", "--value=peer=ada", "--server", &url];
         assert_eq!(bundle(&site.plant, &arguments).code, Some(0));
     }
 
+    // `serve` starts with a wrong NATS password, which is then corrected.
     let password = write("password", "revoked");
     configure(&first, &format!("user = 'ops'\npassword = 'secret://file{password}'"));
     let log = std::fs::File::create(site.plant.folder().with_file_name("log")).unwrap();
@@ -69,30 +81,34 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     serve.env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "300").env_remove("RUST_LOG");
 
     let _serve = Serve(serve.stderr(log).spawn().unwrap());
-    becomes(Readiness::Unready);
+    wait_until_serve_is(Readiness::Unready);
     write("password", "current");
-    becomes(Readiness::Ready);
+    wait_until_serve_is(Readiness::Ready);
 
+    // The first server stops. The profile moves to the second, at first with an unknown NKey.
     drop(first);
-    becomes(Readiness::Unready);
+    wait_until_serve_is(Readiness::Unready);
     write("user.nk", &nkeys::KeyPair::new_user().seed().unwrap());
     configure(&second, "nkey-file = 'user.nk'");
     site.wait_for_log("stay in use: cannot connect to the NATS server: the login to NATS failed");
     write("user.nk", &key.seed().unwrap());
-    becomes(Readiness::Ready);
+    wait_until_serve_is(Readiness::Ready);
 
+    // The database password changes before the secret file does.
     execute(format!("ALTER ROLE {name} PASSWORD 'second'"));
     execute(format!(
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{name}'"
     ));
-    becomes(Readiness::Unready);
+    wait_until_serve_is(Readiness::Unready);
     write("database", &url("second"));
-    becomes(Readiness::Ready);
+    wait_until_serve_is(Readiness::Ready);
 
+    // The second server stops too. On a third, without a login, `serve` decides an operation
+    // after the two approvals that it needs.
     drop(second);
     configure(&site.nats, "");
     let start = ["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"];
-    let id = site.json(0, &start)["id"].clone();
+    let id = site.json(EXIT_SUCCESS, &start)["id"].clone();
     for peer in ["ada", "bob"] {
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
         site.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
@@ -103,7 +119,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
 #[test]
 fn serve_explains_rejected_credentials() {
     let mut site = Site::new(&[]);
-    site.nats = Nats::configured(VERSIONS[1], "authorization { user: ops, password: hunter2 }");
+    site.nats = Nats::configured(NEWEST_SERVER, "authorization { user: ops, password: hunter2 }");
     site.configure("");
     let _serve = site.spawn(&["serve"]);
     let log = site.wait_for_log("authorization violation). Check the user and password");
@@ -114,13 +130,14 @@ fn serve_explains_rejected_credentials() {
 #[test]
 fn start_reconnects_with_a_renewed_credentials_file() {
     let mut site = Site::new(&[
-        ["P", "deadlineMs: 1800000", "deadlineMs: 60000"],
-        ["P", "recoveryGraceMs: 600000", "recoveryGraceMs: 1000"],
+        [PLANNER, "deadlineMs: 1800000", "deadlineMs: 60000"],
+        [PLANNER, "recoveryGraceMs: 600000", "recoveryGraceMs: 1000"],
     ]);
     let issuer = Issuer::new();
-    site.nats = Nats::configured(VERSIONS[1], &issuer.server_config());
+    site.nats = Nats::configured(NEWEST_SERVER, &issuer.server_config());
     site.configure("credentials-file = 'planner.creds'");
 
+    // The test itself uses credentials that never expire.
     let lasting = site.plant.folder().with_file_name("lasting.creds");
     testkit::replace_file(&lasting, issuer.credentials(None));
     let url = site.nats.url();
@@ -129,11 +146,13 @@ fn start_reconnects_with_a_renewed_credentials_file() {
     assert_eq!(bundle(&site.plant, &[&provision[..], &login].concat()).code, Some(0));
 
     let file = lasting.with_file_name("planner.creds");
-    let expiry = time::OffsetDateTime::now_utc().unix_timestamp() + 20;
+    let lifetime_seconds = 20;
+    let expiry = time::OffsetDateTime::now_utc().unix_timestamp() + lifetime_seconds;
     testkit::replace_file(&file, issuer.credentials(Some(expiry)));
     let mut start = site.spawn(&["operation", "start", "inspect", "--key=a", "--input", INPUT]);
     let log = site.wait_for_log("waiting for op");
-    let id = log.split_once("waiting for ").unwrap().1.lines().next().unwrap();
+    let (_, from_id) = log.split_once("waiting for ").unwrap();
+    let id = from_id.lines().next().unwrap();
 
     site.wait_for_log("disconnected from NATS");
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -146,5 +165,6 @@ fn start_reconnects_with_a_renewed_credentials_file() {
     });
     testkit::replace_file(&file, issuer.credentials(None));
 
-    assert_eq!(start.0.wait().unwrap().code(), Some(0));
+    let Serve(process) = &mut start;
+    assert_eq!(process.wait().unwrap().code(), Some(0));
 }

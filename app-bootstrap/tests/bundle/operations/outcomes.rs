@@ -1,8 +1,6 @@
 //! The outcome of a running NATS operation when a service fails or hangs, NATS goes down, or the
 //! caller (its principal) is revoked. `getPlan` is a single request, `inspect` collects results
 //! from several peers, and the pipeline `approveSite` runs `inspect` and then publishes a notice.
-//!
-//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 use super::{REQUEST, Site};
 use crate::server::until;
@@ -14,8 +12,14 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use testkit::wait::{LIMIT, pass};
 
-/// More than the executor's slots and its queue together.
-const HUNG: usize = 400;
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+
+const EXIT_SUCCESS: i32 = 0;
+
+/// More requests than the executor, which runs the operations, can run and queue at once.
+const HUNG_REQUESTS: usize = 400;
 
 async fn subscribe(site: &Site, filter: &'static str) -> (Client, Subscriber) {
     let client = async_nats::connect(site.nats.url()).await.unwrap();
@@ -36,8 +40,10 @@ async fn next(messages: &mut Subscriber) -> Message {
 /// Admits a request, which `serve` then sends.
 fn request(site: &Site, key: &str, peer: &str) -> String {
     let peer = format!("--parameter=peer={peer}");
-    let started =
-        site.json(0, &["start", "getPlan", "--key", key, "--input=\"hall\"", &peer, "--no-wait"]);
+    let started = site.json(
+        EXIT_SUCCESS,
+        &["start", "getPlan", "--key", key, "--input=\"hall\"", &peer, "--no-wait"],
+    );
     started["id"].as_str().unwrap().to_owned()
 }
 
@@ -53,6 +59,7 @@ async fn a_service_error_fails_a_request_but_not_a_result() {
     headers.insert("Nats-Service-Error-Code", "503");
     headers.insert("Nats-Service-Error", "no tariff");
 
+    // The headers fail the request, whether its body is a valid reply or empty.
     for (key, body) in [("valid", r#"{"approvals":0}"#), ("empty", "")] {
         let id = request(&site, key, "ada");
         let reply = next(&mut requests).await.reply.unwrap();
@@ -86,26 +93,26 @@ async fn requests_to_a_hung_service_delay_no_other_operation() {
     config.policy.attestation = Attestation::TrustSubjects;
 
     let caller = Operations::open(config).await.unwrap();
-    for key in 0..HUNG {
+    for key in 0..HUNG_REQUESTS {
         let mut invocation = Invocation::new("getPlan", key.to_string(), json!("hall"));
         invocation.parameters.insert("peer".into(), "ada".into());
         caller.start_detached(&invocation).await.unwrap();
     }
 
     let _serve = site.spawn(&["serve"]);
-    for _ in 0..HUNG {
+    for _ in 0..HUNG_REQUESTS {
         next(&mut hung).await;
     }
     assert_eq!(site.wait_for_decision(&request(&site, "other", "bob"))["state"], "SUCCEEDED");
 
-    let waiting = site.operation(0, &["list", "--unsettled", "--limit=500"]).out;
-    assert_eq!(waiting.lines().count(), HUNG, "no request had to time out first");
+    let waiting = site.operation(EXIT_SUCCESS, &["list", "--unsettled", "--limit=500"]).out;
+    assert_eq!(waiting.lines().count(), HUNG_REQUESTS, "no request had to time out first");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pipeline_sends_nothing_after_its_principal_is_revoked() {
     let site = Site::new(&[[
-        "P",
+        PLANNER,
         "mode: quorum, unit: distinct-peers, quorum: {fraction: {numerator: 2, denominator: 3}}",
         "mode: all-terminal, unit: distinct-peers",
     ]]);
@@ -113,7 +120,8 @@ async fn a_pipeline_sends_nothing_after_its_principal_is_revoked() {
     let (client, mut notices) = subscribe(&site, "sites.inspected").await;
     let id = site.admit("approveSite", "a");
 
-    // The revocation ends every branch, which completes the first step.
+    // `countersign` is the default principal, which started the pipeline. Its revocation ends the
+    // request to every peer, which completes the first step. The second must then fail.
     site.configure("principal = 'another'\nrevoked = ['countersign']");
     let _serve = site.spawn(&["serve"]);
     let failed = site.wait_for_decision(&id);
@@ -125,7 +133,7 @@ async fn a_pipeline_sends_nothing_after_its_principal_is_revoked() {
 }
 
 /// Starts a worker for `ada` that pulls, and never finishes its job.
-async fn work(site: &Site) -> tokio::task::AbortHandle {
+async fn start_stuck_worker(site: &Site) -> tokio::task::AbortHandle {
     let settings = Settings { servers: vec![site.nats.url()], ..Settings::default() };
     let worker = Worker {
         connection: Connection::open(&settings).await.unwrap(),
@@ -142,16 +150,17 @@ async fn work(site: &Site) -> tokio::task::AbortHandle {
 /// first attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
+    // `inspect` asks one peer at a time, lowest id first, and gives it the job under a lease.
     let mut site = Site::new(&[
-        ["P", "mode: independent,", "mode: one-eligible, selector: pick,"],
-        ["P", "unit: distinct-peers", "unit: distinct-branches"],
+        [PLANNER, "mode: independent,", "mode: one-eligible, selector: pick,"],
+        [PLANNER, "unit: distinct-peers", "unit: distinct-branches"],
         [
-            "P",
+            PLANNER,
             "maxAttempts: 1,",
             "maxAttempts: 2, ownership: {adapter: lease, leaseMs: 6000, renewEveryMs: 500, onLoss: retry},",
         ],
         [
-            "P",
+            PLANNER,
             "  adapters:\n",
             "  adapters:\n    pick: {kind: selection, version: least.v1, description: Lowest id}\n    \
              lease: {kind: ownership, version: pulling.v1, description: While pulling}\n",
@@ -159,37 +168,38 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
     ]);
     site.provision();
 
-    let mut worker = work(&site).await;
+    let mut worker = start_stuck_worker(&site).await;
     let mut serve = Some(site.spawn(&["serve"]));
     let id = site.admit("inspect", "a");
 
-    // NATS is down for 8 s, longer than the lease of 6 s.
-    // The second time, `serve` restarts too, with a new log.
-    for (restarts, connections) in [(false, 2), (true, 1)] {
+    // Longer than the lease of 6 seconds.
+    let outage_seconds = 8;
+
+    // In the second outage, `serve` restarts too. Its new log then has only one connection.
+    for restarts in [false, true] {
+        let connections = if restarts { 1 } else { 2 };
         site.wait_for_log("connected to NATS");
         serve.take_if(|_| restarts);
         worker.abort();
-        site.nats.interrupt(8);
+        site.nats.interrupt(outage_seconds);
         serve.get_or_insert_with(|| site.spawn(&["serve"]));
 
         until("the executor is connected", || {
             let log = site.wait_for_log("connected to NATS");
-            (log.lines()
-                .filter(|it| it.contains(" INFO ") && it.contains("connected to NATS"))
-                .count()
-                >= connections)
-                .then_some(())
+            let is_connection =
+                |line: &&str| line.contains(" INFO ") && line.contains("connected to NATS");
+            (log.lines().filter(is_connection).count() >= connections).then_some(())
         });
 
         pass(Duration::from_secs(2)).await;
-        worker = work(&site).await;
+        worker = start_stuck_worker(&site).await;
         pass(Duration::from_secs(2)).await;
-        let branch = &site.json(0, &["show", &id])["branches"][0];
+        let branch = &site.json(EXIT_SUCCESS, &["show", &id])["branches"][0];
         assert_eq!((&branch["peer"], &branch["attempt"]), (&json!("ada"), &json!(1)));
     }
 
     worker.abort();
     until("a peer that stays disconnected loses its job", || {
-        (site.json(0, &["show", &id])["branches"][0]["peer"] == "bob").then_some(())
+        (site.json(EXIT_SUCCESS, &["show", &id])["branches"][0]["peer"] == "bob").then_some(())
     });
 }

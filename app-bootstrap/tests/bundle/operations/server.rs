@@ -1,8 +1,6 @@
 //! A NATS operation is rejected if its request exceeds the server's `max_payload`, or the server is
 //! older than its contract allows. Readiness and `status` fail while the JetStream consumer for its
 //! results is missing.
-//!
-//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 use super::{INPUT, REQUEST, Site, get};
 use crate::server::{Nats, VERSIONS, until};
@@ -10,20 +8,30 @@ use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED, bundle, capture};
 use serde_json::json;
 use testkit::service::app::TestApp;
 
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
+const EXIT_SUCCESS: i32 = 0;
+
 #[test]
 fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
     let mut site = Site::new(&REQUEST);
-    site.nats = Nats::configured(VERSIONS[1], "max_payload: 4096");
+    site.nats = Nats::configured(NEWEST_SERVER, "max_payload: 4096");
     site.configure("");
     site.provision();
 
-    // The payload fits, but not together with its headers.
-    let (text, long) = ("x".repeat(3900), json!("x".repeat(5000)).to_string());
-    let input = INPUT.replace("hall 7", &text);
+    // The first payload fits in 4,096 bytes, but not together with its headers.
+    let nearly_too_long = "x".repeat(3900);
+    let too_long = json!("x".repeat(5000)).to_string();
+    let input = INPUT.replace("hall 7", &nearly_too_long);
     for arguments in [
         &["inspect", "--input", &input][..],
         &["approveSite", "--input", &input],
-        &["getPlan", "--input", &long, "--parameter=peer=ada"],
+        &["getPlan", "--input", &too_long, "--parameter=peer=ada"],
     ] {
         let rejected = site
             .operation(EXIT_REJECTED, &[&["start", "--key=a", "--no-wait"], arguments].concat());
@@ -34,14 +42,15 @@ fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
         );
     }
 
-    site.operation(0, &["start", "inspect", "--key=a", "--no-wait", "--input", INPUT]);
+    // The key is still free, and the stream has only this operation's requests to its three peers.
+    site.operation(EXIT_SUCCESS, &["start", "inspect", "--key=a", "--no-wait", "--input", INPUT]);
     let stream = site.nats.answer("STREAM.INFO.CREW", &json!({}));
     assert_eq!(stream["state"]["messages"], 3);
 }
 
 #[test]
 fn a_server_below_the_minimum_version_is_refused() {
-    let site = Site::new(&[["P", "ServerVersion: 2.11.0", "ServerVersion: 2.999.0"]]);
+    let site = Site::new(&[[PLANNER, "ServerVersion: 2.11.0", "ServerVersion: 2.999.0"]]);
     let refusal = "nats-server 2.15.1 is older than the minimumServerVersion 2.999.0";
     let url = site.nats.url();
     for mode in ["--plan", "--apply"] {
@@ -55,8 +64,12 @@ fn a_server_below_the_minimum_version_is_refused() {
     let start = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
     let refused = capture(&mut site.command(&start));
     assert!(refused.err.contains(refusal), "{}", refused.err);
-    assert_eq!((refused.code, site.operation(0, &["list"]).out), (Some(1), String::new()));
+    assert_eq!(
+        (refused.code, site.operation(EXIT_SUCCESS, &["list"]).out),
+        (Some(1), String::new())
+    );
 
+    // `get` returns `None` for every status but 200.
     let [port] = testkit::ports::reserve();
     site.configure(&format!("[metrics]\nlisten = '127.0.0.1:{port}'"));
     let _serve = site.spawn(&["serve"]);
@@ -122,7 +135,7 @@ fn status_names_a_change_to_the_executors_tables() {
         assert!(site.status(EXIT_PROBLEM_FOUND).contains(&undo));
 
         execute(&undo);
-        site.status(0);
+        site.status(EXIT_SUCCESS);
     }
     runtime.block_on(testkit::postgres::drop_database(&name));
 }

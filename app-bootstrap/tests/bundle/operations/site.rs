@@ -1,4 +1,6 @@
-//! The fixture of the operation tests, which runs the binary on a copy of `examples/plant`.
+//! The fixture of the `countersign operation` tests, which runs the binary on a copy of
+//! `examples/plant`. There, a planner asks peers over NATS to approve a site, and the JetStream
+//! stream `CREW` stores the requests and the answers.
 
 use super::INPUT;
 use crate::plant::Plant;
@@ -9,9 +11,19 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+const STREAMS: &str = "shared/streams.json";
+
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
+const EXIT_SUCCESS: i32 = 0;
+
 const ONE_REPLICA: [[&str; 3]; 2] = [
-    ["P", "num_replicas: 3", "num_replicas: 1"],
-    ["S", "\"num_replicas\": 3", "\"num_replicas\": 1"],
+    [PLANNER, "num_replicas: 3", "num_replicas: 1"],
+    [STREAMS, "\"num_replicas\": 3", "\"num_replicas\": 1"],
 ];
 
 /// A copy of the plant example with its profile and NATS server.
@@ -20,6 +32,7 @@ pub(super) struct Site {
     pub(super) plant: Plant,
 }
 
+/// A child process that is killed when dropped.
 pub(crate) struct Serve(pub(crate) Child);
 
 impl Drop for Serve {
@@ -36,7 +49,7 @@ impl Site {
         ONE_REPLICA.iter().chain(edits).for_each(|edit| plant.edit(edit));
         plant.sign();
         plant.lock().unwrap();
-        let site = Self { nats: Nats::start(VERSIONS[1], 1), plant };
+        let site = Self { nats: Nats::start(NEWEST_SERVER, 1), plant };
         site.configure("");
         site
     }
@@ -67,19 +80,22 @@ impl Site {
         output
     }
 
+    /// Like [`Self::operation`], with `--json`. Returns the printed document.
     pub(super) fn json(&self, code: i32, arguments: &[&str]) -> Value {
         serde_json::from_str(&self.operation(code, &[arguments, &["--json"]].concat()).out).unwrap()
     }
 
     /// Admits an operation that takes [`INPUT`], and returns its id.
     pub(super) fn admit(&self, name: &str, key: &str) -> String {
-        let started = self.json(0, &["start", name, "--key", key, "--input", INPUT, "--no-wait"]);
+        let started =
+            self.json(EXIT_SUCCESS, &["start", name, "--key", key, "--input", INPUT, "--no-wait"]);
         started["id"].as_str().unwrap().to_owned()
     }
 
     pub(super) fn wait_for_decision(&self, id: &str) -> Value {
         until("the operation is decided", || {
-            Some(self.json(0, &["show", id])).filter(|it| it["state"] != "RUNNING")
+            Some(self.json(EXIT_SUCCESS, &["show", id]))
+                .filter(|operation| operation["state"] != "RUNNING")
         })
     }
 
@@ -90,6 +106,7 @@ impl Site {
         output.out
     }
 
+    /// The stream's state, with its numbers of `messages` and `bytes`.
     pub(super) fn stored(&self) -> Value {
         self.nats.answer("STREAM.INFO.CREW", &json!({}))["state"].clone()
     }
@@ -117,6 +134,7 @@ impl Site {
     }
 
     /// Subscribes over Core NATS and publishes the results of `respond`, until the server stops.
+    /// It gets a message's payload and reply subject, and may return a subject and a payload.
     pub(super) fn respond(
         &self,
         filter: &str,

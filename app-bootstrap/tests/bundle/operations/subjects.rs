@@ -1,11 +1,22 @@
 //! Readiness and `status` fail while a stream does not capture a subject that the application's
 //! operations need, and for no other difference from the contract.
+//!
+//! In the example, a planner sends requests to its peers on `crew.PEER.ask`, and gets their results
+//! on `crew.PEER.answer`. The stream `CREW` captures both. `site.status` runs `countersign status`,
+//! and asserts its exit code.
 
 use super::{IN_MEMORY, Site, get};
 use crate::EXIT_PROBLEM_FOUND;
 use crate::server::until;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+
+// Files of the example bundle, `examples/plant`, of which each test has a copy.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
+const WORKER: &str = "worker/asyncapi/asyncapi.yaml";
+
+const EXIT_SUCCESS: i32 = 0;
 
 fn update_stream(site: &Site, field: &str, value: Value) {
     let mut config = site.nats.answer("STREAM.INFO.CREW", &json!({}))["config"].clone();
@@ -22,6 +33,7 @@ fn readiness_fails_while_a_stream_lacks_the_subject_of_a_request_or_a_result() {
     let _serve = site.spawn(&["serve"]);
     until("serve is ready", || get(port, "/readyz"));
 
+    // The message's example subject has the shortest valid peer name, `aa`.
     for (kept, lost) in [("crew.*.answer", "crew.aa.ask"), ("crew.*.ask", "crew.aa.answer")] {
         let problem = format!("stream CREW does not capture {lost}");
         update_stream(&site, "subjects", json!([kept]));
@@ -36,21 +48,24 @@ fn readiness_fails_while_a_stream_lacks_the_subject_of_a_request_or_a_result() {
         until("serve is ready", || get(port, "/readyz"));
     }
 
+    // Another difference from the contract is not a problem.
     update_stream(&site, "max_msgs", json!(5));
-    site.status(0);
+    site.status(EXIT_SUCCESS);
 }
 
 #[test]
 fn a_stream_needs_only_the_values_that_a_token_type_lists() {
+    // A token type defines the values of a subject's parameter. Here, the peer's name changes from
+    // any lower-case word to one of two names.
     let rule =
         "{kind: token, alphabet: lower, first: letter, minLength: 2, maxLength: 20, prefix: ''}";
     let list = "{kind: enum, values: [ada, bob]}";
-    let site = Site::new(&[["P", rule, list], ["W", rule, list]]);
+    let site = Site::new(&[[PLANNER, rule, list], [WORKER, rule, list]]);
     let url = site.nats.url();
     crate::bundle(&site.plant, &["provision", "plant", "--apply", "--server", &url]);
 
     update_stream(&site, "subjects", json!(["crew.ada.*", "crew.bob.>"]));
-    site.status(0);
+    site.status(EXIT_SUCCESS);
 
     update_stream(&site, "subjects", json!(["crew.ada.*", "crew.bob.ask"]));
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("does not capture crew.bob.answer"));
@@ -59,11 +74,13 @@ fn a_stream_needs_only_the_values_that_a_token_type_lists() {
 /// The planner uses only Core NATS, but its peers read their requests from the stream.
 #[test]
 fn a_core_request_needs_the_stream_of_its_peers() {
-    let site = Site::new(&IN_MEMORY[..4]);
+    // The first four edits move the planner to Core NATS, and the others would move the worker.
+    let planner_edits = &IN_MEMORY[..4];
+    let site = Site::new(planner_edits);
     site.provision();
 
     update_stream(&site, "subjects", json!(["crew.*.ask"]));
-    site.status(0);
+    site.status(EXIT_SUCCESS);
 
     update_stream(&site, "subjects", json!(["crew.*.answer"]));
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("does not capture crew.aa.ask"));
@@ -78,5 +95,5 @@ fn results_may_reach_their_stream_through_a_source() {
 
     site.nats.answer("STREAM.CREATE.EDGE", &json!({"name": "EDGE", "subjects": ["crew.*.answer"]}));
     update_stream(&site, "sources", json!([{"name": "EDGE"}]));
-    site.status(0);
+    site.status(EXIT_SUCCESS);
 }

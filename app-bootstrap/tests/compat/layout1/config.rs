@@ -8,12 +8,14 @@ use crate::service::countersign;
 use std::fs;
 use std::path::Path;
 
+/// A temporary directory with the layout 1 profiles and manifests in `old/`.
 fn old_project() -> tempfile::TempDir {
     let scratch = tempfile::tempdir().unwrap();
     copy_directory(&fixture("config"), &scratch.path().join("old"));
     scratch
 }
 
+/// Runs a command that must fail, and returns its standard error.
 fn failure(directory: &Path, arguments: &str) -> String {
     let output = countersign(directory, arguments).output().unwrap();
     assert!(!output.status.success(), "{arguments} succeeded");
@@ -58,6 +60,7 @@ fn converts_only_the_contracts_of_an_embedded_profile() {
     let notes = run(&mut countersign(scratch.path(), convert));
     assert!(notes.contains("No profile was written"), "{notes}");
     let contracts = contracts::locked(&scratch.path().join("new/messaging/contracts"));
+    // The old project has three contract manifests.
     assert_eq!(contracts.unwrap().len(), 3);
 }
 
@@ -66,6 +69,7 @@ fn rejects_a_schema_that_differs_from_its_manifest() {
     let scratch = old_project();
     let schema = "old/messaging/contracts/schemas/portfolio.worklog.reserved/v1.schema.json";
     let schema = scratch.path().join(schema);
+    // Changes the maximum of `minutes`, and so the schema's hash.
     fs::write(&schema, read(&schema).replace("1440", "1441")).unwrap();
     let convert = "config convert old/profiles/local-kafka-window.toml --to new";
     let error = failure(scratch.path(), convert);

@@ -1,4 +1,5 @@
-//! Layout 1, the tables and configuration of commit 13cdc63, is imported whole.
+//! Tests that an installation with *layout 1*, the tables and configuration of commit 13cdc63, is
+//! imported without loss. This module has the helpers that both stores' tests share.
 //!
 //! `13cdc63/` holds that commit's migrations, statements, profiles, manifests and golden envelopes,
 //! without their comments. The tests write their data with those statements, so the old schema's
@@ -27,6 +28,8 @@ fn statement(path: &str, arguments: &str) -> String {
     let marker = if path.starts_with("sqlite") { '?' } else { '$' };
     let arguments: Vec<_> = arguments.split(" | ").collect();
     let text = read(fixture(&format!("{path}.sql")));
+
+    // Every part after the first starts with a parameter's number.
     let mut parts = text.split(marker);
     let mut sql = parts.next().unwrap().to_owned();
     for part in parts {
@@ -37,7 +40,7 @@ fn statement(path: &str, arguments: &str) -> String {
     sql + ";"
 }
 
-/// An event as the old release sealed it.
+/// An event as the old release serialized it: its JSON envelope, and the same parsed.
 struct Event {
     envelope: String,
     fields: Value,
@@ -67,7 +70,8 @@ impl Event {
         }
     }
 
-    /// The first eleven arguments of either store's append.
+    /// The first eleven arguments of either store's append statement. `'r1'` is the revision of the
+    /// destination's binding, and the last is the partition key.
     fn identity(&self) -> String {
         let fields = |pointers: &str| {
             let literals: Vec<_> = pointers.split(' ').map(|one| self.literal(one)).collect();
@@ -103,6 +107,7 @@ impl Event {
         envelope_sha256(self.envelope.as_bytes()).to_hex()
     }
 
+    /// The envelope's bytes in hexadecimal.
     fn hex(&self) -> String {
         self.envelope.bytes().map(|byte| format!("{byte:02x}")).collect()
     }

@@ -12,8 +12,20 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-const TOKEN: &str = "'0123456789abcdef'";
-const ACTOR: &str = "'ada' | 'TEST' | 'before the upgrade' | 'INC-1'";
+/// The old relay's claim token.
+const CLAIM_TOKEN: &str = "'0123456789abcdef'";
+/// The audit arguments of an operator's action: operator, reason code, reason and reference.
+const AUDIT_ARGUMENTS: &str = "'ada' | 'TEST' | 'before the upgrade' | 'INC-1'";
+/// How long the old relay may retry or requeue an event: 15 minutes.
+const RETRY_WINDOW_MICROS: u32 = 900_000_000;
+/// A lease that has expired by the next statement.
+const EXPIRED_LEASE_MICROS: u32 = 1;
+/// A lease that lasts until an attempt's outcome is recorded.
+const ATTEMPT_LEASE_MICROS: u32 = 60_000_000;
+/// A lease that outlasts the test.
+const LONG_LEASE_MICROS: u32 = 200_000_000;
+
+/// The old events that the new table lacks, or has with other content.
 const CHANGED_EVENTS: &str = "
     SELECT event_id FROM (
         SELECT event_id, partition_key_text, envelope_bytes, envelope_sha256, created_at FROM outbox_event
@@ -44,6 +56,7 @@ impl Layout1Database {
         old
     }
 
+    /// Creates the layout 1 tables in a new schema, which becomes the connection's default.
     async fn install(&mut self, schema: &str) {
         self.run(&format!("CREATE SCHEMA {schema}; SET search_path = {schema}")).await;
         self.run("CREATE TABLE countersign_migration (version bigint PRIMARY KEY)").await;
@@ -54,6 +67,7 @@ impl Layout1Database {
         self.connection.execute(AssertSqlSafe(sql)).await.unwrap();
     }
 
+    /// Runs SQL that must fail, and returns the error.
     async fn error(&mut self, sql: &str) -> String {
         let result = self.connection.execute(AssertSqlSafe(sql)).await;
         result.unwrap_err().to_string()
@@ -71,19 +85,22 @@ impl Layout1Database {
 
     /// Claims an event and records how the attempt ended.
     async fn attempt(&mut self, id: &str, state: &str, outcome: &str) {
-        self.run(&(claim(id, 60_000_000) + &record(id, state, outcome))).await;
+        self.run(&(claim(id, ATTEMPT_LEASE_MICROS) + &record_outcome(id, state, outcome))).await;
     }
 
+    /// An operator's action that moves an event from one state to another. `rest` is two arguments:
+    /// the approval, and the id of the compensating event.
     async fn dispose(&mut self, id: &str, from: &str, to: &str, disposition: &str, rest: &str) {
         let arguments = format!(
-            "{} | '{from}' | '{to}' | false | NULL | '{disposition}' | {ACTOR} | {rest}",
+            "{} | '{from}' | '{to}' | false | NULL | '{disposition}' | {AUDIT_ARGUMENTS} | {rest}",
             current(id)
         );
         self.run(&statement("postgres/dispose", &arguments)).await;
     }
 
+    /// Pauses the delivery of an event or of an ordering key, which layout 1 calls a fence.
     async fn fence(&mut self, kind: &str, subject: &str) {
-        let audit = format!("'FENCE_RAISED' | '{subject}' | {ACTOR} | NULL");
+        let audit = format!("'FENCE_RAISED' | '{subject}' | {AUDIT_ARGUMENTS} | NULL");
         let raise = statement("postgres/raise_fence", &format!("'{kind}' | '{subject}'"));
         self.run(&(raise + &statement("postgres/audit_authority", &audit))).await;
     }
@@ -107,11 +124,13 @@ impl Layout1Database {
     }
 }
 
+/// The old append statement. The time is split into seconds and, as the last argument,
+/// milliseconds. The same hash fills all four schema and catalog hashes, and `true` requires order.
 fn append(event: &Event) -> String {
     let bytes = |hex: &str| format!("'\\x{hex}'");
     let occurred = format!("extract(epoch FROM {}::timestamptz)", event.literal("/occurredAt"));
     let arguments = format!(
-        "{} | floor({occurred}) | {} | {} | {} | {schema} | {schema} | {schema} | {schema} | true | 'polling' | 900000000 \
+        "{} | floor({occurred}) | {} | {} | {} | {schema} | {schema} | {schema} | {schema} | true | 'polling' | {RETRY_WINDOW_MICROS} \
          | ({occurred} - floor({occurred})) * 1000",
         event.identity(),
         event.context(),
@@ -129,29 +148,37 @@ fn current(id: &str) -> String {
     format!("'{id}' | SELECT delivery_generation {row} | SELECT row_version {row}")
 }
 
+/// The statement with which the old relay claims an event for one attempt.
 fn claim(id: &str, lease_micros: u32) -> String {
+    let (deadline_margin_micros, max_attempts) = (0, 5);
+    // `'p1'` is the producer's generation. `false | NULL` says that no expired claim is taken over.
     let arguments = format!(
-        "{} | {TOKEN} | 'relay' | {lease_micros} | 0 | 5 | 'attempt-{id}' | 'p1' | sha256({TOKEN}) | false | NULL",
+        "{} | {CLAIM_TOKEN} | 'relay' | {lease_micros} | {deadline_margin_micros} | {max_attempts} | 'attempt-{id}' | 'p1' | sha256({CLAIM_TOKEN}) | false | NULL",
         current(id)
     );
     statement("postgres/claim", &arguments)
 }
 
-fn record(id: &str, state: &str, outcome: &str) -> String {
+/// The statement that ends an attempt in `state`, with an [`accepted`] or [`failed`] outcome.
+fn record_outcome(id: &str, state: &str, outcome: &str) -> String {
+    let (generation, retry_delay_micros) = (1, 1000);
     let arguments = format!(
-        "'{id}' | 1 | {TOKEN} | 'relay' | '{state}' | 1000 | {outcome} | 'attempt-{id}' | sha256({TOKEN}) | 'r1'"
+        "'{id}' | {generation} | {CLAIM_TOKEN} | 'relay' | '{state}' | {retry_delay_micros} | {outcome} | 'attempt-{id}' | sha256({CLAIM_TOKEN}) | 'r1'"
     );
     statement("postgres/record_outcome", &arguments)
 }
 
+/// The outcome of a send that Kafka stored at `reference`, which is `TOPIC/PARTITION@OFFSET`.
 fn accepted(reference: &str) -> String {
     format!("'ACCEPTED' | 'NO_RETRY' | NULL | NULL | 'p1' | 'kafka:c/{reference}' | 1")
 }
 
+/// The outcome of a failed send. `certainty` says whether Kafka may have stored the record.
 fn failed(certainty: &str, class: &str) -> String {
     format!("'{certainty}' | 'RETRY_WITHIN_BUDGET' | '{class}' | 'BROKER_ACK' | 'p1' | NULL | NULL")
 }
 
+/// The statement that records the event in the inbox of the consumer `billing`.
 fn consume(id: &str) -> String {
     let hash = Event::named(id).hash();
     let arguments =
@@ -166,13 +193,14 @@ async fn fill(old: &mut Layout1Database) {
         .await;
     old.append("skipped-1 replaced-1 requeued-1 paused-1 fenced-1").await;
 
+    // `done-1` was delivered to its partition of the topic's six, at the arbitrary offset 4711.
     let key = Event::named("done-1").key();
     let partition = old.column(&format!("SELECT countersign.partition_of('{key}', 6)::text")).await;
     let location = format!("{}/{}@4711", old.app.topic, partition[0]);
     old.attempt("done-1", "DELIVERY_RECORDED", &accepted(&location)).await;
     old.attempt("moved-1", "DELIVERY_RECORDED", &accepted("earlier-topic/0@9")).await;
     old.attempt("retry-1", "RETRY_WAIT", &failed("NOT_ACCEPTED", "THROTTLED")).await;
-    old.run(&claim("lapsed-1", 1)).await;
+    old.run(&claim("lapsed-1", EXPIRED_LEASE_MICROS)).await;
     for id in ["failed-1", "skipped-1", "replaced-1", "requeued-1"] {
         old.attempt(id, "EXHAUSTED", &failed("INDETERMINATE", "DEADLINE_EXCEEDED")).await;
     }
@@ -181,14 +209,18 @@ async fn fill(old: &mut Layout1Database) {
     old.dispose("skipped-1", "EXHAUSTED", "SKIPPED", "SKIP_WITH_GAP", "'CHG-1' | NULL").await;
     old.dispose("replaced-1", "EXHAUSTED", "COMPENSATED", "COMPENSATE", "'CHG-2' | 'done-1'").await;
 
-    let requeue =
-        format!("{} | 'EXHAUSTED' | 900000000 | 900000000 | {ACTOR}", current("requeued-1"));
+    let requeue = format!(
+        "{} | 'EXHAUSTED' | {RETRY_WINDOW_MICROS} | {RETRY_WINDOW_MICROS} | {AUDIT_ARGUMENTS}",
+        current("requeued-1")
+    );
     old.run(&statement("postgres/requeue", &requeue)).await;
-    old.run(&statement("postgres/place_legal_hold", &format!("'done-1' | {ACTOR}"))).await;
+    old.run(&statement("postgres/place_legal_hold", &format!("'done-1' | {AUDIT_ARGUMENTS}")))
+        .await;
     old.fence("ORDERING_SCOPE", &Event::named("paused-1").key()).await;
     old.fence("EVENT", "fenced-1").await;
     old.run(&consume("done-1")).await;
 
+    // Each change of the publishing system starts an epoch. Debezium publishes only `cdc-1`.
     let epoch = |number: u32, authority: &str| {
         format!(
             "UPDATE outbox_publication_epoch SET state = 'RETIRED' WHERE state = 'ACTIVE'; \
@@ -205,9 +237,11 @@ async fn imports_every_state_and_resumes_delivery() {
     old.app.run(&["migrate", "--skip-import"]);
     fill(&mut old).await;
     let report = old.app.run(&["migrate", "--import-from", "Old outbox"]);
+    // The audit rows are those of three dispositions, a requeue, a legal hold and two fences.
     assert!(report.contains("15 events, 1 inbox rows, 7 audit rows"), "{report}");
     assert_eq!(old.column(CHANGED_EVENTS).await, [""; 0]);
 
+    // Each line has an event's id, state and delivery generation, and its failure if it has one.
     let states = "SELECT concat_ws(' ', event_id, state, delivery_generation, certainty, failure_class) \
                     FROM countersign.outbox_status ORDER BY event_id";
     assert_eq!(
@@ -250,11 +284,12 @@ async fn imports_every_state_and_resumes_delivery() {
     old.app.run(&["preflight"]);
 
     // The old relay is fenced, while old producers and consumers keep working.
-    assert!(old.error(&claim("pending-1", 1)).await.contains("was imported"));
+    assert!(old.error(&claim("pending-1", EXPIRED_LEASE_MICROS)).await.contains("was imported"));
     old.append("pending-3").await;
     old.run(&consume("moved-1")).await;
     assert_eq!(old.column(inbox).await.len(), 2);
 
+    // An event that a new consumer has applied is a duplicate for the old one.
     old.run(
         "INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'system', 'retry-1', '')",
     )
@@ -263,14 +298,15 @@ async fn imports_every_state_and_resumes_delivery() {
 
     let _relay = old.app.serve();
     let first = ["lapsed-1", "pending-1", "pending-2", "pending-3", "requeued-1", "retry-1"];
-    assert_eq!(old.delivered(6).await, first);
+    assert_eq!(old.delivered(first.len()).await, first);
     assert_eq!(old.show("failed-2")["state"], "READY");
 
     run_action(&old.app, "events requeue failed-1");
     run_action(&old.app, &format!("aggregates unpause {}", Event::named("paused-1").key()));
-    let mut later = old.delivered(9).await;
+    let released = ["failed-1", "failed-2", "paused-1"];
+    let mut later = old.delivered(first.len() + released.len()).await;
     later.retain(|id| !first.contains(&id.as_str()));
-    assert_eq!(later, ["failed-1", "failed-2", "paused-1"]);
+    assert_eq!(later, released);
 
     // Retention keeps only the event under the imported legal hold.
     old.run("SELECT countersign.remove_old('0 s', 100)").await;
@@ -284,7 +320,8 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     old.app.run(&["migrate", "--skip-import"]);
     old.app.run(&["contracts", "publish"]);
 
-    // Its sequence is its position, 1, which `shared-1` has too.
+    // `own-1` is appended to the new outbox, for the same aggregate as the old events. Its sequence
+    // is its position, 1, which `shared-1` has too.
     let own = |id: &str| {
         format!(
             "SELECT countersign.append('portfolio.worklog.reserved', 'shared', '{PAYLOAD}', event_id => '{id}')"
@@ -319,6 +356,8 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     assert!(old.run_expecting_failure(&["preflight"]).contains("countersign migrate"));
     assert_eq!(old.column("SELECT 'open' FROM countersign.outbox_open_lane").await, [""; 0]);
     old.append("shared-6").await;
+
+    // The second run does not repeat the first batch.
     let report = old.app.run(&["migrate"]);
     assert!(!report.contains("imported 5000 of") && report.contains(": 11002 events"), "{report}");
     assert_eq!(old.column(&CHANGED_EVENTS.replace(", created_at", "")).await, [""; 0]);
@@ -331,14 +370,15 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
 async fn waits_for_the_old_relay_to_finish_its_claims() {
     let mut old = Layout1Database::new().await;
     old.append("sent-1").await;
-    old.run(&claim("sent-1", 200_000_000)).await;
+    old.run(&claim("sent-1", LONG_LEASE_MICROS)).await;
     let mut migrate = old.app.command(&["migrate"]);
     let mut migrate = migrate.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(migrate.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().starts_with("waiting for the old relay")));
+    // The old relay may claim nothing more.
     assert_eq!(old.column("SELECT everything::text FROM outbox_claim_gate").await, ["true"]);
 
-    old.run(&record("sent-1", "DELIVERY_RECORDED", &accepted("t/0@1"))).await;
+    old.run(&record_outcome("sent-1", "DELIVERY_RECORDED", &accepted("t/0@1"))).await;
     let status = eventually("migrate ends", async || migrate.try_wait().unwrap()).await;
     assert!(status.success());
     assert_eq!(old.show("sent-1")["state"], "DELIVERY_RECORDED");
@@ -349,6 +389,8 @@ async fn waits_for_the_old_relay_to_finish_its_claims() {
 async fn refuses_to_guess_and_changes_nothing() {
     let mut old = Layout1Database::new().await;
     old.append("good-1").await;
+
+    // An event with a wrong hash.
     let corrupt = Event::named("corrupt-1");
     old.run(&append(&corrupt).replace(&corrupt.hash(), SCHEMA_HASH)).await;
 
@@ -358,11 +400,13 @@ async fn refuses_to_guess_and_changes_nothing() {
     assert_eq!(old.column("SELECT everything::text FROM outbox_claim_gate").await, ["false"]);
     assert!(old.run_expecting_failure(&["preflight"]).contains("countersign migrate"));
 
+    // An event of a contract that the project does not have.
     let unknown = Event::named("unknown-1").envelope.replace("reserved", "renamed");
     old.run(&append(&Event::of(unknown))).await;
     let error = old.run_expecting_failure(&["migrate"]);
     assert!(error.contains("contract portfolio.worklog.renamed.v1"), "{error}");
 
+    // With two old schemas, the operator must name the right one.
     old.install("second").await;
     assert!(old.run_expecting_failure(&["migrate"]).contains("--import-from"));
     assert!(
@@ -420,6 +464,8 @@ async fn an_erasure_clears_the_old_tables_too() {
                    INSERT INTO countersign.outbox_audit (operator, act, subject, details) VALUES ('second', 'approve_erasure', 'e', '{}')";
     old.connection.execute(approve).await.unwrap();
     run("erasures apply e --discard-undelivered");
+
+    // Only `kept-1` still has a payload, once in the old table and once in the new one.
     let payloads = "SELECT event_id FROM outbox_event WHERE position('workLogId' IN envelope_bytes) > 0 \
                     UNION ALL SELECT event_id FROM countersign.outbox_event";
     assert_eq!(old.column(payloads).await, ["kept-1", "kept-1"]);

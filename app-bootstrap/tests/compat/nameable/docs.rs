@@ -5,6 +5,7 @@ use crate::release::{read, run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A crate's rustdoc JSON. A variable named `home` is the crate that defines the item at hand.
 pub(super) struct Crate {
     pub(super) name: String,
     json: Value,
@@ -38,6 +39,7 @@ impl Crate {
         list(ids).map(|id| self.item(id))
     }
 
+    /// The items that this crate defines, for which rustdoc uses the crate id 0.
     fn own_items(&self) -> impl Iterator<Item = &Value> {
         let all = self.json["index"].as_object().unwrap().values();
         all.filter(|item| item["crate_id"] == 0 && item["inner"]["impl"]["blanket_impl"].is_null())
@@ -60,6 +62,7 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
         }
     }
 
+    // The modules still to visit, each with the public path that leads to it.
     let mut modules: Vec<_> = crates
         .iter()
         .map(|home| (home.name.clone(), (home.item(&home.json["root"]), home)))
@@ -87,7 +90,7 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
             let path = format!("{prefix}::{name}");
 
             if let Some((home, item)) = definition
-                && variant(&item["inner"]).0 == "module"
+                && let ("module", _) = variant(&item["inner"])
             {
                 modules.push((path.clone(), (item, home)));
             }
@@ -95,15 +98,16 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
         }
     }
 
-    exports.sort_by(|a, b| a.0.cmp(&b.0));
+    exports.sort_by(|(path, _), (other, _)| path.cmp(other));
     exports
 }
 
+/// Adds the [`Crate::key`] of every item that `value` refers to, at any depth.
 pub(super) fn mentions(home: &Crate, value: &Value, keys: &mut BTreeSet<String>) {
     if value.get("path").is_some() {
         keys.extend(home.key(&value["id"]));
     }
-    let fields = value.as_object().into_iter().flat_map(|it| it.values());
+    let fields = value.as_object().into_iter().flat_map(|object| object.values());
     for child in fields.chain(list(value)) {
         mentions(home, child, keys);
     }

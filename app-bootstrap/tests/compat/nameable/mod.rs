@@ -1,5 +1,6 @@
 //! A user of a client crate can name every type that its signatures mention, without an internal
-//! crate.
+//! crate. The test reads the crates' rustdoc JSON. An item's *key* is its kind and the path of its
+//! definition, such as `struct countersign::Contract`.
 
 mod docs;
 
@@ -12,6 +13,12 @@ use std::process::Command;
 /// Users only construct this and pass it on. Its other methods serve the adapters.
 const OPAQUE: &str = "::PostgresStore";
 
+/// An item that some crate exports, with every public path that leads to it.
+struct Exported<'a> {
+    definition: Definition<'a>,
+    paths: Vec<String>,
+}
+
 #[test]
 fn client_crates_export_every_type_in_their_signatures() {
     // rustdoc and the build scripts write beside the sources.
@@ -23,62 +30,76 @@ fn client_crates_export_every_type_in_their_signatures() {
 
     let crates: Vec<_> =
         packages.iter().map(|package| Crate::document(&libraries, package)).collect();
-    let mut definitions = BTreeMap::<_, (Definition<'_>, Vec<String>)>::new();
-    for (path, definition) in exports(&crates) {
+    let exported = exported_by_key(&crates);
+
+    let clients = crates.iter().filter(|one| one.name.starts_with("countersign"));
+    let missing: BTreeSet<_> =
+        clients.flat_map(|client| unnameable_types(client, &crates, &exported)).collect();
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+fn exported_by_key(crates: &[Crate]) -> BTreeMap<String, Exported<'_>> {
+    let mut exported = BTreeMap::new();
+    for (path, definition) in exports(crates) {
         if let Some((home, item)) = definition
             && let Some(key) = home.key(&item["id"])
         {
-            definitions.entry(key).or_insert(((home, item), Vec::new())).1.push(path);
+            let without_paths = Exported { definition: (home, item), paths: Vec::new() };
+            exported.entry(key).or_insert(without_paths).paths.push(path);
         }
     }
+    exported
+}
+
+/// Follows the signatures of a client's exports, and describes each type that it fails to export.
+fn unnameable_types(
+    client: &Crate,
+    crates: &[Crate],
+    exported: &BTreeMap<String, Exported<'_>>,
+) -> BTreeSet<String> {
+    let is_exported_by = |key: &String, name: &str| {
+        exported[key].paths.iter().any(|path| path.starts_with(&format!("{name}::")))
+    };
+    let mut pending: Vec<_> =
+        exported.keys().filter(|key| is_exported_by(key, &client.name)).cloned().collect();
+    assert!(!pending.is_empty(), "{}", client.name);
 
     let mut missing = BTreeSet::new();
-    for client in crates.iter().filter(|one| one.name.starts_with("countersign")) {
-        let is_in = |key: &String, name: &str| {
-            definitions[key].1.iter().any(|path| path.starts_with(&format!("{name}::")))
+    let mut visited = BTreeSet::from_iter(pending.clone());
+    while let Some(key) = pending.pop() {
+        let mut mentioned = BTreeSet::new();
+        if !key.ends_with(OPAQUE) {
+            signatures(exported[&key].definition, &mut mentioned);
+        }
+
+        // `SendHandler` is a bound that every suitable closure meets.
+        let is_private = |other: &&String| {
+            crates.iter().any(|one| other.contains(&format!(" {}::", one.name)))
+                && !exported.contains_key(*other)
+                && !other.ends_with("::SendHandler")
         };
-        let mut pending: Vec<_> =
-            definitions.keys().filter(|key| is_in(key, &client.name)).cloned().collect();
-        assert!(!pending.is_empty(), "{}", client.name);
 
-        let mut seen = BTreeSet::from_iter(pending.clone());
-        while let Some(key) = pending.pop() {
-            let mut mentioned = BTreeSet::new();
-            if !key.ends_with(OPAQUE) {
-                signatures(definitions[&key].0, &mut mentioned);
-            }
+        missing.extend(
+            mentioned
+                .iter()
+                .filter(is_private)
+                .map(|other| format!("no crate exports {other}, in {key}")),
+        );
 
-            // `SendHandler` is a bound that every suitable closure meets.
-            let is_private = |other: &&String| {
-                crates.iter().any(|one| other.contains(&format!(" {}::", one.name)))
-                    && !definitions.contains_key(*other)
-                    && !other.ends_with("::SendHandler")
-            };
+        // Event types derive their trait from `countersign`, so every user has that crate.
+        mentioned.retain(|other| {
+            exported.contains_key(other)
+                && !is_exported_by(other, "countersign")
+                && visited.insert(other.clone())
+        });
 
-            missing.extend(
-                mentioned
-                    .iter()
-                    .filter(is_private)
-                    .map(|other| format!("no crate exports {other}, in {key}")),
-            );
-
-            // Event types derive their trait from `countersign`, so every user has that crate.
-            mentioned.retain(|other| {
-                definitions.contains_key(other)
-                    && !is_in(other, "countersign")
-                    && seen.insert(other.clone())
-            });
-
-            for other in mentioned {
-                missing.insert(format!(
-                    "{} lacks {}, in {key}",
-                    client.name, definitions[&other].1[0]
-                ));
-                pending.push(other);
-            }
+        for other in mentioned {
+            missing
+                .insert(format!("{} lacks {}, in {key}", client.name, exported[&other].paths[0]));
+            pending.push(other);
         }
     }
-    assert!(missing.is_empty(), "{missing:#?}");
+    missing
 }
 
 /// Collects the types in an item, its fields and variants, and its inherent or required methods.
@@ -88,7 +109,7 @@ fn signatures((home, item): Definition<'_>, keys: &mut BTreeSet<String>) {
         return;
     }
     mentions(home, inner, keys);
-    let shape = variant(&inner["kind"]).1;
+    let (_, shape) = variant(&inner["kind"]);
     for ids in [&inner["items"], &inner["impls"], &inner["variants"], shape, &shape["fields"]] {
         home.items(ids).for_each(|child| signatures((home, child), keys));
     }

@@ -73,9 +73,10 @@ fn command_line(parent: &str, command: &clap::Command, interface: &mut Interface
     }
 }
 
+/// Adds the profile keys, metrics and codes from the manual's reference tables.
 /// Other tests check each of these tables against the code.
 fn registries(interface: &mut Interface) {
-    for row in table("configuration") {
+    for row in manual_table_rows("configuration") {
         if let [key, _, default, ..] = &row[..] {
             interface.add(&format!("key {key}"), "exists");
             if !["required", "none"].contains(&default.as_str()) {
@@ -85,18 +86,19 @@ fn registries(interface: &mut Interface) {
         }
     }
 
-    for row in table("metrics") {
-        for label in row[1].split(", ").filter(|label| !label.is_empty()).chain(["exists"]) {
-            interface.add(&format!("metric {}", row[0]), label);
+    for row in manual_table_rows("metrics") {
+        let (name, labels) = (&row[0], &row[1]);
+        for label in labels.split(", ").filter(|label| !label.is_empty()).chain(["exists"]) {
+            interface.add(&format!("metric {name}"), label);
         }
     }
 
-    for row in table("operator-codes") {
+    for row in manual_table_rows("operator-codes") {
         interface.add("operator-codes", row[..2].join(" "));
     }
 
     for registry in ["exit-codes", "nats-codes"] {
-        for row in table(registry) {
+        for row in manual_table_rows(registry) {
             interface.add(registry, &row[0]);
         }
     }
@@ -107,7 +109,7 @@ fn registries(interface: &mut Interface) {
 }
 
 /// The cells of the table rows that start with code or a number.
-fn table(page: &str) -> Vec<Vec<String>> {
+fn manual_table_rows(page: &str) -> Vec<Vec<String>> {
     let text = read(root().join(format!("docs/reference/{page}.md")));
     let rows = text.lines().filter_map(|line| line.strip_prefix("| "));
     rows.filter(|row| row.starts_with(|first: char| first == '`' || first.is_ascii_digit()))
@@ -150,6 +152,7 @@ fn packages(interface: &mut Interface) {
     }
 }
 
+/// Adds each route's parameters, responses and body, and every named schema.
 pub(super) fn openapi(document: &Value, interface: &mut Interface) {
     for (path, methods) in fields(&document["paths"]) {
         for (method, operation) in fields(methods) {
@@ -159,11 +162,11 @@ pub(super) fn openapi(document: &Value, interface: &mut Interface) {
             interface.add(&subject, format!("requires {}", required.count()));
             for parameter in items(&operation["parameters"]) {
                 let name = format!("{} {}", text(&parameter["in"]), text(&parameter["name"]));
-                schema(&subject, &name, &parameter["schema"], interface);
+                add_schema_facts(&subject, &name, &parameter["schema"], interface);
             }
 
             for (status, response) in fields(&operation["responses"]) {
-                schema(
+                add_schema_facts(
                     &subject,
                     status,
                     &response["content"]["application/json"]["schema"],
@@ -172,7 +175,7 @@ pub(super) fn openapi(document: &Value, interface: &mut Interface) {
             }
 
             for (_, body) in fields(&operation["requestBody"]["content"]) {
-                schema(&subject, "body", &body["schema"], interface);
+                add_schema_facts(&subject, "body", &body["schema"], interface);
                 let reference = body["schema"]["$ref"].as_str();
                 let body = reference.map_or(&body["schema"], |reference| {
                     document.pointer(&reference[1..]).unwrap()
@@ -184,11 +187,12 @@ pub(super) fn openapi(document: &Value, interface: &mut Interface) {
     }
 
     for (name, definition) in fields(&document["components"]["schemas"]) {
-        schema(&format!("schema {name}"), "", definition, interface);
+        add_schema_facts(&format!("schema {name}"), "", definition, interface);
     }
 }
 
-fn schema(subject: &str, path: &str, definition: &Value, interface: &mut Interface) {
+/// Adds `PATH:TYPE` for a JSON Schema and everything in it, and `PATH=VALUE` for each enum value.
+fn add_schema_facts(subject: &str, path: &str, definition: &Value, interface: &mut Interface) {
     let kind = definition.get("$ref").unwrap_or(&definition["type"]);
     let kinds: Vec<_> = items(kind).chain([kind]).filter_map(Value::as_str).collect();
     interface.add(
@@ -201,15 +205,15 @@ fn schema(subject: &str, path: &str, definition: &Value, interface: &mut Interfa
     }
 
     for (name, property) in fields(&definition["properties"]) {
-        schema(subject, &format!("{path}.{name}"), property, interface);
+        add_schema_facts(subject, &format!("{path}.{name}"), property, interface);
     }
 
     if let Some(item) = definition.get("items") {
-        schema(subject, &format!("{path}[]"), item, interface);
+        add_schema_facts(subject, &format!("{path}[]"), item, interface);
     }
 
     for part in ["allOf", "anyOf", "oneOf"].iter().flat_map(|keyword| items(&definition[keyword])) {
-        schema(subject, path, part, interface);
+        add_schema_facts(subject, path, part, interface);
     }
 }
 

@@ -18,16 +18,17 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+/// `delivered-1`, `rejected-1` and `rejected-2`.
+const PUBLISHED_RECORDS: usize = 3;
+
+/// The settings that give the test the process's status socket and its operator API.
 const PROFILE: &str = "runtime-directory = \"run\"\n\n[operators]\nlisten = \"127.0.0.1:0\"\n";
 
+/// Runs the scenario, writes the fixture's files except the dump to `output`, and returns the app.
 pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp {
     let app = TestApp::ready().await;
     app.edit("[kafka]", &format!("{PROFILE}\n{SUBSCRIPTION}\n[kafka]"));
-    copy_directory(app.path(), output);
-    let profile = crate::release::read(output.join("countersign.toml"));
-    let profile =
-        profile.replace(&app.brokers, "localhost:9092").replace(&app.topic, "shop.events");
-    fs::write(output.join("countersign.toml"), profile).unwrap();
+    save_project(&app, output);
 
     let receiver = Receiver::start(Some("rejected-1"));
     app.edit(WEBHOOK_URL, &receiver.url);
@@ -36,6 +37,8 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
         interface.add_json(command, &run_action(&app, format!("{command} {arguments}").trim_end()));
     };
 
+    // Each change of the publishing system starts an epoch. `cdc-1` is appended while Debezium is
+    // meant to publish, and all later events after the return to the relay.
     for (epoch, id) in [("--expected 1 CDC", "cdc-1"), ("--expected 2 POLLING_V2", "delivered-1")] {
         action("outbox freeze", "");
         action("outbox epoch", &format!("{epoch} --approval CHG-1"));
@@ -47,6 +50,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
         append(&app, id).await;
     }
 
+    // These payloads violate the contract's schema.
     for id in ["invalid-1", "skipped-1"] {
         append_payload(&app, id, "{}").await;
     }
@@ -76,6 +80,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     })
     .await;
 
+    // Leaves a skipped event, a bulk requeue that is not applied, and a replay that has not begun.
     action("events skip", "skipped-1 --approval CHG-1");
     action("events requeue --all", "--state EXHAUSTED --dry-run");
     run_action(&app, &format!("replay count billing --topic {}", app.topic));
@@ -86,6 +91,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     inspect(&app, &relay, interface).await;
     assert_eq!(relay.stop().await, Some(0));
 
+    // These stay pending, because the relay has stopped.
     for id in ["pending-1", "pending-2"] {
         append(&app, id).await;
     }
@@ -100,6 +106,15 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     fs::write(output.join("audit.jsonl"), app.run(&["audit", "export"])).unwrap();
     fs::write(output.join("topic.jsonl"), topic(&app, interface).await).unwrap();
     app
+}
+
+/// Copies the app's folder, with fixed names in place of this run's brokers and topic.
+fn save_project(app: &TestApp, output: &Path) {
+    copy_directory(app.path(), output);
+    let profile = crate::release::read(output.join("countersign.toml"));
+    let profile =
+        profile.replace(&app.brokers, "localhost:9092").replace(&app.topic, "shop.events");
+    fs::write(output.join("countersign.toml"), profile).unwrap();
 }
 
 /// Plain SQL that any client can load: no `COPY`, no psql commands and no owner.
@@ -142,6 +157,11 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
         interface.add_json(command, &query(app, command));
     }
 
+    inspect_status_pages(app, relay, interface).await;
+    inspect_operator_routes(relay, interface).await;
+}
+
+async fn inspect_status_pages(app: &TestApp, relay: &Serving, interface: &mut Interface) {
     let socket = app.path().join(format!("run/{}.sock", relay.id()));
     for page in [
         "/livez",
@@ -157,7 +177,10 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
 
     let metrics = inbound_operator_http::fetch(&socket, "/metrics").await.unwrap().unwrap();
     interface.add("route get /metrics", metrics.status().as_u16());
+}
 
+/// Captures the status line of each console page, and the API's OpenAPI document.
+async fn inspect_operator_routes(relay: &Serving, interface: &mut Interface) {
     let (address, token) = operator_api(relay).await;
     let pages =
         ["", "/events", "/events/failed-1", "/scopes", "/bulk", "/inbox", "/replays", "/audit"];
@@ -187,7 +210,7 @@ async fn topic(app: &TestApp, interface: &mut Interface) -> String {
     let text = |bytes: Option<&[u8]>| str::from_utf8(bytes.unwrap()).unwrap().to_owned();
 
     let mut lines = String::new();
-    for _ in 0..3 {
+    for _ in 0..PUBLISHED_RECORDS {
         let record = eventually("a record", async || {
             Some(consumer.poll(Duration::from_millis(100))?.ok()?.detach())
         })

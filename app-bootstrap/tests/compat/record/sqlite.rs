@@ -13,6 +13,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+/// Runs `countersign demo`, which embeds a relay that publishes from SQLite to a journal file. Adds
+/// the commands' JSON fields to `interface`, and writes the fixture to `output`.
 pub(super) async fn record(output: &Path, interface: &mut Interface) {
     let scratch = tempfile::tempdir().unwrap();
     let (directory, file) = (scratch.path(), scratch.path().join("countersign.db"));
@@ -31,6 +33,9 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
 
     let store = Arc::new(SqliteStore::open(&file).await.unwrap());
     dispose(&store, "held-1", "HOLD").await;
+
+    // The demo's own 12 events are delivered. `failed-1` is exhausted, `held-1` is held, and
+    // `failed-2` and `held-2` are parked behind them.
     let account = &documents(directory, "demo --data-dir .")[0];
     assert_eq!(
         ["recorded", "exhausted", "held", "waiting"].map(|count| &account[count]),
@@ -40,6 +45,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
     append(&file, &["pending-1", "pending-2"]).await;
     crate::commands::admit(&*store).await;
 
+    // A record that a consumer holds because it cannot be parsed. Its offset is arbitrary.
     let consumer = Consumer { id: ConsumerId::parse("billing").unwrap(), effect_generation: 0 };
     let record = Record {
         topic: "journal".into(),
@@ -51,7 +57,8 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
         timestamp: None,
     };
 
-    let inbox = store.inbox(consumer, portfolio::effect_in_file(), 10);
+    let max_stored = 10;
+    let inbox = store.inbox(consumer, portfolio::effect_in_file(), max_stored);
     inbox.hold(&record, &Trouble::new(TroubleClass::Unreadable, "not JSON")).await.unwrap();
 
     fs::create_dir(output).unwrap();

@@ -21,6 +21,7 @@ pub(super) const TABLES: &str = "
            id AS sort_key, state AS status
       FROM polled;
     INSERT INTO polled (aggregate, body) VALUES ('polled', '1')";
+/// The states of the queued rows, oldest first.
 pub(super) const QUEUE: &str =
     "SELECT string_agg(state, ' ' ORDER BY number) FROM countersign.outbox_adopted_row";
 pub(super) const DELIVERED: &str =
@@ -50,6 +51,7 @@ async fn record_on_release(output: &Path) {
     execute(&app, &row(NEW, "blocked", 1)).await;
     execute(&app, &row(NEW, "blocked", 2)).await;
     wait_for_sql_value(&app, QUEUE, "QUARANTINED BLOCKED").await;
+    // The first row of each table.
     wait_for_sql_value(&app, DELIVERED, "2").await;
     assert_eq!(relay.stop().await, Some(0));
 
@@ -67,6 +69,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     execute(&app, &row(ROWS, "routed", 3)).await;
     execute(&app, "INSERT INTO polled (aggregate, body) VALUES ('polled', '3')").await;
+
+    // The application's own poller is still kept from marking rows as published.
     let update = sqlx::query("UPDATE polled SET state = 'PUBLISHED'");
     let fenced = update.execute(&mut app.connect().await).await.unwrap_err();
     assert!(fenced.to_string().contains("Countersign publishes this table"), "{fenced}");
@@ -77,6 +81,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     run_command(&app, &format!("adopt plan routed --topic {new_topic}"));
 
     let relay = app.serve();
+    // Three rows of each table. The two for the new topic follow once the new plan is applied.
     wait_for_sql_value(&app, DELIVERED, "6").await;
     wait_for_sql_value(&app, QUEUE, "QUARANTINED BLOCKED").await;
     for table in ["routed", "polled"] {
@@ -116,6 +121,7 @@ pub(super) fn row(suffix: &str, key: &str, value: u32) -> String {
 pub(super) async fn by_key(app: &TestApp, suffix: &str) -> Vec<String> {
     let mut records = records(app, suffix).await;
     records.sort_by_key(|record| record.key.clone());
-    let lines = records.into_iter().map(|it| [it.key.unwrap(), it.value.unwrap()].join(&b' '));
+    let lines =
+        records.into_iter().map(|record| [record.key.unwrap(), record.value.unwrap()].join(&b' '));
     lines.map(|line| String::from_utf8(line).unwrap()).collect()
 }

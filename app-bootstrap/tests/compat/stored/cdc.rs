@@ -3,7 +3,8 @@
 //! unconfirmed one, and two unpublished ones.
 //!
 //! A dump has no replication slot, so the outbox continues as after a restore: with a gap and a
-//! recovery cutover.
+//! recovery cutover. A gap means that events may be missing from the topic, and a cutover changes
+//! the publisher. Each event is named after its state in the release.
 
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
@@ -18,9 +19,12 @@ use std::path::Path;
 const CONNECT_URL: &str = "http://localhost:8083";
 const STATES: &str = "SELECT string_agg(event_id || ' ' || state, ', ' ORDER BY position) FROM countersign.outbox_status \
                       WHERE contract_id = 'shop.order.placed'";
-const RECORDED: &str =
+/// The states that the release leaves. Under CDC, an event is `CLAIMED` until it is confirmed.
+const RELEASED_STATES: &str =
     "confirmed-1 DELIVERY_RECORDED, published-1 CLAIMED, missed-1 CLAIMED, missed-2 CLAIMED";
 const REPORTS: [&str; 2] = ["cutover status", "outbox status"];
+const EXIT_PROBLEM_FOUND: i32 = 7;
+/// The suffix of the topic for sentinels: events that a cutover appends to test a publisher.
 const SENTINELS: &str = ".cutover";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,6 +59,7 @@ async fn record_on_release(output: &Path) {
     .await;
     assert_eq!(relay.stop().await, Some(0));
 
+    // The connector publishes this event, but no relay is running to confirm it.
     append(&app, "published-1").await;
     app.records(2).await;
     let connector =
@@ -69,7 +74,7 @@ async fn record_on_release(output: &Path) {
         append(&app, id).await;
     }
 
-    wait_for_sql_value(&app, STATES, RECORDED).await;
+    wait_for_sql_value(&app, STATES, RELEASED_STATES).await;
     save_fields(&reports(&app, &REPORTS), output);
     app.edit(&connect, CONNECT_URL);
     save(&app, &[SENTINELS], output).await;
@@ -81,11 +86,11 @@ async fn resume_after_upgrade(fixture: &Path) {
     app.edit(CONNECT_URL, &unavailable.url);
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
 
-    wait_for_sql_value(&app, STATES, RECORDED).await;
+    wait_for_sql_value(&app, STATES, RELEASED_STATES).await;
     // The released trigger still assigns new events to the connector.
     append(&app, "missed-3").await;
     let verified = command(&app, "cdc verify --json").output().unwrap();
-    assert_eq!(verified.status.code(), Some(7), "{verified:?}");
+    assert_eq!(verified.status.code(), Some(EXIT_PROBLEM_FOUND), "{verified:?}");
     assert!(parse(str::from_utf8(&verified.stdout).unwrap())[0]["gap"].is_string());
 
     let relay = app.serve();
@@ -99,11 +104,14 @@ async fn resume_after_upgrade(fixture: &Path) {
     let envelopes = records(&app, "").await.into_iter();
     let envelopes =
         envelopes.map(|record| serde_json::from_slice::<Value>(&record.value.unwrap()).unwrap());
-    let mut ids: Vec<_> = envelopes.map(|it| it["eventId"].as_str().unwrap().to_owned()).collect();
+    let mut ids: Vec<_> =
+        envelopes.map(|envelope| envelope["eventId"].as_str().unwrap().to_owned()).collect();
+    // A stable sort by aggregate keeps the topic's order within each.
     ids.sort_by(|a, b| a.split('-').next().cmp(&b.split('-').next()));
     assert_eq!(ids, ["confirmed-1", "missed-1", "missed-2", "missed-3", "missed-4", "published-1"]);
 }
 
+/// Waits until a relay is running, and then plans, approves and runs a cutover.
 async fn cut_over(app: &TestApp, flags: &str) {
     wait_for_sql_value(
         app,

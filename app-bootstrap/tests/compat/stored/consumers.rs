@@ -2,7 +2,7 @@
 //! from their stored retries and committed offsets.
 //!
 //! `retried-1` and `exhausted-1` have failed once, which leaves them one more attempt.
-//! `retried-2` waits behind the first.
+//! `retried-2` waits behind the first. The webhook is `billing`, and the Rust consumer `revenue`.
 
 use super::snapshot::{commits, committed, identity, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 
+/// Lists each stored record as `CONSUMER EVENT ATTEMPTS`, followed by `held` if it has failed.
 const STORED: &str = "
     SELECT string_agg(concat_ws(' ', consumer_id, event_id, attempts, CASE WHEN trouble IS NOT NULL THEN 'held' END), ', '
                       ORDER BY consumer_id, event_id) FROM countersign.inbox_hold";
@@ -55,9 +56,9 @@ async fn record_on_release(output: &Path) {
         .map(|name| format!("{name} exhausted-1 1, {name} retried-1 1, {name} retried-2 0"));
     let settled = async {
         wait_for_sql_value(&app, STORED, &stored.join(", ")).await;
-        all_committed(&app, 4).await;
+        wait_until_both_commit(&app, 4).await;
     };
-    keyed(&app, fails).await.run(settled).await.unwrap();
+    revenue_consumer(&app, fails).await.run(settled).await.unwrap();
     assert_eq!(relay.stop().await, Some(0));
 
     app.edit(&receiver.url, WEBHOOK_URL);
@@ -77,6 +78,7 @@ async fn resume_after_upgrade(fixture: &Path) {
 
     // Without the inbox rows, only the committed offsets prevent a second `applied-1`.
     execute(&app, "DELETE FROM countersign.inbox_consumption; DELETE FROM applied").await;
+    // Makes the retries, which were scheduled an hour ahead, due.
     execute(&app, "UPDATE countersign.inbox_hold SET retry_at = retry_at - interval '2 hours'")
         .await;
 
@@ -89,31 +91,34 @@ async fn resume_after_upgrade(fixture: &Path) {
 
     let relay = app.serve();
     let settled = async {
-        all_committed(&app, 6).await;
+        // The release's four records and the two new ones.
+        wait_until_both_commit(&app, 6).await;
         // A consumer that had lost the first attempt would schedule another one instead.
         let held = "SELECT string_agg(concat_ws(' ', consumer_id, event_id, trouble IS NOT NULL), ', ' ORDER BY consumer_id) \
                     FROM countersign.inbox_hold";
         wait_for_sql_value(&app, held, "billing exhausted-1 t, revenue exhausted-1 t").await;
     };
-    keyed(&app, fails).await.run(settled).await.unwrap();
+    revenue_consumer(&app, fails).await.run(settled).await.unwrap();
     assert_eq!(relay.stop().await, Some(0));
 
     let expected = ["applied-2", "retried-1", "retried-2", "retried-3"];
     let applied = column(&app, "SELECT event_id FROM applied ORDER BY number").await;
     for mut ids in [applied, receiver.wait_for(&expected).await] {
+        // Only the order within an aggregate is defined, and this stable sort keeps it.
         ids.sort_by_key(|id| id.starts_with("retried"));
         assert_eq!(ids, expected);
     }
 }
 
-async fn all_committed(app: &TestApp, records: i64) {
+async fn wait_until_both_commit(app: &TestApp, records: i64) {
     eventually("both consumers commit every record", async || {
         (committed(app).await == 2 * records).then_some(())
     })
     .await;
 }
 
-async fn keyed(app: &TestApp, fails: fn(&str) -> bool) -> KafkaConsumer {
+/// A consumer that inserts each event's id into `applied`, or asks for a retry if `fails` says so.
+async fn revenue_consumer(app: &TestApp, fails: fn(&str) -> bool) -> KafkaConsumer {
     let pool = sqlx::PgPool::connect(&app.url).await.unwrap();
     let mut policy = Policy::default();
     policy.retry_schedule = vec![Duration::from_hours(1)];

@@ -1,5 +1,6 @@
-//! A client saves its cursor with the hashes of the updates that it has applied. After an upgrade
-//! of the client and the host, those hashes must still match, or the client would stop.
+//! In a *session*, a client submits commands to a host, and reads the resulting updates in order.
+//! It saves its position, the *cursor*, with the hashes of the updates that it has applied. After
+//! an upgrade of the client and the host, those hashes must still match, or the client would stop.
 
 use super::scenario;
 use super::snapshot::{restore, save};
@@ -13,6 +14,7 @@ use std::path::Path;
 use tokio::time::timeout;
 
 const CURSORS: &str = "cursors.json";
+/// The URI that names the session's set of commands and updates.
 const PROFILE: &str = "https://example.org/notes";
 const TOKEN: &str = "token";
 
@@ -48,6 +50,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     with_session(&app, async |mut session| {
         session.submit("new", "note", json!({})).await.unwrap();
 
+        // The first two cursors are followed by the released command's other updates, and the last
+        // by the new command's admission.
         for (cursor, command) in cursors.iter().zip(["released", "released", "new"]) {
             // A clone has not read ahead, so it compares the last applied update with the host's.
             let update = session.clone().next(cursor).await.unwrap();

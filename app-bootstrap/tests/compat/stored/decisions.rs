@@ -1,5 +1,9 @@
 //! After an upgrade, a subscription that fetches a dead-lettered record again must not post it
-//! after its successor.
+//! after its successor. The table `inbox_decision` remembers the dead letter until the record's
+//! offset is committed.
+//!
+//! In the release, `order-1` is dead-lettered, `order-2` is delivered, and the commit of their
+//! offsets is lost.
 
 use super::scenario;
 use super::snapshot::{committed, lose_commits, restore, save};
@@ -8,6 +12,7 @@ use crate::postgres::{append, execute, wait_for_sql_value};
 use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL};
 use std::path::Path;
 
+/// The number of records that the subscription has passed, once it has none stored.
 const FINISHED: &str = "SELECT concat(sum(next_offset)) FROM countersign.inbox_partition
                          WHERE NOT EXISTS (SELECT FROM countersign.inbox_hold)";
 

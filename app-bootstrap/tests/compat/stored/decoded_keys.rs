@@ -74,10 +74,11 @@ async fn resume_after_upgrade(fixture: &Path) {
     app.edit(REGISTRY_URL, &start_registry());
 
     let held = query(&app, "inbox list");
-    let retried = held.iter().find(|it| it["eventId"] == "retried-1");
+    let retried = held.iter().find(|row| row["eventId"] == "retried-1");
     let retried = retried.unwrap()["record"].as_str().unwrap();
     let attempts = run_action(&app, &format!("inbox attempts {retried}"));
-    let responses = attempts.iter().map(|it| (&it["status"], &it["excerpt"]));
+    let responses = attempts.iter().map(|row| (&row["status"], &row["excerpt"]));
+    // The retry schedule has one delay, so there were two attempts.
     let response = (&json!(503), &json!("cannot process retried-1"));
     assert_eq!(Vec::from_iter(responses), [response; 2]);
 
@@ -97,15 +98,15 @@ async fn resume_after_upgrade(fixture: &Path) {
     assert_eq!(serving.stop().await, Some(0));
 }
 
-/// A record whose key is an Avro string with schema id 1. Avro writes a short string's length
-/// doubled.
+/// A record with the id `KEY-NUMBER`. Its key is in the schema registry's wire format: a zero byte,
+/// the schema id 1 in four bytes, and an Avro string. Avro writes a short string's length doubled.
 fn message(key: &str, number: u32) -> Value {
     let length = char::from(u8::try_from(2 * key.len()).unwrap());
     let value = json!({ "messageId": format!("{key}-{number}") }).to_string();
     json!({ "partition": 0, "key": format!("\0\0\0\0\x01{length}{key}"), "headers": {}, "value": value })
 }
 
-/// Answers as `SchemasResource.java` does for the id of the schema `"string"`. Returns its URL.
+/// Starts a mock schema registry in which id 1 is the schema `"string"`, and returns its URL.
 fn start_registry() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());

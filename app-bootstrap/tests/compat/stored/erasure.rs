@@ -21,8 +21,8 @@ async fn erasures_resume() {
 async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     app.edit("[kafka]", "[operators]\nlisten = \"127.0.0.1:0\"\n\n[kafka]");
-    for id in ["done-1", "done-2", "approved-1", "previewed-1", "kept-1"] {
-        append(&app, id).await;
+    for event_id in ["done-1", "done-2", "approved-1", "previewed-1", "kept-1"] {
+        append(&app, event_id).await;
     }
 
     let relay = app.serve();
@@ -37,8 +37,10 @@ async fn record_on_release(output: &Path) {
 
     apply(&app, "done");
     assert_eq!(relay.stop().await, Some(0));
-    let offsets =
-        serde_json::to_string(&query(&app, &format!("erasures offsets {}", id(&app, "done"))));
+    let offsets = serde_json::to_string(&query(
+        &app,
+        &format!("erasures offsets {}", erasure_id(&app, "done")),
+    ));
     fs::write(output.join("offsets.json"), offsets.unwrap() + "\n").unwrap();
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[], output).await;
@@ -48,16 +50,17 @@ async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     let offsets = |documents: Vec<serde_json::Value>| {
-        let places = documents
-            .iter()
-            .map(|it| ["eventId", "partition", "offset"].map(|name| it[name].to_string()));
+        let places = documents.iter().map(|document| {
+            ["eventId", "partition", "offset"].map(|name| document[name].to_string())
+        });
         places.collect::<Vec<_>>()
     };
     let released = offsets(serde_json::from_str(&read(fixture.join("offsets.json"))).unwrap());
+    // The records of `done-1` and `done-2`.
     assert_eq!(released.len(), 2);
 
     // Only the hash of the aggregate's ID is left to find this erasure by.
-    let done = id(&app, "done");
+    let done = erasure_id(&app, "done");
     assert_eq!(offsets(query(&app, &format!("erasures offsets {done}"))), released);
 
     let relay = app.serve();
@@ -73,7 +76,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     );
 }
 
-fn id(app: &TestApp, aggregate: &str) -> String {
+fn erasure_id(app: &TestApp, aggregate: &str) -> String {
     crate::postgres::field(app, &format!("erasures list --aggregate {aggregate}"), "erasureId")
 }
 
@@ -81,14 +84,16 @@ fn id(app: &TestApp, aggregate: &str) -> String {
 pub(super) async fn approve(app: &TestApp, relay: &Serving, aggregate: &str) {
     let (address, token) = operator_api(relay).await;
     run(app
-        .command(&["erasures", "approve", &id(app, aggregate)])
+        .command(&["erasures", "approve", &erasure_id(app, aggregate)])
         .args(["--reference", "INC-1", "--reason", "compatibility"])
         .env("COUNTERSIGN_SERVER", format!("http://{address}"))
         .env("COUNTERSIGN_TOKEN", token));
 }
 
 pub(super) fn apply(app: &TestApp, aggregate: &str) {
-    let result =
-        run_action(app, &format!("erasures apply {} --discard-undelivered", id(app, aggregate)));
+    let result = run_action(
+        app,
+        &format!("erasures apply {} --discard-undelivered", erasure_id(app, aggregate)),
+    );
     assert_eq!(result.last().unwrap()["state"], "DONE");
 }

@@ -15,6 +15,9 @@ use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
 
+/// The records that the release wrote to the topic: `early-1` and six more.
+const RELEASED_RECORDS: i64 = 7;
+/// The failure class of each stored record, or `waiting` if it is behind a failed one.
 const HELD: &str = "SELECT concat(string_agg(coalesce(trouble, 'waiting'), ' ' ORDER BY trouble)) FROM countersign.inbox_hold";
 const REPORTS: [&str; 2] = ["subscriptions list", "inbox list"];
 
@@ -65,7 +68,7 @@ retry-schedule = ["10ms"]
     produce(&app, &app.topic, &records).await;
 
     wait_for_sql_value(&app, HELD, "HANDLER_FAILED UNREADABLE waiting waiting").await;
-    await_commits(&app, 7).await;
+    await_commits(&app, RELEASED_RECORDS).await;
     assert_eq!(serving.stop().await, Some(0));
 
     app.edit(&receiver.url, WEBHOOK_URL);
@@ -88,16 +91,17 @@ async fn resume_after_upgrade(fixture: &Path) {
                     FROM countersign.inbox_subscription";
     execute(&app, rewind).await;
 
+    // Two of these records repeat delivered ones, so only `applied-2` is new.
     let receiver = Receiver::start(None);
     app.edit(WEBHOOK_URL, &receiver.url);
     let records = [message("applied", "applied-1"), cloud_event(), message("applied", "applied-2")];
     produce(&app, &app.topic, &records).await;
     let serving = app.serve();
-    await_commits(&app, 10).await;
+    await_commits(&app, RELEASED_RECORDS + records.len() as i64).await;
     assert_eq!(receiver.wait_for(&["applied-2"]).await, ["applied-2"]);
 
     let held = query(&app, "inbox list");
-    let rejected = held.iter().find(|it| it["eventId"] == "rejected-1");
+    let rejected = held.iter().find(|record| record["eventId"] == "rejected-1");
     let rejected = rejected.unwrap()["record"].as_str().unwrap();
     run_action(&app, &format!("inbox retry {rejected}"));
     wait_for_sql_value(&app, HELD, "UNREADABLE").await;
@@ -106,11 +110,13 @@ async fn resume_after_upgrade(fixture: &Path) {
 
     let envelope = receiver.envelope("rejected-1").await;
     assert_eq!(envelope["payload"], json!({ "messageId": "rejected-1" }));
+    // The tombstone has a derived id, and was accepted last.
     let tombstone = receiver.envelope(&accepted[3]).await;
     assert_eq!(tombstone["contractId"], "external.tombstone");
     assert_eq!(tombstone["aggregate"]["id"], envelope["aggregate"]["id"]);
     assert_eq!(serving.stop().await, Some(0));
 
+    // The release has also stored where ids come from, so that source cannot change.
     app.edit("json:/messageId", "offset");
     app.serve().logged("`id` cannot change from").await;
 }

@@ -26,6 +26,8 @@ struct Format {
     payload: &'static str,
 }
 
+/// The Avro and Protobuf samples cover many types, and values whose encoding could easily change:
+/// negative numbers, an integer beyond 2^53, defaults and unsorted maps.
 const FORMATS: [Format; 3] = [
     Format {
         name: "avro",
@@ -111,8 +113,8 @@ async fn record_on_release(output: &Path) {
 
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
-    let [closed] = testkit::ports::reserve();
-    app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
+    let [closed_port] = testkit::ports::reserve();
+    app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed_port}"));
     let lock = app.path().join("messaging/contracts/contracts.lock");
     let released_lock = read(&lock);
     assert_adding_again_changes_nothing(&app);
@@ -122,6 +124,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     run_command(&app, "contracts publish");
     append_each(&app, "new").await;
     let relay = app.serve();
+    // Each of the three formats now has a delivered, a pending and a new event.
     wait_for_sql_value(&app, DELIVERED, "9").await;
 
     for Format { name, .. } in FORMATS {
@@ -133,7 +136,8 @@ async fn resume_after_upgrade(fixture: &Path) {
         }
 
         if name == "avro" {
-            let header = |name| Vec::from_iter(sent.iter().filter_map(|it| it.header(name)));
+            let header =
+                |name| Vec::from_iter(sent.iter().filter_map(|record| record.header(name)));
             assert_eq!(header("source"), ["old", "old", "new"]);
             assert_eq!(header("item"), ["café"; 3]);
         }
@@ -176,6 +180,7 @@ fn add_contract(app: &TestApp, format: &Format) {
     run_command(app, &add);
 }
 
+/// Appends each format's payload, as an event with the id `PREFIX-FORMAT`.
 async fn append_each(app: &TestApp, prefix: &str) {
     for format in FORMATS {
         let (contract, payload) = (format.contract, format.payload);

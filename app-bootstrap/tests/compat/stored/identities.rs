@@ -52,6 +52,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     assert_eq!(api.relay.stop().await, Some(0));
 }
 
+/// A running relay whose operator API trusts the tokens that `key` signs.
 struct Api<'a> {
     app: &'a TestApp,
     key: SigningKey,
@@ -65,7 +66,8 @@ impl<'a> Api<'a> {
         Self { app, key, relay: app.serve() }
     }
 
-    /// A command whose token has another `sub` for each client.
+    /// A command that `person` runs through the application `client`. As in Entra ID, the token's
+    /// `sub` depends on both, while `oid` and `tid` identify the person and their tenant.
     async fn command(&self, person: &str, client: &str, arguments: &[&str]) -> Command {
         let token = self.key.sign(&json!({
             "iss": "https://login.test/", "aud": "countersign", "exp": UNIX_EPOCH.elapsed().unwrap().as_secs() + 3_600,

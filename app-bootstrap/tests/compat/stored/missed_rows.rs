@@ -10,6 +10,9 @@ use crate::postgres::{column, execute, wait_for_sql_value};
 use crate::service::{run_action, run_command};
 use std::path::Path;
 
+const EXIT_PROBLEM_FOUND: i32 = 7;
+
+/// The trigger's mode, and whether rows may have been missed, such as `queue true`.
 const STATE: &str = "SELECT capture_mode || ' ' || missed_rows FROM countersign.outbox_adoption";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,6 +45,7 @@ async fn record_on_release(output: &Path) {
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     execute(&app, &row(ROWS, "key", 3)).await;
+    // The release's row 2 and the new row 3 are queued. The row with the key `missed` is not.
     assert_eq!(column(&app, QUEUE).await, ["WAITING WAITING"]);
 
     let relay = app.serve();
@@ -49,7 +53,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     assert_eq!(by_key(&app, ROWS).await, ["key 1", "key 2", "key 3"]);
 
     assert_eq!(column(&app, STATE).await, ["queue true"]);
-    assert_eq!(app.output(&["adopt", "status"]).status.code(), Some(7));
+    assert_eq!(app.output(&["adopt", "status"]).status.code(), Some(EXIT_PROBLEM_FOUND));
     execute(&app, "SELECT countersign.acknowledge_missed_rows('public.routed', 'INC-1')").await;
     run_command(&app, "adopt status");
     assert_eq!(relay.stop().await, Some(0));

@@ -1,5 +1,5 @@
-//! Work that a release left unfinished, one scenario per feature.
-//! The current code must open and continue it.
+//! Upgrade tests, with one scenario per feature. A scenario's `record` runs on a release, and saves
+//! unfinished work as a fixture. Its `resume` must open and continue that work on the current code.
 //!
 //! Invariant: a scenario's `record` runs only on the release's commit, and its `resume` sees only
 //! the fixture.
@@ -43,7 +43,7 @@ async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(
         crate::release::copy_directory(scratch.path(), &release.fixtures.join(name));
     }
 
-    let fixtures = releases().into_iter().map(|it| it.fixtures.join(name));
+    let fixtures = releases().into_iter().map(|release| release.fixtures.join(name));
     let fixtures: Vec<_> = fixtures.filter(|fixture| fixture.exists()).collect();
     assert!(!fixtures.is_empty(), "no release has recorded {name}");
 

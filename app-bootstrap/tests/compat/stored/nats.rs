@@ -21,9 +21,12 @@ use std::fs;
 use std::path::Path;
 use testkit::nats::{Nats, VERSIONS};
 
+/// The version and the checksums of the newest tested NATS server.
+const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
 const FILE: &str = "operations.db";
 
-/// The executor of one store, on its own NATS server.
+/// The executor, which runs the operations, of one store, on its own NATS server.
 struct Executor {
     operations: Operations,
     nats: Nats,
@@ -49,7 +52,7 @@ async fn record_on_release(output: &Path) {
             executor.operations.cancel(&cancelled).await.unwrap();
             let step = executor.first_step(&pipeline).await;
             executor.vote(&step, "ada").await;
-            executor.until(&succeeded, |it| it["state"] == "SUCCEEDED").await;
+            executor.until(&succeeded, |operation| operation["state"] == "SUCCEEDED").await;
         };
         executor.run_during(work).await;
         executor.report([&succeeded, &cancelled, &pipeline], &mut interface).await;
@@ -88,7 +91,7 @@ async fn resume_after_upgrade(fixture: &Path) {
         let step = executor.first_step(&pipeline).await;
         let work = async {
             executor.vote(&step, "cyd").await;
-            executor.until(&pipeline, |it| it["state"] == "SUCCEEDED").await;
+            executor.until(&pipeline, |operation| operation["state"] == "SUCCEEDED").await;
         };
         executor.run_during(work).await;
         for id in [&succeeded, &step] {
@@ -107,7 +110,7 @@ fn stores(app: &TestApp) -> [Store; 2] {
 
 impl Executor {
     async fn open(app: &TestApp, store: Store) -> Self {
-        let nats = Nats::start(VERSIONS[1], 1);
+        let nats = Nats::start(NEWEST_SERVER, 1);
         run_command(
             app,
             &format!("bundle provision plant --apply --value peer=ada --server {}", nats.url()),
@@ -132,6 +135,8 @@ impl Executor {
         tokio::join!(running, working);
     }
 
+    /// Starts two `inspect` operations, each of which needs two approvals, and a pipeline that
+    /// begins with one. Returns their ids. The idempotency keys name their states in the release.
     async fn start_all(&self) -> [String; 3] {
         let start = async |name, key| {
             let invocation = Invocation::new(name, key, json!({"crew": "day", "site": "hall"}));
@@ -149,9 +154,11 @@ impl Executor {
         json!(self.operations.show(id).await.unwrap().unwrap())
     }
 
+    /// Waits for the operation of a pipeline's first step, and returns its id.
     async fn first_step(&self, pipeline: &str) -> String {
-        let step = |it: &Value| it["steps"][0]["operation"].as_str().map(str::to_owned);
-        self.until(pipeline, |it| step(it).is_some()).await;
+        let step =
+            |operation: &Value| operation["steps"][0]["operation"].as_str().map(str::to_owned);
+        self.until(pipeline, |operation| step(operation).is_some()).await;
         step(&self.show(pipeline).await).unwrap()
     }
 
@@ -169,10 +176,10 @@ impl Executor {
             let mut branches = operation["branches"].as_array().into_iter().flatten();
             branches.any(|branch| branch["id"] == peer && branch["state"] == state)
         };
-        self.until(id, |it| is(it, "DISPATCHED")).await;
+        self.until(id, |operation| is(operation, "DISPATCHED")).await;
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
         self.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
-        self.until(id, |it| is(it, "SUCCEEDED")).await;
+        self.until(id, |operation| is(operation, "SUCCEEDED")).await;
     }
 
     async fn report(&self, ids: [&str; 3], interface: &mut Interface) {
@@ -187,6 +194,8 @@ impl Executor {
 fn single_node_bundle(app: &TestApp) {
     let bundle = app.path().join("plant");
     copy_directory(&root().join("examples/plant"), &bundle);
+    // The first edit changes `num_replicas`. Each file's old and new hash is a further edit, for
+    // the files that pin it.
     let mut edits = vec![(" 3,".to_owned(), " 1,".to_owned())];
     for file in
         ["shared/streams.json", "worker/asyncapi/asyncapi.yaml", "planner/asyncapi/asyncapi.yaml"]
@@ -204,8 +213,10 @@ fn single_node_bundle(app: &TestApp) {
 fn redate(entries: &[String], now: u64) -> String {
     // Times are Unix milliseconds, and the only numbers of 13 digits.
     let values = entries.iter().flat_map(|entry| entry.split([':', ',', '}']));
-    let times: BTreeSet<u64> = values.filter(|it| it.len() == 13).flat_map(str::parse).collect();
+    let times: BTreeSet<u64> =
+        values.filter(|value| value.len() == 13).flat_map(str::parse).collect();
     let age = now.saturating_sub(*times.first().unwrap());
+    // The latest time is replaced first, so that no time is moved twice.
     let entry = times.iter().rev().fold("entry".to_owned(), |entry, time| {
         format!("replace({entry}, ':{time}', ':{}')", time + age)
     });

@@ -68,6 +68,7 @@ async fn resume_after_upgrade(fixture: &Path) {
         (field(&app, "subscriptions list", "state") == "PAUSED").then_some(())
     })
     .await;
+    // The receiver has accepted nothing so far.
     assert_eq!(receiver.wait_for(&[]).await, [""; 0]);
 
     run_action(&app, "subscriptions unpause billing");
@@ -75,6 +76,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     run_action(&app, &format!("inbox retry {}", field(&app, "inbox list", "record")));
     assert_eq!(receiver.wait_for(&["held"]).await, ["unread", "held"]);
 
+    // The record's headers reach the webhook with a prefix, and percent-encoded.
     for (name, value) in [
         ("countersign-header-x-tenant", "caf%C3%A9"),
         ("countersign-ce-source", "/partner"),
@@ -89,6 +91,7 @@ fn topic(app: &TestApp) -> String {
     format!("{}.partner", app.topic)
 }
 
+/// A CloudEvent record. Its id and key name the state in which the release leaves it.
 fn message(id: &str) -> Value {
     let headers = json!({
         "id": id, "X-Tenant": "café", "ce_specversion": "1.0", "ce_id": id, "ce_source": "/partner", "ce_type": "order", "ce_region": "eu",

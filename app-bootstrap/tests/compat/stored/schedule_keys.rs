@@ -39,6 +39,7 @@ async fn resume_after_upgrade(fixture: &Path) {
                             SET due_at = due_at - interval '2 days', attempt_at = attempt_at - interval '2 days'";
     execute(&app, two_days_pass).await;
     let relay = app.serve();
+    // `appended-1`, the event of `sent é` (total 1), and the replacement (total 5).
     wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
 

@@ -58,9 +58,9 @@ impl Commit {
         entry.set_offset(Offset::Offset(self.offset)).unwrap();
         entry.set_metadata(&self.metadata);
 
-        let member = member(app, &self.group);
+        let group_client = group_client(app, &self.group);
         eventually("the group's coordinator accepts the offset", async || {
-            member.commit(&offsets, CommitMode::Sync).ok()
+            group_client.commit(&offsets, CommitMode::Sync).ok()
         })
         .await;
     }
@@ -108,7 +108,7 @@ fn document(record: &TopicRecord) -> Value {
     };
 
     let headers = record.headers.iter();
-    let headers: Value = headers.map(|(name, it)| json!([name, field(it)])).collect();
+    let headers: Value = headers.map(|(name, value)| json!([name, field(value)])).collect();
     json!({
         "partition": record.partition, "key": field(&record.key), "headers": headers, "value": field(&record.value),
     })
@@ -139,6 +139,7 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
     fs::write(app.path().join("dump.sql"), dump).unwrap();
 
     let kafka: Kafka = serde_json::from_str(&read(fixture.join("kafka.json"))).unwrap();
+    // Pairs of a name or an id in the fixture, and its replacement in this run.
     let mut names = vec![
         (kafka.app_name, app.topic.clone()),
         (kafka.cluster_id, identity(&app, "").await.cluster_id.unwrap()),
@@ -181,11 +182,11 @@ pub(super) async fn commits(app: &TestApp) -> Vec<Commit> {
     let mut commits = Vec::new();
     for group in column(app, "SELECT group_id FROM countersign.inbox_subscription ORDER BY 1").await
     {
-        let member = member(app, &group);
+        let group_client = group_client(app, &group);
         let committed = eventually("the group's coordinator answers", async || {
             let mut partitions = TopicPartitionList::new();
             partitions.add_partition_range(&app.topic, 0, PARTITIONS - 1);
-            member.committed_offsets(partitions, LIMIT).ok()
+            group_client.committed_offsets(partitions, LIMIT).ok()
         });
 
         for entry in committed.await.elements() {
@@ -221,6 +222,7 @@ pub(super) async fn records(app: &TestApp, suffix: &str) -> Vec<TopicRecord> {
     records
 }
 
+/// The cluster's id and the topic's, for the app's topic with this suffix.
 pub(super) async fn identity(app: &TestApp, suffix: &str) -> TopicIdentity {
     let (admin, topic) = (app.admin(), format!("{}{suffix}", app.topic));
     eventually("the broker describes the topic", async || {
@@ -229,7 +231,7 @@ pub(super) async fn identity(app: &TestApp, suffix: &str) -> TopicIdentity {
     .await
 }
 
-fn member(app: &TestApp, group: &str) -> BaseConsumer {
+fn group_client(app: &TestApp, group: &str) -> BaseConsumer {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", &app.brokers).set("group.id", group);
     config.create().unwrap()

@@ -48,13 +48,15 @@ async fn record_on_release(output: &Path) {
 
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
-    let [closed] = testkit::ports::reserve();
-    app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
+    let [closed_port] = testkit::ports::reserve();
+    app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed_port}"));
     run_command(&app, "contracts publish");
     append_each(&app).await;
     let relay = app.serve();
+    // Three events of each contract.
     wait_for_sql_value(&app, DELIVERED, "6").await;
 
+    // Three rounds of `append_each`: the delivered, the pending and the new one.
     let sent = records(&app, ".bank").await.into_iter();
     assert_eq!(
         Vec::from_iter(sent.filter_map(|record| record.value)),

@@ -24,7 +24,9 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     let connection = Connection::plaintext(&[&network.listed().to_string()]);
     let ask_leader =
         |client: &WatchedConsumer, partition| client.fetch_watermarks(&topic, partition, LIMIT);
-    let [first, second, earlier] = [(); 3].map(|()| {
+    // One client each is verified during, after and before the fault, which hits the leader of
+    // partition 1. So far, each has talked only to the leader of partition 0.
+    let [checked_during, checked_after, checked_before] = [(); 3].map(|()| {
         let client =
             WatchedConsumer::new(&connection, &library_kafka::client_config(&connection)).unwrap();
         ask_leader(&client, 0).unwrap();
@@ -38,7 +40,7 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
         assert!(reason.contains("another Kafka cluster"), "{reason}");
     };
 
-    let metadata = first.fetch_metadata(Some(&topic), LIMIT).unwrap();
+    let metadata = checked_during.fetch_metadata(Some(&topic), LIMIT).unwrap();
     let mut partitions = metadata.topics()[0].partitions().iter();
     let leader = partitions.find(|one| one.id() == 1).unwrap().leader();
     let leader = leader.try_into().unwrap();
@@ -50,13 +52,13 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     };
 
     // A lost connection alone is no reason for distrust.
-    disconnect_after_an_answer(&mut network, &earlier).await;
-    earlier.verify(&topic, &[0, 1, 2]).unwrap();
+    disconnect_after_an_answer(&mut network, &checked_before).await;
+    checked_before.verify(&topic, &[0, 1, 2]).unwrap();
 
     // Metadata requests go to the brokers that were used last.
     network.begin(Fault::OtherCluster, leader).await;
-    ask_leader(&first, 0).unwrap();
-    assert_distrusted(&first);
+    ask_leader(&checked_during, 0).unwrap();
+    assert_distrusted(&checked_during);
 
     // This watch knows no leaders yet, and has no time left to ask through its own client.
     let watch =
@@ -67,6 +69,6 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     network.end(Fault::OtherCluster, leader).await;
 
     // The same answer may now have come from the other cluster, just before it left.
-    disconnect_after_an_answer(&mut network, &second).await;
-    assert_distrusted(&second);
+    disconnect_after_an_answer(&mut network, &checked_after).await;
+    assert_distrusted(&checked_after);
 }

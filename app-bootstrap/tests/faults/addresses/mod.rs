@@ -30,6 +30,14 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 /// Enough to use every partition.
 const KEYS: usize = 18;
 
+/// Whether `serve` runs a webhook subscription beside its relay.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Workload {
+    RelayOnly,
+    WithSubscription,
+}
+
+/// The addresses that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
     /// The bootstrap address in the profile.
@@ -40,14 +48,19 @@ enum Scope {
     All,
 }
 
+/// The cluster's brokers have the ids 1 to 3.
+const BROKERS: usize = 3;
+
 /// A fault, its scope and its duration in seconds.
 type Step = (Fault, Scope, u64);
 
+/// Chooses this many random steps, each of which lasts at most `longest` seconds.
 fn draw(seed: u64, faults: usize, longest: u64) -> Vec<Step> {
     let mut random = Random(seed);
     let step = |_| {
         let fault = Fault::ALL[random.below(Fault::ALL.len())];
-        let scope = [Scope::Listed, Scope::Leader, Scope::Coordinator, Scope::All][random.below(4)];
+        let scopes = [Scope::Listed, Scope::Leader, Scope::Coordinator, Scope::All];
+        let scope = scopes[random.below(scopes.len())];
         (fault, scope, 1 + random.next() % longest)
     };
     (0..faults).map(step).collect()
@@ -57,7 +70,8 @@ fn draw(seed: u64, faults: usize, longest: u64) -> Vec<Step> {
 /// tests, so it does not limit the time to resume.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovers_in_a_short_seed() {
-    let steps = draw(35, 1, 3);
+    let (seed, faults, longest_seconds) = (35, 1, 3);
+    let steps = draw(seed, faults, longest_seconds);
     assert!(matches!(steps[..], [(Fault::Move, Scope::Coordinator, _)]));
     run(&steps, |_| LIMIT).await;
 }
@@ -80,7 +94,8 @@ mod release_tier {
     async fn run_seed(offset: u64) {
         let seed = RunSettings::from_environment().seed + offset;
         println!("COUNTERSIGN_FAULT_SEED={seed}");
-        run(&draw(seed, 5, 40), time_to_resume).await;
+        let (faults, longest_seconds) = (5, 40);
+        run(&draw(seed, faults, longest_seconds), time_to_resume).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -97,7 +112,7 @@ mod release_tier {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_relay_makes_at_most_five_connections_a_second() {
-        let mut fault_run = AddressFaultRun::start(false).await;
+        let mut fault_run = AddressFaultRun::start(Workload::RelayOnly).await;
         // A refused connection cannot be counted.
         for fault in [
             Fault::AcceptAndClose,
@@ -117,14 +132,17 @@ mod release_tier {
     }
 }
 
+/// Injects each fault, and requires delivery to resume in time. At the end, every event must be
+/// accounted for, and replaced Kafka clients must have left no threads behind.
 async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
-    let mut fault_run = AddressFaultRun::start(true).await;
+    let mut fault_run = AddressFaultRun::start(Workload::WithSubscription).await;
     fault_run.traffic(Duration::from_secs(2)).await;
     fault_run.assert_delivery_within(LIMIT).await;
     await_row_count(&fault_run.app, "inbox_hold", 0).await;
 
     let threads = fault_run.threads();
     for &step in steps {
+        let (fault, _, _) = step;
         println!("{step:?}");
         fault_run.inject(step).await;
         let start = Instant::now();
@@ -133,7 +151,7 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
         }
 
         fault_run
-            .assert_delivery_within(time_to_resume(step.0).saturating_sub(start.elapsed()))
+            .assert_delivery_within(time_to_resume(fault).saturating_sub(start.elapsed()))
             .await;
         println!("resumed after {:.1?}", start.elapsed());
 
@@ -142,7 +160,7 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
         fault_run.assert_delivery_within(LIMIT).await;
     }
 
-    fault_run.check(steps).await;
+    fault_run.assert_every_event_accounted_for(steps).await;
     eventually(&format!("at most {threads} Kafka threads"), async || {
         (fault_run.threads() <= threads).then_some(())
     })
@@ -161,7 +179,7 @@ struct AddressFaultRun {
 }
 
 impl AddressFaultRun {
-    async fn start(subscribes: bool) -> Self {
+    async fn start(workload: Workload) -> Self {
         let other = Server::other_kafka();
         let (brokers, lock) = Brokers::exclusive().await;
         let brokers = brokers.addresses(Listener::Plain);
@@ -175,6 +193,7 @@ impl AddressFaultRun {
         }
 
         app.run(&["contracts", "publish"]);
+        let subscribes = workload == Workload::WithSubscription;
         let receiver = subscribes.then(|| Receiver::start(Duration::ZERO));
         if let Some(receiver) = &receiver {
             let settings =
@@ -196,7 +215,7 @@ impl AddressFaultRun {
         };
         let addresses = match scope {
             Scope::Listed => vec![LISTED],
-            Scope::Leader => vec![coordinator() % 3 + 1],
+            Scope::Leader => vec![coordinator() % BROKERS + 1],
             Scope::Coordinator => vec![coordinator()],
             Scope::All => vec![1, 2, 3, LISTED],
         };
@@ -245,13 +264,15 @@ impl AddressFaultRun {
 
         within(limit, "delivery resumes", async || {
             let requests = receiver.requests();
-            let new = requests.iter().filter(|it| it.aggregate.starts_with(&prefix));
+            let new = requests.iter().filter(|request| request.aggregate.starts_with(&prefix));
             (new.count() >= KEYS).then_some(())
         })
         .await;
     }
 
-    async fn check(&self, steps: &[Step]) {
+    /// Checks that every published event reached the receiver in order or the dead-letter topic,
+    /// and that no event is missing from the topic unless the product names it.
+    async fn assert_every_event_accounted_for(&self, steps: &[Step]) {
         let (app, receiver) = (&self.app, self.receiver.as_ref().unwrap());
         await_row_count(app, "outbox_waiting", 0).await;
 
@@ -269,7 +290,9 @@ impl AddressFaultRun {
                 if is_rejected(aggregate) {
                     letters.contains(event)
                 } else {
-                    requests.iter().any(|it| it.aggregate == *aggregate && it.sequence == *sequence)
+                    requests.iter().any(|request| {
+                        request.aggregate == *aggregate && request.sequence == *sequence
+                    })
                 }
             };
             published.iter().all(is_finished).then_some(())
@@ -278,7 +301,7 @@ impl AddressFaultRun {
 
         // A request whose partition was lost meanwhile is repeated.
         let mut requests = Vec::from_iter(
-            receiver.requests().iter().map(|it| (it.aggregate.clone(), it.sequence)),
+            receiver.requests().iter().map(|request| (request.aggregate.clone(), request.sequence)),
         );
         requests.sort_by_key(|(aggregate, _)| aggregate.clone());
         assert!(requests.is_sorted(), "{requests:?}");
@@ -287,7 +310,11 @@ impl AddressFaultRun {
             let status: Value =
                 serde_json::from_slice(&app.output(&["status", "--json"]).stdout).unwrap();
             Vec::from_iter(
-                status["problems"].as_array().unwrap().iter().map(|it| it["code"].clone()),
+                status["problems"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|problem| problem["code"].clone()),
             )
         };
 
@@ -313,7 +340,8 @@ impl AddressFaultRun {
     /// The runtime's pool grows and shrinks by itself.
     fn threads(&self) -> usize {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.serving.id())).unwrap();
-        let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
+        let names =
+            threads.filter_map(|thread| std::fs::read(thread.ok()?.path().join("comm")).ok());
         names.filter(|name| name.starts_with(b"rdk:") || name.starts_with(b"kafka-")).count()
     }
 }

@@ -16,8 +16,11 @@ pub(super) enum Fault {
     GoSilent,
     /// A broker returns at a new address. The listed address returns in front of another broker.
     Move,
+    /// A broker of an unrelated cluster answers at the address.
     OtherCluster,
+    /// Metadata responses list no brokers.
     EmptyMetadata,
+    /// Metadata responses tell the client to bootstrap again.
     RebootstrapRequired,
     /// The process reloads its profile while the addresses refuse connections.
     Reload,
@@ -36,10 +39,13 @@ impl Fault {
     ];
 }
 
+/// The bootstrap address and each broker's advertised address. Each is a TCP proxy, which can cut
+/// or silence connections, in front of a gateway, which rewrites Kafka's metadata responses.
 pub(super) struct Network {
     addresses: Vec<(TcpProxy, Arc<Gateway>)>,
     /// The broker behind the listed address is the first.
     brokers: Vec<String>,
+    /// The broker of the unrelated cluster for [`Fault::OtherCluster`].
     pub(super) other: Server,
 }
 
@@ -57,7 +63,8 @@ impl Network {
     }
 
     pub(super) fn listed(&self) -> SocketAddr {
-        self.addresses[LISTED].0.address
+        let (proxy, _) = &self.addresses[LISTED];
+        proxy.address
     }
 
     pub(super) fn connections(&self) -> usize {
@@ -103,6 +110,7 @@ impl Network {
                 proxy.restore_to(gateway.address).await;
             }
             Fault::GoSilent => proxy.end_silence(),
+            // An edit that changes nothing replaces the fault's edit of the responses.
             Fault::EmptyMetadata | Fault::RebootstrapRequired => gateway.edit(|_, _| {}),
         }
     }

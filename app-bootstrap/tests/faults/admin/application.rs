@@ -32,6 +32,11 @@ pub(super) const TABLES: &str = "
 /// Few enough for each to have several events in flight, and enough to open a circuit breaker.
 const AGGREGATES: usize = 8;
 
+/// Each transaction that no action waits for lengthens the writers' pauses by one step.
+const SLOWDOWN_STEP_MS: usize = 30;
+const MAX_SLOWDOWN_STEPS: usize = 30;
+
+/// Appends an event of contract `$1` to aggregate `$2`, with that aggregate's next sequence.
 const WRITE: &str = "
     INSERT INTO written
     SELECT countersign.append($1, $2, $3, next), $1, $2, next
@@ -117,7 +122,8 @@ impl Writer {
     async fn run(mut self, stop: watch::Receiver<bool>) {
         let mut last_error = String::new();
         while !*stop.borrow() {
-            let delay = 30 * self.unawaited.fetch_add(1, Ordering::Relaxed).min(30);
+            let unawaited = self.unawaited.fetch_add(1, Ordering::Relaxed);
+            let delay = SLOWDOWN_STEP_MS * unawaited.min(MAX_SLOWDOWN_STEPS);
             self.random.pause(100 + delay, 200 + delay).await;
             // Restores and freezes fail transactions.
             // A lasting failure ends the test in `Writers::commit`.
@@ -131,6 +137,7 @@ impl Writer {
     }
 
     async fn transaction(&mut self) -> Result<(), sqlx::Error> {
+        // The slow writer has aggregate 0, and the other one has the rest.
         let number = if self.is_slow { 0 } else { 1 + self.random.below(AGGREGATES - 1) };
         let contract = if self.random.one_in(4) { PAID } else { PLACED };
         let mut transaction = self.pool.begin().await?;
@@ -160,8 +167,8 @@ impl Ledger {
     pub(super) fn start(database: &str, brokers: &str, topic: &str) -> Self {
         let pool = PgPool::connect_lazy(database).unwrap();
         let consumer = Consumer::new(LEDGER, &pool)
-            .on(record::<Order<false>>)
-            .on(record::<Order<true>>)
+            .on(record_effect::<Order<false>>)
+            .on(record_effect::<Order<true>>)
             .subscribe(Configuration::new(Connection::plaintext(&[brokers]), topic))
             .unwrap();
 
@@ -179,6 +186,7 @@ impl Ledger {
     }
 }
 
+/// The payload of a `PAID` event, or else of a `PLACED` one.
 #[derive(Serialize, Deserialize)]
 struct Order<const IS_PAID: bool> {
     total: String,
@@ -187,13 +195,16 @@ struct Order<const IS_PAID: bool> {
 impl<const IS_PAID: bool> Event for Order<IS_PAID> {
     fn contract() -> &'static Contract {
         // The relay has validated the payload.
-        static CONTRACTS: [Contract; 2] =
-            [Contract::new(PLACED, 1, "{}"), Contract::new(PAID, 1, "{}")];
-        &CONTRACTS[usize::from(IS_PAID)]
+        static PLACED_CONTRACT: Contract = Contract::new(PLACED, 1, "{}");
+        static PAID_CONTRACT: Contract = Contract::new(PAID, 1, "{}");
+        if IS_PAID { &PAID_CONTRACT } else { &PLACED_CONTRACT }
     }
 }
 
-async fn record<E>(mut tx: Transaction, received: Received<E>) -> Result<Transaction, Error> {
+async fn record_effect<E>(
+    mut tx: Transaction,
+    received: Received<E>,
+) -> Result<Transaction, Error> {
     let insert = sqlx::query("INSERT INTO effect (event_id) VALUES ($1)");
     let id = received.event.event_id.to_string();
     insert.bind(id).execute(&mut *tx).await?;

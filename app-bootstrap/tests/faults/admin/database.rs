@@ -27,7 +27,13 @@ pub(super) struct RestorableServer {
 /// A copy on disk, which is deleted unless it is used.
 pub(super) struct Backup {
     folder: PathBuf,
-    is_physical: bool,
+    kind: BackupKind,
+}
+
+#[derive(PartialEq, Eq)]
+enum BackupKind {
+    Physical,
+    Dump,
 }
 
 /// The test's own connections to a database. They survive a restore.
@@ -48,7 +54,7 @@ impl RestorableServer {
     }
 
     pub(super) async fn base_backup(&mut self, options: &[&str]) -> Backup {
-        let backup = Backup::empty(true);
+        let backup = Backup::empty(BackupKind::Physical);
         let (original, data) = (self.server.folder().to_owned(), backup.folder.join("data"));
         std::fs::copy(original.join("password"), backup.folder.join("password")).unwrap();
         succeed(
@@ -67,7 +73,7 @@ impl RestorableServer {
     }
 
     pub(super) fn dump(&self, database: &str) -> Backup {
-        let backup = Backup::empty(false);
+        let backup = Backup::empty(BackupKind::Dump);
         succeed(
             tool("pg_dump")
                 .args(["--format=directory", "--jobs=4", "--no-sync", "-f"])
@@ -83,7 +89,7 @@ impl RestorableServer {
     }
 
     pub(super) async fn restore(&mut self, mut backup: Backup, database: &str) {
-        if backup.is_physical {
+        if backup.kind == BackupKind::Physical {
             return self.replace_primary(std::mem::take(&mut backup.folder)).await;
         }
 
@@ -138,10 +144,10 @@ impl RestorableServer {
 }
 
 impl Backup {
-    fn empty(is_physical: bool) -> Self {
+    fn empty(kind: BackupKind) -> Self {
         let folder = new_folder("postgres");
         std::fs::create_dir(&folder).unwrap();
-        Self { folder, is_physical }
+        Self { folder, kind }
     }
 }
 
@@ -174,7 +180,8 @@ impl Sql {
 
     pub(super) async fn is_true(&self, condition: &str) -> bool {
         let query = format!("SELECT ({condition}) IS TRUE");
-        self.rows::<(bool,)>(&query).await[0].0
+        let (is_true,) = self.rows::<(bool,)>(&query).await[0];
+        is_true
     }
 
     pub(super) async fn wait_until(&self, condition: &str) {
@@ -194,6 +201,7 @@ async fn start_server(folder: PathBuf, clock_offset: u32) -> Server {
     server
 }
 
+/// Writes the file from which libfaketime reads the server's clock offset, in seconds.
 fn write_clock(folder: &Path, offset: u32) {
     testkit::replace_file(folder.join("clock"), format!("+{offset}\n"));
 }

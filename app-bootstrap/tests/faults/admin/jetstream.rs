@@ -14,6 +14,7 @@ use testkit::postgres::{execute, server};
 use testkit::service::jetstream::JetStreamApp;
 
 const AGGREGATES: u32 = 7;
+/// The number of events that one call of `append` commits.
 const BURST: u32 = 40;
 
 #[derive(Debug, Clone, Copy)]
@@ -106,9 +107,9 @@ impl JetStreamSystem {
         self.shop.run_audited("reconciliation repair");
     }
 
-    /// The stream loses a burst, and gets `bursts` more before reconciliation can see that it has
-    /// become shorter.
-    async fn restore_stream(&mut self, bursts: u32) {
+    /// The stream loses a burst, and gets `later_bursts` more before reconciliation can see that it
+    /// has become shorter.
+    async fn restore_stream(&mut self, later_bursts: u32) {
         let created = self.shop.stream().info()["created"].take();
         self.shop.nats.back_up();
         self.append().await;
@@ -121,7 +122,7 @@ impl JetStreamSystem {
         self.shop.nats.restore();
         assert_eq!(self.shop.stream().info()["created"], created);
 
-        for _ in 0..bursts {
+        for _ in 0..later_bursts {
             self.append().await;
         }
 
@@ -168,6 +169,8 @@ impl JetStreamSystem {
         self.relay = Some(self.shop.app.serve_fast());
     }
 
+    /// Reconciliation's comparison of the outbox with the stream. It counts the events that are
+    /// `missing` from the stream, and the `unexplained` messages that have no event.
     fn account(&self) -> Value {
         self.shop.query("reconciliation status")["accounts"][0].take()
     }

@@ -21,11 +21,17 @@ use actions::{ACTIONS, Action};
 use std::time::Instant;
 use system::SystemUnderTest;
 
+/// An action's `pick`, with which it chooses its variant or target, is below this.
+const PICK_BOUND: usize = 48;
+/// The transactions that the writers commit after each action.
+const COMMITS_BETWEEN_ACTIONS: usize = 4;
+
 /// The seed yields a failing receiver, a killed process, added partitions, a restore and a
 /// recreated topic. Choose another one with these if a change to [`ACTIONS`] alters that.
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_every_event_after_a_short_seed() {
-    run_seed(277_026, 7).await;
+    let (seed, actions) = (277_026, 7);
+    run_seed(seed, actions).await;
 }
 
 /// Runs `count` generated actions.
@@ -34,9 +40,10 @@ async fn run_seed(seed: u64, count: usize) {
     run(seed, |system| {
         left.next()?;
         let allowed = ACTIONS.iter().filter(|action| (action.is_allowed)(system));
-        let lots = allowed.flat_map(|action| std::iter::repeat_n(action, action.weight));
-        let lots: Vec<_> = lots.collect();
-        Some((lots[random.below(lots.len())], random.below(48)))
+        // Each action appears as often as its weight says.
+        let weighted = allowed.flat_map(|action| std::iter::repeat_n(action, action.weight));
+        let weighted: Vec<_> = weighted.collect();
+        Some((weighted[random.below(weighted.len())], random.below(PICK_BOUND)))
     })
     .await;
 }
@@ -58,6 +65,7 @@ fn parse(step: &str) -> (&'static Action, usize) {
     (action, pick.expect("a step is NAME or NAME:NUMBER"))
 }
 
+/// Runs the actions that `next` yields, each with its `pick`, and then the final check.
 async fn run(
     seed: u64,
     mut next: impl FnMut(&SystemUnderTest) -> Option<(&'static Action, usize)>,
@@ -74,7 +82,7 @@ async fn run(
         announce(&step);
         history.steps.push(step);
         (action.run)(&mut system, pick).await;
-        system.writers.commit(4).await;
+        system.writers.commit(COMMITS_BETWEEN_ACTIONS).await;
     }
 
     announce("final check");

@@ -9,6 +9,9 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use testkit::service::billing::REASON;
 
+/// The index in `webhooks` of the subscription that has a dead-letter topic.
+const DEAD_LETTERING: usize = 1;
+
 /// Notices that stay for a fixed time after an incident and need no action.
 const NOTICES: [&str; 2] = ["DEAD_LETTER", "TOPIC_RECREATED"];
 
@@ -22,9 +25,12 @@ pub(super) struct Status {
     /// Each process's readiness; null if it does not answer.
     processes: Vec<Value>,
     subscriptions: Vec<Value>,
-    /// Reconciliation's accounts for production's destination.
+    /// Reconciliation's accounts for production's destination. Each compares the committed events
+    /// with the topic, or with what one subscription has applied.
     accounts: Vec<Value>,
+    /// The events that are missing, and the *unexplained* records, which have no event.
     discrepancies: Vec<Value>,
+    /// The discrepancies that an operator has accepted.
     acknowledged: Vec<Value>,
 }
 
@@ -44,6 +50,7 @@ impl Status {
         let mut accounts = status["accounts"].as_array().unwrap().clone();
         accounts.retain(|account| account["destination"] == "shop-events");
 
+        // Runs a list command only if an account has one of these counts above zero.
         let list = |counts: &[&str], command| {
             let has_any = |account: &Value| counts.iter().any(|count| account[count] != 0);
             if accounts.iter().any(has_any) { system.query(command) } else { Vec::new() }
@@ -96,9 +103,9 @@ impl Status {
 
     /// The events that are listed as missing for this subscription, or for all of them.
     pub(super) fn missing(&self, subscription: &str) -> Ids {
-        let listed = self.discrepancies.iter().filter(|one| {
-            let name = &one["subscription"];
-            !is_unexplained(one) && (name.is_null() || name == subscription)
+        let listed = self.discrepancies.iter().filter(|discrepancy| {
+            let name = &discrepancy["subscription"];
+            !is_unexplained(discrepancy) && (name.is_null() || name == subscription)
         });
         listed.map(event_id).collect()
     }
@@ -106,7 +113,7 @@ impl Status {
     /// The records that are listed as having no event, acknowledged or not.
     pub(super) fn unexplained(&self) -> Ids {
         let all = self.discrepancies.iter().chain(&self.acknowledged);
-        all.filter(|one| is_unexplained(one)).map(event_id).collect()
+        all.filter(|discrepancy| is_unexplained(discrepancy)).map(event_id).collect()
     }
 }
 
@@ -131,14 +138,14 @@ pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
     }
 
     let (unexplained, missing): (Vec<_>, Vec<_>) =
-        status.discrepancies.iter().partition(|one| is_unexplained(one));
+        status.discrepancies.iter().partition(|discrepancy| is_unexplained(discrepancy));
     if !unexplained.is_empty() {
         attempt(system, "reconciliation acknowledge --kind UNEXPLAINED");
     }
 
     let repaired_at = system.oracle_state.repaired_at;
     let is_overdue = repaired_at.is_none_or(|time| time.elapsed() > REPAIR_INTERVAL);
-    if missing.iter().any(|one| is_overdue || one["resentAt"].is_null()) {
+    if missing.iter().any(|discrepancy| is_overdue || discrepancy["resentAt"].is_null()) {
         attempt(system, "reconciliation repair");
         system.oracle_state.repaired_at = Some(Instant::now());
     }
@@ -166,13 +173,13 @@ pub(super) async fn retire(system: &SystemUnderTest, name: &str) -> bool {
 }
 
 pub(super) fn dead_letter_topic(system: &SystemUnderTest) -> String {
-    system.webhooks[1].dead_letter_topic.clone().unwrap()
+    system.webhooks[DEAD_LETTERING].dead_letter_topic.clone().unwrap()
 }
 
 pub(super) async fn replay_dead_letters(system: &mut SystemUnderTest) {
     let topic = dead_letter_topic(system);
     system.oracle_state.replayed_dead_letters = system.kafka.written(&topic).await;
-    let selection = format!("{} --topic {topic}", system.webhooks[1].name);
+    let selection = format!("{} --topic {topic}", system.webhooks[DEAD_LETTERING].name);
     replay(system, &selection).await;
 }
 

@@ -14,10 +14,13 @@ use domain_core::severity::Severity;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+/// The index in `webhooks` of the subscription that has a dead-letter topic.
+const DEAD_LETTERING: usize = 1;
+
 /// How long the product has to deliver or report an event.
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// A row of `written`.
+/// A committed event, as the application's table `written` lists it.
 struct Event {
     id: String,
     contract: String,
@@ -30,8 +33,11 @@ struct Account {
     name: String,
     contracts: &'static [&'static str],
     received: Vec<String>,
+    /// Events that it need not receive, such as skipped and erased ones.
     excused: Ids,
+    /// Events that it may receive after later ones of their aggregate.
     late: Ids,
+    /// Events that it may have received under a contract that was removed afterwards.
     before_removal: Ids,
 }
 
@@ -44,7 +50,8 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
 
     if !system.is_consuming() {
         let (processes, _) = system.stop_all().await;
-        system.start_all(processes, true);
+        let with_consumers = true;
+        system.start_all(processes, with_consumers);
     }
     if system.needs_repair() {
         system.app.await_topic_check("shop-events").await;
@@ -62,7 +69,7 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
         for (name, ids) in missing(system, &due).await {
             let problem = format!("{name} lacks {}", sample(&ids));
             // A dead letter counts as reported.
-            let is_excusable = name == system.webhooks[1].name;
+            let is_excusable = name == system.webhooks[DEAD_LETTERING].name;
             assert!(!claims_completion || is_excusable, "healthy, but {problem}");
             problems.push(problem);
         }
@@ -152,6 +159,8 @@ async fn poll(
     }
 }
 
+/// Fails if reconciliation has ever called an existing event unexplained (a record without an
+/// event), or reported an event that no action has exposed to loss.
 async fn check_for_false_alarms(system: &SystemUnderTest) {
     let found = "SELECT event_id, kind, consumer_id, event_id IN (SELECT event_id FROM written) FROM discrepancy";
     for (id, kind, consumer, exists) in
@@ -165,6 +174,8 @@ async fn check_for_false_alarms(system: &SystemUnderTest) {
     }
 }
 
+/// Checks that the topic and the consumers have only events that were committed here, that the
+/// consumers got them in order, and that the Rust consumer applied each once.
 async fn check_receptions(system: &SystemUnderTest, due: &[Event]) {
     let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
     let dead_letters = system.kafka.event_ids(&dead_letter_topic(system)).await;
@@ -173,7 +184,8 @@ async fn check_receptions(system: &SystemUnderTest, due: &[Event]) {
     let foreign = &records - &submitted;
     assert!(foreign.is_empty(), "never committed here: {foreign:?}");
 
-    accounts[1].late.extend(dead_letters);
+    // A dead letter is delivered by a later replay.
+    accounts[DEAD_LETTERING].late.extend(dead_letters);
     for account in &accounts {
         let (name, received) = (&account.name, Ids::from_iter(account.received.clone()));
         let foreign = &received - &submitted;

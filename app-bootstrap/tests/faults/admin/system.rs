@@ -20,6 +20,9 @@ use std::time::Instant;
 use testkit::service::billing::run_audited;
 use testkit::service::receiver::Receiver;
 
+/// The index in `webhooks` of the subscription that has a dead-letter topic.
+const DEAD_LETTERING: usize = 1;
+
 pub(super) const PROFILE: &str = "countersign.toml";
 const RELAY_ONLY: &str = "relay.toml";
 
@@ -50,13 +53,16 @@ pub(super) struct SystemUnderTest {
     /// The latest backup, and `Losses::repaired` at its time.
     pub(super) backup: Option<(Backup, u32)>,
     pub(super) partitions: u16,
-    /// Whether new events may be waiting for a partition handover.
+    /// Whether the relay may be holding new events back until the consumers have read the earlier
+    /// ones, as it does after a change of partitions or topic.
     pub(super) is_handing_over: bool,
     pub(super) losses: Losses,
     pub(super) oracle_state: OracleState,
     /// The original definitions of the functions that were replaced to disable a rule.
     pub(super) disabled_rules: Vec<String>,
+    /// Every topic that the run has created, and deletes at its end.
     topics: Vec<String>,
+    /// How many names [`Self::unique_name`] has given out.
     names: u32,
 }
 
@@ -139,12 +145,13 @@ impl SystemUnderTest {
         };
 
         system.app.topic = system.create_topic(system.partitions).await;
-        system.webhooks[1].dead_letter_topic = Some(system.create_topic(1).await);
+        system.webhooks[DEAD_LETTERING].dead_letter_topic = Some(system.create_topic(1).await);
 
         system.write_profiles();
         system.app.run(&["contracts", "publish"]);
         system.writers.start(&system.sql, random);
-        system.start_all(1, true);
+        let (processes, with_consumers) = (1, true);
+        system.start_all(processes, with_consumers);
         system.await_delivery().await;
         system
     }
@@ -238,8 +245,10 @@ consumer-groups = ["{}.{LEDGER}"]
     }
 
     pub(super) fn serve(&self, profile: &str) -> Serving {
-        // Most of a run's CPU time goes into polling.
-        self.app.serve_with(profile, &[(TestApp::SHORT_INTERVALS.0, "2000")])
+        // Caps the intervals of periodic jobs at two seconds and no lower, because most of a run's
+        // CPU time goes into polling.
+        let (max_interval_variable, _) = TestApp::SHORT_INTERVALS;
+        self.app.serve_with(profile, &[(max_interval_variable, "2000")])
     }
 
     pub(super) fn start_process(&mut self) {

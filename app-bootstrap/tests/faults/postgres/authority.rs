@@ -1,6 +1,7 @@
 //! Events that are appended while the authority is CDC (Debezium), but no connector exists, are
 //! never published. Retention must keep them, and an operator can requeue them once the relay
-//! (`POLLING_V2`) is the authority again.
+//! (`POLLING_V2`) is the authority again. The *authority* is the system that publishes the outbox,
+//! and `outbox epoch` changes it.
 
 use super::{
     NOTHING_PENDING, append_numbered, assert_fails, assert_numbered_in_order, execute, value,
@@ -19,11 +20,14 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
         app.run(&with_audit_flags(command));
     }
 
-    // The first ten are stored as an earlier release left them: without delivery rows.
+    // The first ten are stored as an earlier release left them: without delivery rows. Without
+    // its history row, migration 11 runs again and adds them.
     append_numbered(&app.url, 1, 10).await;
     let downgrade = "DELETE FROM countersign.outbox_delivery; DELETE FROM countersign.migration WHERE version = 11";
     execute(&app.url, downgrade).await;
     append_numbered(&app.url, 11, 20).await;
+
+    // Runs retention with a period of zero, and returns the number of deleted events.
     let retention = "countersign.remove_old('0', 100)";
     assert_eq!(value(&app.url, retention).await, "0");
     app.run(&["migrate"]);

@@ -49,6 +49,7 @@ impl Cluster {
     /// serialization failure.
     async fn is_atomic(&self, write: &str) -> bool {
         let (url, mut session) = (&self.app.url, self.app.connect().await);
+        // Two such transactions read what the other writes, so the second to commit fails.
         let conflict =
             "BEGIN ISOLATION LEVEL SERIALIZABLE; INSERT INTO skew SELECT count(*) FROM skew";
         execute(url, "DELETE FROM orders").await;
@@ -79,6 +80,7 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
     };
     execute(&app.url, &schedule("pending")).await;
 
+    // Each kind of write that can share a transaction with the application's own.
     let writes = [
         APPEND,
         RECEIVE,
@@ -102,6 +104,7 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
         assert!(cluster.is_atomic(write).await, "{write}");
     }
 
+    // An ordinary application user can append beside a distributed write.
     let shop = create_user(&app.url, "shop", "").await;
     execute(&app.url, "GRANT countersign_business TO shop; GRANT INSERT ON orders TO shop").await;
     execute(&shop, &format!("BEGIN; INSERT INTO orders VALUES (2); {APPEND}; COMMIT")).await;
@@ -111,6 +114,7 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
     assert!(!app.run(&["preflight"]).contains("privileges differ"));
     assert!(!app.run(&["migrate"]).contains("installed"));
 
+    // `status` notices a broken guard, and `migrate` repairs it.
     for damage in [
         "ALTER TABLE countersign.outbox_event DISABLE TRIGGER citus_guard",
         "SELECT undistribute_table('countersign.citus_guard')",

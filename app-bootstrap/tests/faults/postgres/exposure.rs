@@ -25,9 +25,15 @@ async fn install(app: &mut TestApp, name: &str) -> String {
     application
 }
 
-fn printed(app: &TestApp, command: &str) -> (bool, String) {
+/// The result of a command.
+struct Report {
+    passes: bool,
+    text: String,
+}
+
+fn report(app: &TestApp, command: &str) -> Report {
     let output = app.output(&[command]);
-    (output.status.success(), String::from_utf8(output.stdout).unwrap())
+    Report { passes: output.status.success(), text: String::from_utf8(output.stdout).unwrap() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,22 +51,23 @@ async fn the_printed_statements_keep_two_services_apart() {
     let _running = (PgConnection::connect(&shop_app).await, PgConnection::connect(&bank.url).await);
 
     let prepared = shop.output(&["prepare", "--database", &owner]);
-    let (passes, text) = printed(&shop, "preflight");
+    let Report { passes, text } = report(&shop, "preflight");
     assert!(!passes && !prepared.status.success(), "{text}");
     let lost = format!("lose access to {}: bank_app, bank_relay, reporting\n", shop.topic);
     assert!(text.contains(&lost), "{text}");
 
-    // It is a ticket, and delivery continues.
+    // The finding does not page (its severity is "ticket"), and delivery continues.
     let _relay = shop.serve_fast();
-    let is_reported = || printed(&shop, "status").1.contains("OUTBOX_EXPOSED");
+    let is_reported = || report(&shop, "status").text.contains("OUTBOX_EXPOSED");
     eventually("the exposure is reported", async || is_reported().then_some(())).await;
     super::append_numbered(&shop_app, 1, 1).await;
     super::wait_until(&owner, super::NOTHING_PENDING).await;
 
-    // Closing its own database leaves its users a way into the other.
+    // The first two printed statements close the shop's own database. That leaves its users a way
+    // into the other, which the remaining statements close.
     let statements = Vec::from_iter(text.lines().filter(|line| line.ends_with(';')));
     execute(&admin, &statements[..2].concat()).await;
-    assert!(!printed(&shop, "preflight").0);
+    assert!(!report(&shop, "preflight").passes);
     execute(&admin, &statements[2..].concat()).await;
 
     for app in [&shop, &bank] {
@@ -71,6 +78,8 @@ async fn the_printed_statements_keep_two_services_apart() {
     eventually("the ticket ends", async || (!is_reported()).then_some(())).await;
 }
 
+/// Two outboxes with one owner pass. A further user that can reach both fails the check, until the
+/// profile declares that they share their users on purpose, as shards do.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_owner_and_declared_shards_pass() {
     let mut server = Server::start("postgres", &[]);
@@ -84,7 +93,7 @@ async fn one_owner_and_declared_shards_pass() {
     }
 
     create_user(&admin, "shards_app", "IN ROLE countersign_business").await;
-    assert!(printed(&apps[0], "preflight").1.contains("on this server: shards_app."));
+    assert!(report(&apps[0], "preflight").text.contains("on this server: shards_app."));
     apps[0].edit("[kafka]", "[postgres]\nshared-users = true");
     apps[0].run(&["preflight"]);
 }

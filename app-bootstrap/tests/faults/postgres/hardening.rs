@@ -1,4 +1,7 @@
-//! A hardening script or a changed default never leaves the outbox broken and reported as healthy.
+//! An administrator's hardening script or a changed server default must never leave the outbox
+//! broken and reported as healthy. The tests enable row-level security, which hides rows from the
+//! relay, drop a constraint, and change settings. `append_numbered(url, first, last)` appends those
+//! numbered events of one aggregate.
 
 use super::{
     app_on, append_numbered, assert_fails, assert_numbered_in_order, create_user, execute, value,
@@ -119,7 +122,7 @@ async fn installs_and_delivers_under_legacy_settings() {
         execute(&app.url, &format!("ALTER DATABASE {} SET {setting}", app.topic)).await;
     }
 
-    // The script restores its caller's setting.
+    // The script restores its caller's setting. Otherwise, this check divides by zero.
     let script = app.run(&["migrate", "--sql"]);
     let is_off = "SELECT 1 / (current_setting('standard_conforming_strings') = 'off')::integer";
     execute(&app.url, &format!("BEGIN; {script}; {is_off}; ROLLBACK")).await;

@@ -10,6 +10,9 @@ use crate::server::Server;
 use sqlx::Executor as _;
 use std::process::Stdio;
 
+/// The number of migration files in the first release.
+const FIRST_RELEASE_FILES: usize = 9;
+
 /// Definitions and privileges as `pg_dump` prints them, sorted because grants have no fixed order.
 pub(super) fn schema(url: &str) -> Vec<String> {
     let dump = tool("pg_dump").args(["--schema-only", url]).output().unwrap();
@@ -59,6 +62,7 @@ async fn restores_roles_and_privileges_after_a_restore_without_acls() {
     append_numbered(&create_user(&target, "shop", "IN ROLE countersign_business").await, 6, 10)
         .await;
     app.url = create_user(&target, "relay", "IN ROLE countersign_relay").await;
+    // `preflight` marks a warning with `?`.
     assert!(!app.run(&["preflight"]).contains("? "));
 
     let _relay = app.serve();
@@ -126,7 +130,7 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     let name = &app.topic;
     let owner = create_user(&app.url, name, "CREATEROLE").await;
     execute(&app.url, &format!("ALTER DATABASE {name} OWNER TO {name}")).await;
-    apply_files(&owner, 9).await;
+    apply_files(&owner, FIRST_RELEASE_FILES).await;
 
     // `contracts publish` needs the current schema, so the first release's functions are called
     // directly.
@@ -158,6 +162,7 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     reader.execute("COMMIT").await.unwrap();
     assert!(migration.wait().unwrap().success());
 
+    // Although a superuser has migrated, every object still belongs to the original owner.
     let owners = "SELECT relowner::regrole FROM pg_class WHERE relnamespace = 'countersign'::regnamespace \
                   UNION SELECT proowner FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace";
     assert_eq!(&value(&app.url, &format!("({owners})::regrole")).await, name);

@@ -44,7 +44,7 @@ async fn wait_until(url: &str, condition: &str) {
     eventually(condition, async || (value(url, condition).await == "true").then_some(())).await;
 }
 
-/// Appends events of one aggregate whose `total` is the given number.
+/// Appends the events `first..=last` of the aggregate `numbered`. Each has its number as `total`.
 async fn append_numbered(url: &str, first: u32, last: u32) {
     let append = format!(
         "SELECT countersign.append('shop.order.placed', 'numbered', \
@@ -54,6 +54,7 @@ async fn append_numbered(url: &str, first: u32, last: u32) {
     execute(url, &append).await;
 }
 
+/// Waits for `count` records, and asserts that they are the numbered events from 1 on, in order.
 async fn assert_numbered_in_order(app: &TestApp, count: usize) {
     let records = app.records(count).await;
     let totals =

@@ -19,11 +19,19 @@ const LATEST_MIGRATION: &str = "SELECT max(version) FROM countersign.migration";
 const REMEDY: &str = "Stop all relays, consumers and session hosts of those versions first, \
                       or upgrade them to 0.1.9";
 
-/// The longest lease that a profile allows.
+/// Renews the lease of the relay `web-1`, for the longest time that a profile allows.
 const RENEW: &str = "SELECT countersign.renew_worker('token', 'web-1', 1::smallint, '10 minutes', \
                      false, '{}', NULL)";
 
-fn report(version: &str, is_blocked: bool) -> String {
+#[derive(PartialEq, Eq)]
+enum Health {
+    Working,
+    Blocked,
+}
+
+/// The statement with which the relay `web-1` reports its version and status.
+fn report(version: &str, health: Health) -> String {
+    let is_blocked = health == Health::Blocked;
     format!(
         "SELECT countersign.report_process('token', 'web-1', '{version}', {is_blocked}, '[]', '{{}}')"
     )
@@ -55,12 +63,14 @@ async fn refuses_to_migrate_beside_a_running_relay() {
                           VALUES ('token', 'web-1', 1, now() + '5 s', false) \
                           ON CONFLICT (token) DO UPDATE SET lease_until = excluded.lease_until";
 
+    // Each case has a running relay's statements, and the name that the error gives it.
     for (statements, name) in [
+        // A relay that holds a lease and reports no version.
         (without_report.to_owned(), "web-1"),
-        (format!("{RENEW}; {}", report("0.1.8", false)), "web-1 (0.1.8)"),
+        (format!("{RENEW}; {}", report("0.1.8", Health::Working)), "web-1 (0.1.8)"),
         // A relay that cannot reach its broker has no lease.
         (
-            format!("DELETE FROM countersign.outbox_worker; {}", report("0.1.8", true)),
+            format!("DELETE FROM countersign.outbox_worker; {}", report("0.1.8", Health::Blocked)),
             "web-1 (0.1.8)",
         ),
     ] {
@@ -75,6 +85,7 @@ async fn refuses_to_migrate_beside_a_running_relay() {
             assert!(error.to_string().contains(&expected), "{error}");
         }
 
+        // The schema is still that of `OLDEST`.
         assert_eq!(value(&app.url, LATEST_MIGRATION).await, "35");
         relay.abort();
         assert!(relay.await.unwrap_err().is_cancelled());
@@ -84,7 +95,7 @@ async fn refuses_to_migrate_beside_a_running_relay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn migrates_despite_the_lease_of_a_killed_relay() {
     let app = app_with(PREVIOUS).await;
-    execute(&app.url, &format!("{RENEW}; {}", report("0.1.8", false))).await;
+    execute(&app.url, &format!("{RENEW}; {}", report("0.1.8", Health::Working))).await;
 
     assert!(app.run(&["migrate"]).contains("installed functions"));
 }
@@ -93,7 +104,7 @@ async fn migrates_despite_the_lease_of_a_killed_relay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn migrates_beside_a_relay_of_0_1_9() {
     let app = app_with(PREVIOUS).await;
-    let relay = run_relay(&app, format!("{RENEW}; {}", report("0.1.9", false))).await;
+    let relay = run_relay(&app, format!("{RENEW}; {}", report("0.1.9", Health::Working))).await;
 
     assert!(app.run(&["migrate"]).contains("installed functions"));
 

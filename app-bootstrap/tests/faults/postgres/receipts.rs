@@ -29,8 +29,10 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
     let mut app = TestApp::migrated().await;
     let (url, expected) = (app.url.clone(), schema(&app.url));
     let script = app.run(&["migrate", "--sql", "--only", "receipts"]);
+    // The script stays short, and has no `${`, which Flyway would take for a placeholder.
     assert!(script.lines().count() < 380 && !script.contains("${"));
 
+    // The later full migration runs either as the command or as its SQL script.
     for tool in ["command", "script"] {
         app.url = create_database(&url, tool, "").await;
         execute(&app.url, &script).await;
@@ -127,7 +129,9 @@ async fn a_purge_warns_of_a_retention_below_31_days() {
     }
 }
 
-/// A service that only receives has no relay, so nothing but its receipts shows that it is in use.
+/// `prepare_test_database` empties a database for an application's tests. It refuses one that is in
+/// use and not marked as a test database. A service that only receives has no relay, so nothing but
+/// its receipts shows that it is in use.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_test_helper_empties_only_a_database_that_it_has_marked() {
     const PREPARE: &str = "SELECT countersign.prepare_test_database('{}')";

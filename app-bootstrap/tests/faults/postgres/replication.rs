@@ -1,6 +1,9 @@
 //! The outbox must work with PostgreSQL's replication. Logical replication copies rows but not
 //! sequences, so `preflight` and the relay must detect a lagging sequence, and `migrate` must
 //! repair it. Queue maintenance must not stall a standby that is being dumped.
+//!
+//! An event's *position* is its number in the outbox, from the sequence `outbox_position`.
+//! `append_numbered(url, first, last)` appends those numbered events of one aggregate.
 
 use super::{
     NOTHING_PENDING, app_on, append_numbered, assert_fails, assert_numbered_in_order, create_user,
@@ -80,6 +83,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     // Applications and the relay move over before anybody has run `migrate`.
     app.url.clone_from(&target);
     append_numbered(&target, 11, 13).await;
+    // The old server's ten events have the positions 70001 to 70010.
     let lag = "outbox_position is at 3, behind the stored position 70010";
     assert_fails(&app, &["preflight"], lag);
 
@@ -102,6 +106,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         assert!(repairs.contains(repair), "{repairs}");
     }
 
+    // The new database may be a copy, so an operator must confirm that it is the real one.
     run_audited(&app, "outbox claim --approval CHG-1");
     append_numbered(&target, 14, 15).await;
     assert_numbered_in_order(&app, 15).await;
@@ -124,11 +129,18 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     .await;
 }
 
+#[derive(PartialEq, Eq)]
+enum Broker {
+    Kafka,
+    /// The event log in PostgreSQL itself.
+    Log,
+}
+
 /// The steps of "By logical replication" in docs/guides/upgrading.md.
-async fn upgrade_by_logical_replication(has_kafka: bool) {
+async fn upgrade_by_logical_replication(broker: Broker) {
     let (mut old, mut new) = (Server::start("postgres", &[]), Server::start("postgres", &[]));
     let mut app = app_on(&mut old).await;
-    if !has_kafka {
+    if broker == Broker::Log {
         app.use_log();
     }
     app.prepare();
@@ -163,12 +175,12 @@ async fn upgrade_by_logical_replication(has_kafka: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_upgrade_steps_resume_a_log() {
-    upgrade_by_logical_replication(false).await;
+    upgrade_by_logical_replication(Broker::Log).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_upgrade_steps_resume_a_kafka_subscription() {
-    upgrade_by_logical_replication(true).await;
+    upgrade_by_logical_replication(Broker::Kafka).await;
 }
 
 /// The query for lagging sequences must cover every sequence in the schema, and every column that

@@ -1,5 +1,7 @@
-//! The commands warn while the roles' memberships depend on a user who may be dropped. The guide's
-//! set-up and its repair outlive that user.
+//! PostgreSQL ties each role membership to the user who granted it. `migrate`, `prepare` and
+//! `preflight` warn while the memberships of the `countersign_*` roles depend on a personal user,
+//! here `alice`, who may be dropped. The deployment guide's set-up, and its repair of such an
+//! installation, must keep working after she is.
 
 use super::{app_on, append_numbered, create_user, execute};
 use crate::app::TestApp;

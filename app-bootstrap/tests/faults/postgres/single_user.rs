@@ -19,6 +19,9 @@ const DEFINITIONS: &str = "
         SELECT version || encode(checksum, 'hex') FROM countersign.migration UNION ALL
         SELECT proname || prosrc FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace) AS lines (line)";
 
+/// The number of migration files in the first release.
+const FIRST_RELEASE_FILES: usize = 9;
+
 /// The privileges of the roles and of PUBLIC.
 const PRIVILEGES: &str = "SELECT catalog_digest FROM countersign.installation";
 
@@ -32,17 +35,20 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let owner = create_user(&admin, "plain", "").await;
     execute(&admin, &format!("ALTER DATABASE {} OWNER TO plain", app.topic)).await;
 
-    // A script, and an upgrade of the first release's schema that was moved here without its
-    // privileges.
+    // The owner gets two more databases: one installed by the SQL script, and one with the first
+    // release's schema, moved here without its privileges.
     create_database(&admin, "script", "OWNER plain").await;
     let scripted = format!("{owner}_script");
     execute(&scripted, &app.run(&["migrate", "--sql"])).await;
     let released = create_database(&usual.url, "released", "").await;
-    apply_files(&released, 9).await;
+    apply_files(&released, FIRST_RELEASE_FILES).await;
     create_database(&admin, "upgrade", "OWNER plain").await;
 
     let upgraded = format!("{owner}_upgrade");
     dump_and_restore(&released, &upgraded, &["--no-acl", "--no-owner"]);
+
+    // `migrate` changes the old schema, and the empty database only on its first run. Without
+    // changes, it prints one line.
     for (url, has_changes) in
         [(&scripted, false), (&upgraded, true), (&owner, true), (&owner, false)]
     {

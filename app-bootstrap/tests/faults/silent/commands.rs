@@ -1,5 +1,6 @@
-//! `countersign prepare`, which migrates, checks and publishes. An outage may fail it, but it must
-//! end by itself and succeed when it is repeated.
+//! Tests `countersign prepare`, which migrates, checks and publishes contracts, while a dependency
+//! stops answering. The outage may fail the command, but it must end by itself and succeed when it
+//! is repeated. A `Site` is one test case's app, with a proxy in front of that dependency.
 
 use super::scenario::{Plan, RECOVERY_LIMIT};
 use super::site::{Dependency, Site};
@@ -13,7 +14,13 @@ use tokio::time::timeout;
 /// The server's idle timeout for a migration, the interval between probes and the grace period.
 const LONGEST_DEADLINE: Duration = Duration::from_secs(60 + 5 + 10);
 
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_FAILURE: i32 = 1;
+const EXIT_PROBLEM_FOUND: i32 = 7;
+
+/// Repeats `prepare` until a random outage interrupts one run, and checks how that run ends.
 pub(super) async fn exercise_prepare(site: &Site, mut random: Random) {
+    // The outage starts within this many messages to the dependency.
     let messages = match site.dependency {
         Dependency::Postgres => {
             site.execute("DROP SCHEMA countersign CASCADE").await;
@@ -51,7 +58,10 @@ pub(super) async fn exercise_prepare(site: &Site, mut random: Random) {
     let ended = timeout(LONGEST_DEADLINE + RECOVERY_LIMIT, interrupted).await;
     let output = ended.expect(&site.case).unwrap();
     println!("{}: {} after {:.1?}", site.case, output.status, recovered.elapsed());
-    assert!(matches!(output.status.code(), Some(0 | 1 | 7)), "{output:?}");
+    assert!(
+        matches!(output.status.code(), Some(EXIT_SUCCESS | EXIT_FAILURE | EXIT_PROBLEM_FOUND)),
+        "{output:?}"
+    );
 
     let repeated = prepare(&site.app, &site.database).await.unwrap();
     assert_success(site, &repeated);
@@ -86,6 +96,8 @@ mod release_tier {
     async fn prepare_reports_an_unconfirmed_publication() {
         let app = TestApp::migrated().await;
         let (proxy, url) = proxy_database(&app.url).await;
+
+        // The database goes silent at the commit of the transaction that publishes a contract.
         let mut is_publishing = false;
         proxy.start_outage_at(Outage::Silent, move |message| {
             let message = String::from_utf8_lossy(message);
@@ -96,7 +108,7 @@ mod release_tier {
         let output = prepare(&app, &url).await.unwrap();
 
         let error = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(1), "{error}");
+        assert_eq!(output.status.code(), Some(EXIT_FAILURE), "{error}");
         assert!(error.contains("run the command again"), "{error}");
     }
 }

@@ -1,4 +1,6 @@
-//! A Rust consumer in the test's process, which inserts a row for each record.
+//! The Rust consumer as a `Component` of the outage tests, which must recover after a dependency
+//! has stopped answering. It runs in the test's process, and inserts a row in `effect` for each
+//! record. A `Site` is one test case's app, with a proxy in front of that dependency.
 
 use super::pools;
 use super::records::{self, Records};
@@ -68,6 +70,7 @@ impl Component for RustConsumer {
     }
 
     async fn assert_full_pools(&mut self, site: &Site) {
+        // The handler writes to the schema `public`.
         let load = async || self.records.send(site).await;
         pools::assert_size(site, "public", HANDLER_CONNECTIONS.into(), load).await;
     }

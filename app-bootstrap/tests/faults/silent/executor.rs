@@ -1,4 +1,5 @@
 //! `countersign serve` as the NATS executor of `examples/plant`, with its state in PostgreSQL.
+//! An executor runs operations; `inspect` asks three peers to approve a site.
 //!
 //! The scenario makes NATS or PostgreSQL stop answering, through a proxy in front of each. Only
 //! `serve` uses the proxy to NATS. The test plays the peers, which approve every request.

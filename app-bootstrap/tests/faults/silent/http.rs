@@ -1,10 +1,12 @@
-//! Authenticated requests to the operator API and to a session host.
+//! Authenticated requests with which the outage tests probe the operator API and a session host,
+//! which is a service that runs clients' commands. Each request needs the database.
 
 use serde_json::json;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+// The command handler that a session addresses, and the id of its set of commands.
 pub(super) const ACTOR: &str = "orders";
 pub(super) const PROFILE: &str = "urn:example:orders";
 
@@ -42,6 +44,7 @@ impl Api {
     }
 }
 
+/// The CloudEvent that opens a session.
 fn open_session() -> String {
     let message = json!({
         "specversion": "1.0",

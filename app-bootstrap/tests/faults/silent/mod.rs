@@ -24,7 +24,8 @@ use crate::tcp_proxy::Outage;
 use std::time::Duration;
 use testkit::service::billing::await_row_count;
 
-/// The outage lasts until a fetch and a lease renewal both search for the primary.
+/// The outage lasts 20 seconds, so that both the relay's poll for events and its lease renewal are
+/// trying to reconnect when it ends. The six events must stay pending until then.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_relay_resumes_after_postgres_was_silent() {
     let app = TestApp::ready().await;

@@ -1,4 +1,5 @@
-//! Measures a pool from outside: with its tables locked, each usable connection ends up waiting.
+//! Checks that an outage has not cost a database pool any of its connections. The pool is measured
+//! from outside: with its tables locked, each usable connection ends up waiting.
 
 use super::scenario::RECOVERY_LIMIT;
 use super::site::Site;

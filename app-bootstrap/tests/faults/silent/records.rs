@@ -1,4 +1,5 @@
-//! Another team's producer, which bypasses the proxy.
+//! Produces the records that consumers read in the outage tests, as another team's producer would.
+//! It bypasses the proxy that injects the outage.
 
 use super::site::{Dependency, Site};
 use crate::app::{LIMIT, PARTITIONS};
@@ -42,7 +43,8 @@ impl Records {
     }
 }
 
-/// Confluent's prefix, and a record of one short string.
+/// Confluent's prefix (a zero byte and the schema id), and an Avro record of one short string.
+/// Avro writes the string's length doubled.
 fn avro(schema_id: u32, item: &str) -> Vec<u8> {
     let mut value = vec![0];
     value.extend(schema_id.to_be_bytes());

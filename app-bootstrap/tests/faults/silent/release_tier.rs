@@ -1,4 +1,6 @@
-//! The matrix of components and dependencies, and the threads that run it.
+//! Runs the outage test for each pair of a component and a dependency, with five seeds. The
+//! dependency stops answering without closing its connections, and the component must recover by
+//! itself. A `Site` is one case's app, with a proxy in front of that dependency.
 
 use super::commands;
 use super::consumer::RustConsumer;
@@ -18,6 +20,7 @@ use std::time::Duration;
 /// The cases mostly wait.
 const CONCURRENT_CASES: usize = 16;
 
+/// The component under test.
 #[derive(Debug, Clone, Copy)]
 enum Subject {
     Serve,

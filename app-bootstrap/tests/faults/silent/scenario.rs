@@ -1,4 +1,6 @@
 //! The outages that a long-running component goes through, and the limits that it must meet.
+//! A `Site` is one test case's app, with a proxy in front of one dependency. During an outage, that
+//! proxy stops forwarding without closing its connections.
 
 use super::site::{Dependency, Site};
 use crate::app::{LIMIT, within};
@@ -13,6 +15,10 @@ const WORK_INTERVAL: Duration = Duration::from_secs(2);
 /// A lone Sync message, with which sqlx checks a connection that returns to its pool.
 const PING: &[u8] = b"S\0\0\0\x04";
 
+/// How many further messages an outage waits for a ping.
+const MOST_MESSAGES_BEFORE_PING: usize = 300;
+
+/// A part of the product that runs through the outages.
 pub(super) trait Component {
     /// `serve` abandons its work in flight after 25 seconds, and then needs a few to exit.
     const STOP_LIMIT: Duration = Duration::from_secs(35);
@@ -30,6 +36,7 @@ pub(super) trait Component {
     async fn stop(self);
 }
 
+/// The kind, start and length of one outage.
 #[derive(Debug)]
 pub(super) struct Plan {
     kind: Outage,
@@ -50,12 +57,13 @@ impl Plan {
         }
     }
 
+    /// Makes the proxy start the outage at the planned message. Each range below is a countdown.
     pub(super) fn arm(&self, site: &Site) {
         println!("{}: {self:?}", site.case);
 
         let mut forwarded = 0..self.after_messages;
         // A quiet pool keeps its connections, and may send no ping.
-        let mut without_ping = 0..if self.at_ping { 300 } else { 0 };
+        let mut without_ping = 0..if self.at_ping { MOST_MESSAGES_BEFORE_PING } else { 0 };
         site.proxy.start_outage_at(self.kind, move |message| {
             forwarded.next().is_none() && (message == PING || without_ping.next().is_none())
         });
@@ -81,6 +89,7 @@ pub(super) async fn exercise<C: Component>(site: &Site, mut random: Random, mut 
     }
 
     let mut outage = Plan::draw(&mut random, site.dependency.messages());
+    // The component is stopped at most 20 seconds into this outage, which does not end.
     outage.length /= 6;
     work_through(site, &mut component, &outage).await;
 

@@ -1,4 +1,6 @@
-//! `countersign serve` in three configurations that deliver events.
+//! `countersign serve` in three configurations, each a `Component` of the outage tests: it must
+//! deliver every event after a dependency has stopped answering. A `Site` is one test case's app,
+//! with a proxy in front of that dependency, and `Billing` is a webhook receiver.
 
 use super::http::Api;
 use super::pools;
@@ -15,6 +17,7 @@ use testkit::stream::Stream;
 /// Few enough for the background jobs to use the relay's half.
 const MAX_CONNECTIONS: usize = 8;
 
+/// [`APPEND_AND_SCHEDULE`] appends three events and schedules one.
 const EVENTS_PER_ROUND: usize = 4;
 const APPEND_AND_SCHEDULE: &str = r#"
     SELECT countersign.append('shop.order.placed', 'order-' || n,
@@ -32,6 +35,7 @@ pub(super) struct Serve {
     events: usize,
 }
 
+/// The relay, with the JetStream stream `SHOP` as its broker.
 pub(super) struct JetStreamRelay {
     serving: Serving,
     nats: Nats,

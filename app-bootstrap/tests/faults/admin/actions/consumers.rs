@@ -1,7 +1,7 @@
 //! Actions that add, rename or remove a webhook subscription, or make its receiver fail.
-//! `webhooks[0]` holds failed records, `webhooks[1]` dead-letters them, and `webhooks[2]` is the
-//! added one. A subscription need not receive its `excused` events, and may receive its `late` ones
-//! out of order.
+//! A subscription need not receive its `excused` events, and may receive its `late` ones out of
+//! order. A *handover* follows a change of partitions or topic: the relay may hold new events back
+//! until the consumers have read the earlier ones.
 //!
 //! The randomized administration test runs these actions under load, and then checks that every
 //! event is accounted for. The `usize` argument is a random number with which an action picks its
@@ -13,13 +13,22 @@ use crate::admin::system::SystemUnderTest;
 use crate::admin::webhook::{Behaviour, SECRET_FILE, Webhook};
 use crate::app::eventually;
 
+/// The index in `webhooks` of the subscription that holds the records which it cannot deliver.
+const HOLDING: usize = 0;
+/// The index in `webhooks` of the subscription that has a dead-letter topic.
+const DEAD_LETTERING: usize = 1;
+/// The index in `webhooks` of the subscription that `add_subscription` adds.
+const ADDED: usize = 2;
+
+/// Adds a subscription to both contracts, or only to `PAID` if `pick` is odd.
 pub(super) async fn add_subscription(system: &mut SystemUnderTest, pick: usize) {
-    let contracts: &[_] = [&[PLACED, PAID][..], &[PAID]][pick % 2];
+    let contracts: &'static [&'static str] =
+        if pick.is_multiple_of(2) { &[PLACED, PAID] } else { &[PAID] };
     let webhook = Webhook::new(&system.unique_name("added"), contracts);
     system.while_stopped(async |system| system.webhooks.push(webhook)).await;
     system.await_delivery().await;
     if system.oracle_state.topic_has_changed {
-        system.webhooks[2].excused = system.writers.submitted();
+        system.webhooks[ADDED].excused = system.writers.submitted();
     }
 }
 
@@ -27,7 +36,7 @@ pub(super) async fn add_subscription(system: &mut SystemUnderTest, pick: usize) 
 pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) {
     system.await_delivery().await;
     let name = system.unique_name("billing");
-    let old = std::mem::replace(&mut system.webhooks[0].name, name.clone());
+    let old = std::mem::replace(&mut system.webhooks[HOLDING].name, name.clone());
     for successor in system.former_names.values_mut().flatten() {
         successor.clone_from(&name);
     }
@@ -37,9 +46,9 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
     if system.oracle_state.topic_has_changed {
         // The new name cannot find the stored records in the topic, so they wait for their
         // transfer.
-        let received = Ids::from_iter(system.webhooks[0].received());
+        let received = Ids::from_iter(system.webhooks[HOLDING].received());
         let unreceived = &system.writers.submitted() - &received;
-        system.webhooks[0].late.extend(unreceived);
+        system.webhooks[HOLDING].late.extend(unreceived);
     }
 
     let has_applied =
@@ -52,7 +61,7 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
 pub(super) async fn remove_subscription(system: &mut SystemUnderTest, _: usize) {
     // A pending handover would wait for its group.
     system.await_delivery().await;
-    let removed = system.webhooks.remove(2);
+    let removed = system.webhooks.remove(ADDED);
     system.while_stopped(async |_| {}).await;
     let requests = removed.receiver.requests().len();
     system.await_delivery().await;
@@ -66,7 +75,7 @@ pub(super) fn can_redeploy(system: &SystemUnderTest, contracts: usize) -> bool {
     let is_ready = |added: &Webhook| {
         added.contracts.len() == contracts && *added.behaviour() == Behaviour::Accept
     };
-    system.is_delivering() && system.webhooks.get(2).is_some_and(is_ready)
+    system.is_delivering() && system.webhooks.get(ADDED).is_some_and(is_ready)
 }
 
 /// Adds a contract in a rolling deploy.
@@ -75,7 +84,7 @@ pub(super) async fn add_contract(system: &mut SystemUnderTest, _: usize) {
     start_replica(system, &[PLACED, PAID]).await;
     let paid = format!("SELECT event_id FROM written WHERE contract = '{PAID}'");
     let paid: Ids = system.sql.texts(&paid).await;
-    system.webhooks[2].excused.extend(&system.writers.submitted() - &paid);
+    system.webhooks[ADDED].excused.extend(&system.writers.submitted() - &paid);
     stop_old_replicas(system).await;
 }
 
@@ -85,14 +94,15 @@ pub(super) async fn remove_contract(system: &mut SystemUnderTest, _: usize) {
     // back.
     system.backup = None;
 
-    let own_rows = format!("WHERE consumer_id = '{}'", system.webhooks[2].name);
+    let own_rows = format!("WHERE consumer_id = '{}'", system.webhooks[ADDED].name);
     let is_drained = format!("NOT EXISTS (SELECT FROM countersign.inbox_hold {own_rows})");
     system.sql.wait_until(&is_drained).await;
     start_replica(system, &[PAID]).await;
     stop_old_replicas(system).await;
-    system.webhooks[2].before_removal = system.writers.submitted();
+    system.webhooks[ADDED].before_removal = system.writers.submitted();
 
-    let is_closed = format!("NOT {}", has_open_filter(system, 2));
+    let former_contracts = [PLACED, PAID].len();
+    let is_closed = format!("NOT {}", has_open_filter(system, former_contracts));
     system.sql.wait_until(&is_closed).await;
     system.await_delivery().await;
 }
@@ -100,7 +110,7 @@ pub(super) async fn remove_contract(system: &mut SystemUnderTest, _: usize) {
 /// Starts a process in which the added subscription has these contracts, beside the running ones.
 async fn start_replica(system: &mut SystemUnderTest, contracts: &'static [&'static str]) {
     system.await_startup().await;
-    system.webhooks[2].contracts = contracts;
+    system.webhooks[ADDED].contracts = contracts;
     system.write_profiles();
     system.start_process();
     system.await_startup().await;
@@ -115,12 +125,13 @@ async fn stop_old_replicas(system: &mut SystemUnderTest) {
 }
 
 /// The SQL condition that the added subscription has an open filter with this many contracts on its
-/// current topic.
+/// current topic. A filter is the stored set of contracts for a range of offsets, and it is open
+/// until that range has an end.
 fn has_open_filter(system: &SystemUnderTest, contracts: usize) -> String {
     format!(
         "EXISTS (SELECT FROM countersign.inbox_filter JOIN countersign.inbox_subscription USING (consumer_id, topic, topic_id)
                   WHERE (consumer_id, topic, cardinality(contracts)) = ('{}', '{}', {contracts}) AND until_offsets IS NULL)",
-        system.webhooks[2].name, system.app.topic
+        system.webhooks[ADDED].name, system.app.topic
     )
 }
 
@@ -129,7 +140,7 @@ pub(super) async fn rotate_secret(system: &mut SystemUnderTest, _: usize) {
     let header = format!("x-token: {}\r\n", system.unique_name("token"));
     testkit::replace_file(system.app.path().join(SECRET_FILE), &header);
     eventually("a request has the new secret", async || {
-        let requests = system.webhooks[0].receiver.requests();
+        let requests = system.webhooks[HOLDING].receiver.requests();
         requests.last()?.head.contains(&header).then_some(())
     })
     .await;
@@ -145,7 +156,8 @@ pub(super) async fn throttle_receiver(system: &mut SystemUnderTest, pick: usize)
 
 /// Rejects an aggregate's events until one is held, or dead-lettered if `pick` is odd.
 pub(super) async fn reject_aggregate(system: &mut SystemUnderTest, pick: usize) {
-    let (index, poison) = (pick % 2, Behaviour::Reject(aggregate(pick / 2)));
+    let index = if pick.is_multiple_of(2) { HOLDING } else { DEAD_LETTERING };
+    let poison = Behaviour::Reject(aggregate(pick / 2));
     let Some(topic) = system.webhooks[index].dead_letter_topic.clone() else {
         system.webhooks[index].behave(poison);
         held_record(system).await;
@@ -175,11 +187,12 @@ pub(super) async fn held_record(system: &SystemUnderTest) -> (String, String) {
     let query = format!(
         "SELECT concat_ws(':', consumer_id, topic, partition, record_offset), event_id FROM countersign.inbox_hold
           WHERE consumer_id = '{}' AND trouble IS NOT NULL AND NOT released",
-        system.webhooks[0].name
+        system.webhooks[HOLDING].name
     );
     eventually("a held record", async || system.sql.rows(&query).await.pop()).await
 }
 
+/// Changes a receiver's behaviour, and waits until it has refused a request.
 async fn misbehave(system: &mut SystemUnderTest, index: usize, behaviour: Behaviour) {
     let webhook = &mut system.webhooks[index];
     let before = webhook.refusals();

@@ -11,11 +11,16 @@ use crate::admin::webhook::Behaviour;
 use crate::app::eventually;
 use testkit::service::billing::REASON;
 
+/// The index in `webhooks` of the subscription that holds the records which it cannot deliver.
+const HOLDING: usize = 0;
+
 /// Pauses a webhook or the Rust consumer, kills a process if `pick` is odd, and unpauses once
 /// records are waiting.
 pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize) {
-    // A pending handover would wait for it.
+    // After a change of partitions or topic, the relay may be waiting for this consumer.
     system.await_delivery().await;
+
+    // The index after the last webhook stands for the Rust consumer, `ledger`.
     let index = pick % (system.webhooks.len() + 1);
     let name = system.webhooks.get(index).map_or("ledger", |one| &one.name).to_owned();
     let delivered = async |system: &SystemUnderTest| match system.webhooks.get(index) {
@@ -30,6 +35,7 @@ pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize
         kill_process(system, pick / 2).await;
     }
 
+    // Twenty more records arrive during the pause, and none may be delivered.
     wait_until_paused(system, &name, unread + 20).await;
     assert_eq!(delivered(system).await, before, "{name} delivered while paused");
     system.run_audited(&format!("subscriptions unpause {name}"));
@@ -52,16 +58,17 @@ pub(super) async fn hold_retrying(system: &mut SystemUnderTest, pick: usize) {
     resolve_retrying(system, pick, &["inbox", "hold"]).await;
 }
 
+/// The subscription then need not receive the skipped event.
 pub(super) async fn skip_retrying(system: &mut SystemUnderTest, pick: usize) {
     let event = resolve_retrying(system, pick, &["inbox", "skip", "--approval", "CHG-1"]).await;
-    system.webhooks[0].excused.insert(event);
+    system.webhooks[HOLDING].excused.insert(event);
 }
 
 /// Makes an aggregate fail at the first subscription, runs a command on its retrying record, and
 /// returns the event's id.
 async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[&str]) -> String {
-    system.webhooks[0].behave(Behaviour::FailOn(aggregate(pick)));
-    let name = &system.webhooks[0].name;
+    system.webhooks[HOLDING].behave(Behaviour::FailOn(aggregate(pick)));
+    let name = &system.webhooks[HOLDING].name;
     let retrying = format!(
         "SELECT concat_ws(':', consumer_id, topic, partition, record_offset), event_id FROM countersign.inbox_hold
           WHERE consumer_id = '{name}' AND retry_at IS NOT NULL AND failures -> -1 ->> 'status' = '500'"
@@ -82,6 +89,6 @@ async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[
     })
     .await;
 
-    system.webhooks[0].behave(Behaviour::Accept);
+    system.webhooks[HOLDING].behave(Behaviour::Accept);
     event
 }

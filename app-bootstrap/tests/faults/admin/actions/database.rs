@@ -12,6 +12,9 @@ use crate::pass;
 use std::time::Duration;
 use tokio::time::timeout;
 
+/// How far [`step_clock`] sets the database's clock ahead.
+const CLOCK_STEP_SECONDS: u32 = 600;
+
 /// Takes a base backup, or a parallel dump if `pick` is odd.
 pub(super) async fn back_up(system: &mut SystemUnderTest, pick: usize) {
     let backup = match pick % 2 {
@@ -53,7 +56,9 @@ async fn restore_now(system: &mut SystemUnderTest) {
     let before = system.committed().await;
     system.database.restore(backup, &system.database_name).await;
 
-    // A running process takes a dump along within seconds, unless it has started after the backup.
+    // A restored dump looks like a copy of the database, which no relay serves. A running process
+    // accepts it within seconds, unless the process has started after the backup. Otherwise the
+    // operator must claim it.
     let is_served = "NOT EXISTS (SELECT FROM countersign.reported_copy())";
     let patience = Duration::from_secs(if system.processes.is_empty() { 0 } else { 6 });
     if timeout(patience, system.sql.wait_until(is_served)).await.is_err()
@@ -62,8 +67,10 @@ async fn restore_now(system: &mut SystemUnderTest) {
         system.run_audited("outbox claim --approval CHG-1");
     }
 
+    // The restore must have lost commits.
     assert!(!before.is_subset(&system.committed().await));
-    // The backup may have a handover that has ended since.
+    // The backup may have a handover that has ended since: after a change of partitions or topic,
+    // the relay waits for the consumers.
     system.is_handing_over = system.oracle_state.topic_has_changed;
     // The restore also undoes the repairs that were made after the backup.
     if system.losses.caused > repaired {
@@ -97,7 +104,8 @@ pub(super) async fn promote_standby(system: &mut SystemUnderTest, _: usize) {
 
 /// Sets the database's clock ten minutes ahead, or corrects it.
 pub(super) async fn step_clock(system: &mut SystemUnderTest, _: usize) {
-    let offset = 600 - system.database.clock_offset;
+    // Alternates between the step and zero.
+    let offset = CLOCK_STEP_SECONDS - system.database.clock_offset;
     // Unlike a real clock, libfaketime's stays cached in each backend for up to two seconds. Lease
     // renewals wait for that, or a backend could store a deadline by the old clock after a relay
     // has corrected them all.

@@ -1,4 +1,6 @@
 //! A deploy whose events fail validation, and their bulk compensation by two running processes.
+//! To compensate a failed event is to replace it with a new one. The application's table `written`
+//! lists the events that the test expects.
 //!
 //! The randomized administration test runs these actions under load, and then checks that every
 //! event is accounted for. The `usize` argument is a random number with which an action picks its
@@ -15,7 +17,9 @@ const NOTED: &str = "shop.order.noted";
 /// Appends twelve invalid events, each followed by a valid one that the consumers are owed.
 pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
     let name = system.unique_name("deploy");
-    // A restore may have removed the contract.
+
+    // The payload lacks `note`, so it violates version 1 of the contract and fits version 2. They
+    // are published each time, because a restore may have removed them.
     let deploy = format!(
         r#"SELECT countersign.publish_contract('{NOTED}', version, 'shop-events', 'order', true, '7 days', 'INTERNAL', schema)
              FROM (VALUES (1, '{{"required":["note"]}}'), (2, '{{}}')) AS versions (version, schema);

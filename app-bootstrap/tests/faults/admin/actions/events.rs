@@ -13,6 +13,13 @@ use crate::admin::webhook::Behaviour;
 use crate::app::eventually;
 use testkit::service::second_operator::approve_erasure;
 
+/// The index in `webhooks` of the subscription that holds the records which it cannot deliver.
+const HOLDING: usize = 0;
+/// The index in `webhooks` of the subscription that has a dead-letter topic.
+const DEAD_LETTERING: usize = 1;
+
+/// Erases an aggregate, and asserts that neither the outbox nor an inbox still stores its events.
+/// The application's table `written` lists them.
 pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
     let (aggregate, id) = (aggregate(pick), system.unique_name("erasure"));
     let events = format!("SELECT event_id FROM written WHERE aggregate = '{aggregate}'");
@@ -34,12 +41,16 @@ pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
 pub(super) async fn erase_dead_letter(system: &mut SystemUnderTest, pick: usize) {
     let topic = dead_letter_topic(system);
     let earlier = Ids::from_iter(system.kafka.event_ids(&topic).await);
+
+    // `reject_aggregate` uses the dead-lettering subscription for an odd number, and half of that
+    // number as the aggregate.
     reject_aggregate(system, 2 * pick + 1).await;
-    system.webhooks[1].behave(Behaviour::Accept);
+    system.webhooks[DEAD_LETTERING].behave(Behaviour::Accept);
     system.await_delivery().await;
     erase(system, pick).await;
 
-    let received = |system: &SystemUnderTest| Ids::from_iter(system.webhooks[1].received());
+    let received =
+        |system: &SystemUnderTest| Ids::from_iter(system.webhooks[DEAD_LETTERING].received());
     let dead = &Ids::from_iter(system.kafka.event_ids(&topic).await) - &earlier;
     let erased = &dead & &system.oracle_state.erased;
     assert!(!erased.is_empty(), "no dead letter was erased");
@@ -51,6 +62,7 @@ pub(super) async fn erase_dead_letter(system: &mut SystemUnderTest, pick: usize)
     assert!(posted.is_empty(), "erased events were posted: {posted:?}");
 }
 
+/// Sends an aggregate's delivered events again, and waits for another copy of one in the topic.
 pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
     let aggregate = aggregate(pick);
     let delivered = format!(
@@ -74,7 +86,7 @@ pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
 pub(super) async fn replay(system: &mut SystemUnderTest, _: usize) {
     system.await_delivery().await;
     let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
-    let (webhook, topic) = (&system.webhooks[0], &system.app.topic);
+    let (webhook, topic) = (&system.webhooks[HOLDING], &system.app.topic);
     let mut received = webhook.received().into_iter();
     let event = received.rfind(|id| records.contains(id)).unwrap();
     let selection = format!("{} --topic {topic} --event {event}", webhook.name);
@@ -87,16 +99,17 @@ pub(super) async fn replay(system: &mut SystemUnderTest, _: usize) {
 /// Skips a held record, after its receiver has stopped rejecting the later ones.
 pub(super) async fn skip(system: &mut SystemUnderTest, _: usize) {
     let (record, event) = held_record(system).await;
-    system.webhooks[0].behave(Behaviour::Accept);
+    system.webhooks[HOLDING].behave(Behaviour::Accept);
     system.run_audited(&format!("inbox skip {record} --approval CHG-1"));
     let is_stored = format!(
         "EXISTS (SELECT FROM countersign.inbox_hold
                   WHERE concat_ws(':', consumer_id, topic, partition, record_offset) = '{record}')"
     );
     assert!(!system.sql.is_true(&is_stored).await);
-    system.webhooks[0].excused.insert(event);
+    system.webhooks[HOLDING].excused.insert(event);
 }
 
+/// Ends all faults, repairs what the product reports, and checks every event so far.
 pub(super) async fn settle(system: &mut SystemUnderTest, _: usize) {
     oracle::settle(system).await;
 }

@@ -1,4 +1,5 @@
-//! The actions that the generator picks from.
+//! The actions that the randomized administration test picks from, such as a restore or a killed
+//! process. It runs them under load, and then checks that every event is accounted for.
 //!
 //! To add one, write `async fn NAME(system: &mut SystemUnderTest, pick: usize)` and add it to
 //! [`ACTIONS`]. `pick` is a random number with which the action chooses its target.
@@ -21,6 +22,14 @@ mod topics;
 use super::system::SystemUnderTest;
 use super::webhook::Behaviour;
 use futures_util::future::LocalBoxFuture;
+
+/// The index in `webhooks` of the subscription that holds the records which it cannot deliver.
+const HOLDING: usize = 0;
+
+/// `grow_topic` adds partitions up to this number.
+const MAX_PARTITIONS: u16 = 6;
+/// The number of webhook subscriptions before `add_subscription` adds one.
+const INITIAL_WEBHOOKS: usize = 2;
 
 pub(super) struct Action {
     pub(super) name: &'static str,
@@ -55,14 +64,15 @@ pub(super) const ACTIONS: &[Action] = actions! {
     neighbours::serve_other_destination, 1, SystemUnderTest::is_delivering;
     topics::recreate_topic, 3, |_| true;
     topics::truncate_topic, 3, |_| true;
-    topics::grow_topic, 3, |system| system.partitions < 6;
+    topics::grow_topic, 3, |system| system.partitions < MAX_PARTITIONS;
     topics::move_topic, 3, SystemUnderTest::is_publishing;
     topics::rewind_group, 1, |_| true;
     topics::fast_forward_group, 2, |_| true;
     topics::delete_group, 1, |_| true;
-    consumers::add_subscription, 3, |system| system.is_delivering() && system.webhooks.len() < 3;
+    consumers::add_subscription, 3, |system| system.is_delivering() && system.webhooks.len() <= INITIAL_WEBHOOKS;
     consumers::rename_subscription, 3, SystemUnderTest::is_delivering;
-    consumers::remove_subscription, 4, |system| system.is_delivering() && system.webhooks.len() > 2;
+    consumers::remove_subscription, 4, |system| system.is_delivering() && system.webhooks.len() > INITIAL_WEBHOOKS;
+    // The added subscription must have one contract to gain another, and two to lose one.
     consumers::add_contract, 8, |system| consumers::can_redeploy(system, 1);
     consumers::remove_contract, 8, |system| consumers::can_redeploy(system, 2);
     consumers::rotate_secret, 3, SystemUnderTest::is_delivering;
@@ -78,7 +88,7 @@ pub(super) const ACTIONS: &[Action] = actions! {
     events::republish, 3, SystemUnderTest::is_publishing;
     events::replay, 3, SystemUnderTest::is_delivering;
     events::skip, 12, |system| {
-        system.is_delivering() && matches!(system.webhooks[0].behaviour(), Behaviour::Reject(_))
+        system.is_delivering() && matches!(system.webhooks[HOLDING].behaviour(), Behaviour::Reject(_))
     };
     deploy::bad_deploy, 8, |system| system.is_delivering() && system.processes.len() > 1;
     processes::kill_process, 4, |_| true;

@@ -54,6 +54,7 @@ impl Staging {
     }
 }
 
+/// Serves a clone with production's topic. It must be refused, and deliver nothing.
 pub(super) async fn start_clone(system: &mut SystemUnderTest, _: usize) {
     let staging = Staging::start(system).await;
     staging.append().await;
@@ -95,21 +96,24 @@ pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
 
 /// Starts a relay on production's database whose profile names another Kafka cluster.
 pub(super) async fn start_stray_relay(system: &mut SystemUnderTest) -> (Serving, Kafka) {
+    // `other-cluster-id` in Base64.
     const CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
     let start = || Server::start("kafka", &["", "1", "", CLUSTER]);
     let mut brokers = system.other_cluster.get_or_insert_with(start).url().await;
     system.await_delivery().await;
     let site = Site { brokers: &brokers, has_subscriptions: false, ..system.site() };
     system.write_profile("stray.toml", &site);
+
+    // The app points to the other cluster just long enough to create the topic there, with the most
+    // partitions that `grow_topic` can give production's.
     std::mem::swap(&mut system.app.brokers, &mut brokers);
     let app = &system.app;
-
-    // `grow_topic` stops at this number.
     app.create_topic(&app.topic, 6).await;
     std::mem::swap(&mut system.app.brokers, &mut brokers);
     (system.serve("stray.toml"), Kafka::at(&brokers))
 }
 
+/// The relay with the wrong cluster must be refused, and send nothing there.
 pub(super) async fn serve_on_other_cluster(system: &mut SystemUnderTest, _: usize) {
     let (stray, other) = start_stray_relay(system).await;
     let assert_unused = async || assert_eq!(other.written(&system.app.topic).await, 0);
@@ -147,7 +151,8 @@ pub(super) async fn serve_other_destination(system: &mut SystemUnderTest, _: usi
 
     let neighbour = system.serve("stock.toml");
     eventually("the other service starts", async || system.readiness(&neighbour)).await;
-    // Lanes are shared out within a lease period.
+    // The relays divide the outbox's partitions among themselves within a lease period, which these
+    // commits let pass.
     system.writers.commit(30).await;
 
     let append = format!(

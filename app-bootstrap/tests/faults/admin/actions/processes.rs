@@ -27,13 +27,16 @@ pub(super) async fn scale(system: &mut SystemUnderTest, _: usize) {
 /// Leaves only the relay running, so that records stay unread.
 pub(super) async fn stop_consumers(system: &mut SystemUnderTest, _: usize) {
     let (processes, _) = system.stop_all().await;
-    system.start_all(processes, false);
+    let with_consumers = false;
+    system.start_all(processes, with_consumers);
     system.await_startup().await;
     system.writers.commit(10).await;
 }
 
+/// Restarts the processes with their subscriptions, and the Rust consumer.
 pub(super) async fn start_consumers(system: &mut SystemUnderTest, _: usize) {
     let (processes, _) = system.stop_all().await;
-    system.start_all(processes, true);
+    let with_consumers = true;
+    system.start_all(processes, with_consumers);
     system.await_startup().await;
 }

@@ -12,15 +12,21 @@ use crate::admin::oracle;
 use crate::admin::system::SystemUnderTest;
 use crate::app::eventually;
 
-/// Restores a backup with unread events, which are consumed after it, while commits outrank
-/// checkpoints.
+/// The random argument for an action that ignores it, or whose first variant is wanted.
+const DEFAULT_PICK: usize = 0;
+/// Makes `restore` stop the processes first.
+const WHILE_STOPPED: usize = 1;
+
+/// Takes a backup with unread events, lets the consumers apply them, and restores it. Normally the
+/// checkpoints, which are offsets saved in the database, make consumers read those events again.
+/// Here they continue at Kafka's committed offsets instead.
 pub(super) async fn restore_without_checkpoints(system: &mut SystemUnderTest, _: usize) {
     disable(system, "inbox_lost_progress", "SELECT false").await;
-    processes::stop_consumers(system, 0).await;
-    database::back_up(system, 0).await;
-    processes::start_consumers(system, 0).await;
+    processes::stop_consumers(system, DEFAULT_PICK).await;
+    database::back_up(system, DEFAULT_PICK).await;
+    processes::start_consumers(system, DEFAULT_PICK).await;
     oracle::settle(system).await;
-    database::restore(system, 1).await;
+    database::restore(system, WHILE_STOPPED).await;
     system.expect_loss().await;
 }
 
@@ -50,10 +56,10 @@ pub(super) async fn split_without_cluster_check(system: &mut SystemUnderTest, _:
 /// Moves the destination while consumers leave the old topic unread.
 pub(super) async fn move_without_following(system: &mut SystemUnderTest, _: usize) {
     disable(system, "previous_topics", "SELECT '', false WHERE false").await;
-    processes::stop_consumers(system, 0).await;
-    topics::move_topic(system, 0).await;
+    processes::stop_consumers(system, DEFAULT_PICK).await;
+    topics::move_topic(system, DEFAULT_PICK).await;
     system.expect_loss().await;
-    processes::start_consumers(system, 0).await;
+    processes::start_consumers(system, DEFAULT_PICK).await;
 }
 
 /// Deletes the Rust consumer's next inbox row and effect, before reconciliation can have seen them.
@@ -92,10 +98,12 @@ pub(super) async fn delete_queue_row(system: &mut SystemUnderTest, _: usize) {
     system.expect_loss().await;
 }
 
+/// Waits until reconciliation lists every lost event.
 pub(super) async fn await_report(system: &mut SystemUnderTest, _: usize) {
     oracle::await_report(system).await;
 }
 
+/// Restores the functions that [`disable`] has replaced.
 pub(super) async fn enable_rules(system: &mut SystemUnderTest, _: usize) {
     for definition in std::mem::take(&mut system.disabled_rules) {
         system.sql.execute(&definition).await;

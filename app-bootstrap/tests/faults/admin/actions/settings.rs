@@ -11,6 +11,11 @@ use crate::admin::system::SystemUnderTest;
 use crate::app::eventually;
 use std::ops::Range;
 
+// Values of the topic's `retention.ms`. The first two are too short, and must be reported.
+const ONE_MINUTE: &str = "60000";
+const TWO_HOURS: &str = "7200000";
+const ONE_WEEK: &str = "604800000";
+
 /// Makes the server read-only by default, as a provider does when the disk fills up, and writable
 /// again.
 pub(super) async fn make_read_only(system: &mut SystemUnderTest, _: usize) {
@@ -23,7 +28,8 @@ pub(super) async fn make_read_only(system: &mut SystemUnderTest, _: usize) {
 }
 
 /// Lowers the retention to a minute, expires the consumed records, and raises it again.
-/// None of that may page.
+/// None of that may raise a finding that pages an operator. `settle` waits until every event so far
+/// has been delivered.
 pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
     settle(system).await;
     let logs = system.kafka.offsets(&system.app.topic).await;
@@ -34,11 +40,11 @@ pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
     // After the database's clock was set back, earlier events look too young to have expired.
     let can_expire = "(SELECT max(written_at) FROM countersign.outbox_window) <= clock_timestamp()";
     let can_expire = system.sql.is_true(can_expire).await;
-    let short = if can_expire { "60000" } else { "7200000" };
+    let short = if can_expire { ONE_MINUTE } else { TWO_HOURS };
     let topic = system.app.kafka();
     system.await_startup().await;
 
-    for (millis, is_reported) in [(short, true), ("604800000", false)] {
+    for (millis, is_reported) in [(short, true), (ONE_WEEK, false)] {
         topic.configure(&[("retention.ms", millis)]).await;
         // A reload checks the topics at once, instead of within a minute.
         for process in &system.processes {
@@ -47,7 +53,8 @@ pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
 
         await_reports(system, "TOPIC_NOT_DURABLE", is_reported).await;
         if is_reported && can_expire {
-            // Kafka itself looks for expired records only every five minutes.
+            // Once the product has noted the short retention, the test deletes the records, because
+            // Kafka itself looks for expired ones only every five minutes.
             let is_seen = "EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE setting = 60000 AND in_force)";
             system.sql.wait_until(is_seen).await;
             topic.delete_records(&consumed).await;

@@ -1,5 +1,6 @@
 //! Actions that recreate, purge, grow or replace the topic, or change a consumer group's offsets.
-//! `expect_loss` allows the product to report the events so far as missing.
+//! `expect_loss` allows the product to report the events so far as missing. `is_handing_over`
+//! notes that the relay may hold new events back until the consumers have read the earlier ones.
 //!
 //! The randomized administration test runs these actions under load, and then checks that every
 //! event is accounted for. The `usize` argument is a random number with which an action picks its
@@ -29,6 +30,7 @@ pub(super) async fn truncate_topic(system: &mut SystemUnderTest, _: usize) {
     system.expect_loss().await;
 }
 
+/// Adds a partition, which must get a lane: its own part of the outbox.
 pub(super) async fn grow_topic(system: &mut SystemUnderTest, _: usize) {
     system.partitions += 1;
     grow(&system.app, system.partitions.into()).await;

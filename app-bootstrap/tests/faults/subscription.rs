@@ -1,10 +1,13 @@
 //! A webhook subscription to a topic that another producer writes must account for every record. A
 //! seed chooses the records' formats and the order of the faults: a killed process, a truncated
-//! partition, a replay, and an erasure or a stalled receiver. At the end, the subscription is renamed.
+//! partition, a replay, and an erasure or a stalled receiver. Finally the subscription is renamed.
 //!
-//! Invariant: the oracle is a plain consumer and the receiver's log. Each record is delivered once
-//! per id and in the order of its key, unless the product names it as held, dead-lettered, erased
-//! or truncated. Every request has its record's metadata.
+//! Invariant, checked against a plain Kafka consumer and the receiver's log: each record is
+//! delivered once per id and in the order of its key, unless the product reports it as held,
+//! dead-lettered, erased or truncated. Every request has its record's metadata.
+//!
+//! A record that cannot be delivered is *held*: it is stored in `inbox_hold` for an operator, and
+//! the later records of its key are stored behind it.
 
 mod procedures;
 mod records;
@@ -24,6 +27,7 @@ use testkit::service::billing::{
 use testkit::service::mock_registry::use_mock_with;
 use testkit::tcp_proxy::TcpProxy;
 
+/// The subscription's settings. `types` maps the producer's type names to contracts (event types).
 const SETTINGS: &str = r#"start = "latest"
 id = "json:/id"
 types = ["Paid=payment.paid", "Other=payment.other", "Twin=payment.other"]
@@ -33,6 +37,7 @@ timeout = "5s"
 retry-schedule = ["10ms"]"#;
 const CONTRACTS: &str = r#"contracts = ["payment.paid", "payment.other"]"#;
 /// Keys as text, in binary, and as Kafka Connect's `JsonConverter` writes them.
+/// `#` stands for the key's name.
 const KEYS: [&[u8]; 3] =
     [b"k#", b"\0\xff#", br#"{"schema": {"type": "string", "optional": false}, "payload": "w#"}"#];
 
@@ -45,10 +50,20 @@ enum Setup {
     Workers,
 }
 
+#[derive(Clone, Copy)]
+enum Fault {
+    Kill,
+    Truncate,
+    Replay,
+    Stall,
+    Erase,
+}
+
 struct SubscriptionFaultRun {
     /// Dropped before the app, which owns its log.
     serving: Option<Serving>,
     app: TestApp,
+    /// The webhook receiver of the subscription `billing`.
     billing: Billing,
     random: Random,
     partitions: i32,
@@ -95,29 +110,30 @@ async fn run(seed: u64, setup: Setup) {
     println!("COUNTERSIGN_FAULT_SEED={seed}");
     let mut fault_run = SubscriptionFaultRun::with_late_topic(seed, setup).await;
     // With a dead-letter topic, no record is held that could be erased.
-    let last = if setup == Setup::SmallBudget { "stall" } else { "erase" };
-    for action in fault_run.random.shuffled(["kill", "truncate", "replay", last]) {
+    let last = if setup == Setup::SmallBudget { Fault::Stall } else { Fault::Erase };
+    for fault in fault_run.random.shuffled([Fault::Kill, Fault::Truncate, Fault::Replay, last]) {
         fault_run.write(15, None).await;
-        match action {
-            "kill" => fault_run.kill().await,
-            "truncate" => fault_run.truncate_new_partition().await,
-            "replay" => fault_run.replay().await,
-            "stall" => fault_run.stall().await,
-            _ => fault_run.erase().await,
+        match fault {
+            Fault::Kill => fault_run.kill().await,
+            Fault::Truncate => fault_run.truncate_new_partition().await,
+            Fault::Replay => fault_run.replay().await,
+            Fault::Stall => fault_run.stall().await,
+            Fault::Erase => fault_run.erase().await,
         }
     }
 
     fault_run.settle().await;
-    fault_run.check(seed).await;
+    fault_run.assert_every_record_is_accounted_for(seed).await;
     fault_run.rename().await;
 }
 
 impl SubscriptionFaultRun {
-    /// The topic is created and written after the subscription has missed it, while no process
-    /// runs.
+    /// Starts the subscription before its topic exists. The topic is then created and written while
+    /// no process runs, and those records must be delivered despite `start = "latest"`.
     async fn with_late_topic(seed: u64, setup: Setup) -> Self {
         let app = TestApp::migrated().await;
         let billing = Billing::subscribe(&app, SETTINGS).await;
+        // Without a destination, the `topic` key in the profile belongs to the subscription.
         app.edit("[destinations.shop-events]", "");
         app.edit("destination = \"shop-events\"\n", "");
         app.edit(r#"contracts = ["shop.order.placed"]"#, CONTRACTS);
@@ -136,6 +152,7 @@ impl SubscriptionFaultRun {
             billing.switch_to_workers(&app);
         }
 
+        // This service only consumes, so it has no contract files.
         std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
         let requests = Arc::<Mutex<Vec<Value>>>::default();
         let log = Arc::clone(&requests);
@@ -147,7 +164,7 @@ impl SubscriptionFaultRun {
             log.lock().unwrap().push(request);
             match body["payload"]["n"].as_u64() {
                 _ if body["payload"]["rejected"] == true => 400,
-                // Every third record is stored for a retry.
+                // Every third record fails once, and is stored for a retry.
                 Some(n) if n % 3 == 0 && failed.insert(n) => 503,
                 _ => 200,
             }
@@ -199,7 +216,8 @@ impl SubscriptionFaultRun {
         self.billing.release_responses();
     }
 
-    /// Writes records of random shapes, to one partition or to any. A key belongs to one partition.
+    /// Writes records of random shapes, to partition `only` or to any.
+    /// A key belongs to one partition.
     async fn write(&mut self, count: usize, only: Option<i32>) {
         use Shape::{
             Apicurio, AvroUnion, CloudEvent, Collision, Duplicate, Lookalike, NotJson, Nul, Plain,
@@ -232,9 +250,12 @@ impl SubscriptionFaultRun {
         let producer: FutureProducer = config.set("linger.ms", "0").create().unwrap();
         for _ in 0..count {
             let shape = SHAPES[self.random.below(SHAPES.len())];
-            let any = self.random.below(self.partitions.try_into().unwrap());
-            let mut record = self.draw(shape, only.unwrap_or(any.try_into().unwrap()));
-            let previous = self.written.last().filter(|it| it.shape == Plain && only.is_none());
+            let random_partition = self.random.below(self.partitions.try_into().unwrap());
+            let mut record = self.draw(shape, only.unwrap_or(random_partition.try_into().unwrap()));
+
+            // Three shapes repeat part of an earlier record, which must be a plain one.
+            let previous =
+                self.written.last().filter(|written| written.shape == Plain && only.is_none());
             match (shape, previous) {
                 (Duplicate, Some(previous)) => record = Written { shape, ..previous.clone() },
                 (Collision, Some(previous)) => record.id = previous.id,
@@ -249,6 +270,7 @@ impl SubscriptionFaultRun {
         }
     }
 
+    /// Prepares the next record with a random key. `send` fills in its offset.
     fn draw(&mut self, shape: Shape, partition: i32) -> Written {
         let number = self.written.len();
         // A record that is held has its own key, so that it blocks few others.
@@ -290,9 +312,9 @@ impl SubscriptionFaultRun {
         self.serving.take().unwrap().kill();
         self.write(5, None).await;
 
-        let age = "WITH lease AS (UPDATE countersign.outbox_worker SET lease_until = lease_until - interval '2 minutes')
+        let expire_lease_and_report = "WITH lease AS (UPDATE countersign.outbox_worker SET lease_until = lease_until - interval '2 minutes')
                    UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes' RETURNING topic";
-        query_column(&self.app, age).await;
+        query_column(&self.app, expire_lease_and_report).await;
         let status = self.app.output(&["status"]);
         let report = String::from_utf8_lossy(&status.stdout);
         assert!(report.contains("SUBSCRIPTION_UNSERVED") && !status.status.success(), "{report}");
@@ -310,8 +332,9 @@ impl SubscriptionFaultRun {
         self.app.kafka().grow(self.partitions.try_into().unwrap()).await;
         self.write(5, Some(partition)).await;
 
-        let first = 1 + i64::try_from(self.random.below(4)).unwrap();
-        self.app.kafka().delete_before(partition, first).await;
+        // Delete between one and four of the five records.
+        let first_kept = 1 + i64::try_from(self.random.below(4)).unwrap();
+        self.app.kafka().delete_before(partition, first_kept).await;
         self.serve();
 
         // Waits until the subscription has either reported the truncation or passed all five
@@ -332,8 +355,12 @@ impl SubscriptionFaultRun {
     /// Waits until the subscription has passed every record, and each stored one is held or behind
     /// a held one.
     async fn settle(&self) {
-        let ends = BTreeMap::from_iter(self.written.iter().map(|it| (it.partition, it.offset + 1)));
+        let ends = BTreeMap::from_iter(
+            self.written.iter().map(|written| (written.partition, written.offset + 1)),
+        );
         let total: i64 = ends.values().sum();
+        // In `inbox_hold`, `scope` is the key, `came` is the order of arrival, and `trouble` is set
+        // on a held record.
         let settled = format!(
             "SELECT topic FROM countersign.inbox_subscription
               WHERE (SELECT sum(next_offset) FROM countersign.inbox_partition) = {total}
@@ -347,20 +374,20 @@ impl SubscriptionFaultRun {
         .await;
     }
 
-    /// One fact about each record that a plain consumer can still read.
+    /// Reads the whole topic with a plain consumer, and applies `extract` to each record.
     fn read<T: Ord>(
         &self,
         topic: &str,
         partitions: i32,
-        fact: fn(&BorrowedMessage<'_>) -> T,
+        extract: fn(&BorrowedMessage<'_>) -> T,
     ) -> BTreeSet<T> {
         let consumer = consumer(&self.app.brokers, topic, partitions);
         let watermarks = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap();
         let count: i64 = (0..partitions).map(watermarks).map(|(start, end)| end - start).sum();
-        (0..count).map(|_| fact(&consumer.poll(LIMIT).expect("a record").unwrap())).collect()
+        (0..count).map(|_| extract(&consumer.poll(LIMIT).expect("a record").unwrap())).collect()
     }
 
-    async fn check(&self, seed: u64) {
+    async fn assert_every_record_is_accounted_for(&self, seed: u64) {
         let topic = &self.app.topic;
         let surviving =
             self.read(topic, self.partitions, |record| (record.partition(), record.offset()));
@@ -374,29 +401,34 @@ impl SubscriptionFaultRun {
         let held = query_column(&self.app, &format!("{position}.inbox_hold")).await;
         let erased = query_column(&self.app, &format!("{position}.outbox_erased_offset")).await;
         let requests = self.requests.lock().unwrap().clone();
-        let (mut first_request, mut last_of_key) = (BTreeMap::new(), BTreeMap::new());
 
+        // Both maps hold indexes into `requests`.
+        let mut first_request_by_id = BTreeMap::new();
+        let mut last_request_by_key = BTreeMap::new();
         let mut blocked_keys = BTreeSet::new();
         for record in &self.written {
             let about = format!("seed {seed}: {record:?}");
             let location = format!("{}/{}", record.partition, record.offset);
             // A tombstone has no number, so it is found by its offset and aggregate.
-            let is_its = |body: &Value| match record.shape {
+            let is_for_record = |body: &Value| match record.shape {
                 Shape::Tombstone => body["aggregate"] == record.aggregate(),
                 _ => {
                     body["payload"]["n"] == record.number
                         && body["aggregate"]["id"] == record.aggregate()["id"]
                 }
             };
-            for request in requests.iter().filter(|request| is_its(request)) {
+            for request in requests.iter().filter(|request| is_for_record(request)) {
                 assert_eq!(request["metadata"], record.metadata(), "{about}");
             }
 
-            let request = requests.iter().position(is_its);
-            let id_is_shared =
-                self.written.iter().any(|it| it.id == record.id && it.key != record.key);
+            let request = requests.iter().position(is_for_record);
+            let id_is_shared = self
+                .written
+                .iter()
+                .any(|written| written.id == record.id && written.key != record.key);
 
             if !surviving.contains(&(record.partition, record.offset)) {
+                // Kafka deleted the record.
                 assert!(
                     self.truncated.contains(&record.partition),
                     "deleted unread without a report: {about}"
@@ -405,6 +437,7 @@ impl SubscriptionFaultRun {
                 || erased.contains(&location)
                 || dead_letters.contains(format!("{topic}/{location}").as_bytes())
             {
+                // The record was set aside, which needs a cause in itself or earlier in its key.
                 let may_be_held =
                     matches!(record.shape, Shape::NotJson | Shape::Apicurio | Shape::Rejected)
                         || id_is_shared;
@@ -414,6 +447,7 @@ impl SubscriptionFaultRun {
                 );
                 blocked_keys.insert(&record.key);
             } else if record.shape != Shape::Unlisted {
+                // Every other record must have been delivered, unless its type is filtered out.
                 let request = request.unwrap_or_else(|| panic!("lost: {about}"));
                 let contract =
                     if record.is_cloud_event() { "payment.paid" } else { "payment.other" };
@@ -421,14 +455,15 @@ impl SubscriptionFaultRun {
 
                 let id = requests[request]["eventId"].as_str().unwrap();
                 assert_eq!(
-                    *first_request.entry(id).or_insert(request),
+                    *first_request_by_id.entry(id).or_insert(request),
                     request,
                     "its id was delivered with another record: {about}"
                 );
 
                 if record.shape != Shape::Duplicate {
+                    let previous_request = last_request_by_key.insert(&record.key, request);
                     assert!(
-                        last_of_key.insert(&record.key, request) < Some(request),
+                        previous_request.is_none_or(|previous| previous < request),
                         "out of order: {about}"
                     );
                 }

@@ -3,8 +3,8 @@
 //!
 //! Invariant: an event and its `written` row commit together. That table therefore lists exactly
 //! the committed events, even if a writer never learned the outcome of its commit. Its `sequence`
-//! is counted under the lock of the aggregate's row, so it is the commit order. The outbox does not
-//! get it.
+//! is counted under the lock of the aggregate's row, so it is the commit order. It is not passed to
+//! `countersign.append`, so it is an independent check of the outbox's order.
 
 use crate::Random;
 use crate::app::TestApp;
@@ -14,8 +14,17 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const AGGREGATES: usize = 1_000;
-const QUICK: usize = 8;
-const SLOW: usize = 3;
+const QUICK_WRITERS: usize = 8;
+const SLOW_WRITERS: usize = 3;
+const MAX_STATEMENTS_PER_TRANSACTION: usize = 4;
+const MAX_EVENTS_PER_STATEMENT: usize = 8;
+/// One in this many statements is rolled back to a savepoint, and one in this many transactions is
+/// rolled back whole.
+const ROLLBACK_ONE_IN: usize = 12;
+const DEADLOCK_DETECTED: &str = "40P01";
+/// The start of the SQLSTATEs of a server that is stopping or starting.
+const OPERATOR_INTERVENTION: &str = "57P";
+const READ_ONLY_TRANSACTION: &str = "25006";
 /// The interval between a writer's transactions in fault tests.
 pub(crate) const BUSY: Duration = Duration::from_millis(100);
 
@@ -65,22 +74,23 @@ pub(crate) async fn prepare(app: &TestApp) {
 
     let mut connection = app.connect().await;
     connection.execute(tables).await.unwrap();
-    let names: Vec<_> = (0..AGGREGATES).map(name).collect();
-    let aggregates = sqlx::query("INSERT INTO aggregate SELECT unnest($1)").bind(names);
+    let aggregate_ids: Vec<_> = (0..AGGREGATES).map(aggregate_id).collect();
+    let aggregates = sqlx::query("INSERT INTO aggregate SELECT unnest($1)").bind(aggregate_ids);
     aggregates.execute(&mut connection).await.unwrap();
 }
 
 /// One transaction with an event for each of the first aggregates.
 pub(crate) async fn write(connection: &mut PgConnection, aggregates: usize) {
-    let names: Vec<_> = (0..aggregates).map(name).collect();
+    let aggregate_ids: Vec<_> = (0..aggregates).map(aggregate_id).collect();
     let payload = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
     let mut tx = connection.begin().await.unwrap();
-    change(&mut tx, &names, payload, false).await.unwrap();
+    let appends_first = false;
+    update_and_append(&mut tx, &aggregate_ids, payload, appends_first).await.unwrap();
     tx.commit().await.unwrap();
 }
 
 /// Updates each aggregate and appends its event, in the caller's transaction.
-async fn change(
+async fn update_and_append(
     connection: &mut PgConnection,
     aggregates: &[String],
     payload: &str,
@@ -101,7 +111,7 @@ async fn change(
     record.execute(connection).await.map(drop)
 }
 
-fn name(aggregate: usize) -> String {
+fn aggregate_id(aggregate: usize) -> String {
     format!("order-{aggregate:04}")
 }
 
@@ -110,10 +120,10 @@ impl Writers {
     pub(crate) fn start(app: &TestApp, random: &mut Random, interval: Duration) -> Self {
         let stop = watch::Sender::new(false);
         let mut tasks = JoinSet::new();
-        for number in 0..QUICK + SLOW {
+        for number in 0..QUICK_WRITERS + SLOW_WRITERS {
             let writer = Writer {
                 url: app.url.clone(),
-                slow: number >= QUICK,
+                slow: number >= QUICK_WRITERS,
                 interval,
                 random: random.branch(),
                 counts: WriteCounts::default(),
@@ -156,17 +166,17 @@ impl Writer {
         let mut connection = None;
         while !*stop.borrow() {
             interval.tick().await;
-            let mut open = match connection.take() {
-                Some(open) => open,
+            let mut live = match connection.take() {
+                Some(live) => live,
                 // The database may be unavailable.
                 None => match PgConnection::connect(&self.url).await {
-                    Ok(open) => open,
+                    Ok(live) => live,
                     Err(_) => continue,
                 },
             };
 
-            match self.transaction(&mut open).await {
-                Ok(()) => connection = Some(open),
+            match self.transaction(&mut live).await {
+                Ok(()) => connection = Some(live),
                 Err(error) if is_deadlock(&error) => self.counts.deadlocked += 1,
                 Err(error) => {
                     assert!(is_injected_fault(&error), "not caused by an injected fault: {error}");
@@ -178,34 +188,36 @@ impl Writer {
     }
 
     async fn transaction(&mut self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
-        let per_statement = if self.slow { 1 } else { 1 + self.random.below(8) };
-        let events = per_statement * (1 + self.random.below(4));
+        let per_statement =
+            if self.slow { 1 } else { 1 + self.random.below(MAX_EVENTS_PER_STATEMENT) };
+        let events = per_statement * (1 + self.random.below(MAX_STATEMENTS_PER_TRANSACTION));
 
         // A consistent order leaves only the deadlocks between an append and an update.
         let mut aggregates: Vec<_> =
-            (0..events).map(|_| name(self.random.below(AGGREGATES))).collect();
+            (0..events).map(|_| aggregate_id(self.random.below(AGGREGATES))).collect();
         aggregates.sort_unstable();
 
         let appends_first = self.random.one_in(2);
         let mut savepoint_rollbacks = 0;
         connection.execute("BEGIN").await?;
         for chunk in aggregates.chunks(per_statement) {
-            let roll_back = self.random.one_in(12);
+            let roll_back = self.random.one_in(ROLLBACK_ONE_IN);
             if roll_back {
                 connection.execute("SAVEPOINT before").await?;
             }
 
-            change(connection, chunk, &self.payload(), appends_first).await?;
+            update_and_append(connection, chunk, &self.payload(), appends_first).await?;
             if roll_back {
                 connection.execute("ROLLBACK TO SAVEPOINT before").await?;
                 savepoint_rollbacks += 1;
             }
             if self.slow {
-                self.random.pause(100, 1_200).await;
+                let (min_ms, max_ms) = (100, 1_200);
+                self.random.pause(min_ms, max_ms).await;
             }
         }
 
-        if self.random.one_in(12) {
+        if self.random.one_in(ROLLBACK_ONE_IN) {
             connection.execute("ROLLBACK").await?;
             self.counts.rolled_back += 1;
         } else {
@@ -220,21 +232,25 @@ impl Writer {
     fn payload(&mut self) -> String {
         let customer = ["Ada", "Zoë \\u00e9", "한글 \\\" \\/ 😀", ""][self.random.below(4)];
         let space = " ".repeat(self.random.below(4));
-        let more = "x".repeat(self.random.below(400));
+        let padding = "x".repeat(self.random.below(400));
         let total = self.random.below(100_000);
         format!(
-            "{{\"total\":{space}\"{total}.10\" ,{space}\"lines\":[ ], \"customer\":\"{customer}{more}\"{space}}}"
+            "{{\"total\":{space}\"{total}.10\" ,{space}\"lines\":[ ], \"customer\":\"{customer}{padding}\"{space}}}"
         )
     }
 }
 
 fn is_deadlock(error: &sqlx::Error) -> bool {
-    error.as_database_error().and_then(|error| error.code()).is_some_and(|code| code == "40P01")
+    error
+        .as_database_error()
+        .and_then(|error| error.code())
+        .is_some_and(|code| code == DEADLOCK_DETECTED)
 }
 
 /// Whether an injected fault explains the error: a lost connection, or a server that is stopping,
 /// starting or read-only.
 pub(crate) fn is_injected_fault(error: &sqlx::Error) -> bool {
-    let code = error.as_database_error().map(|refused| refused.code().unwrap_or_default());
-    code.is_none_or(|code| code.starts_with("57P") || code == "25006")
+    let code =
+        error.as_database_error().map(|database_error| database_error.code().unwrap_or_default());
+    code.is_none_or(|code| code.starts_with(OPERATOR_INTERVENTION) || code == READ_ONLY_TRANSACTION)
 }

@@ -1,5 +1,9 @@
 //! `preflight` agrees with `contracts publish` about every edit of the contract files, and both
 //! agree with the SQL function that guards published versions.
+//!
+//! A contract is a versioned event type, with a JSON Schema file and a TOML file of terms. Once a
+//! version is published (stored in the database), its files may be reformatted, but its schema and
+//! some of its terms must keep their meaning.
 
 use crate::app::TestApp;
 use serde_json::Value;
@@ -11,7 +15,8 @@ const TERMS: &str = "messaging/contracts/shop.order.placed.v1.toml";
 
 type Edit = fn(&str) -> String;
 
-/// Only the last one changes the JSON.
+/// Each edit but the last writes the same JSON value differently: compactly, with tabs, with CRLF,
+/// with an escape, with an exponent, and with a byte order mark.
 const SCHEMA_EDITS: [Edit; 7] = [
     |text| serde_json::from_str::<Value>(text).unwrap().to_string(),
     |text| text.replace("  ", "\t"),
@@ -22,7 +27,8 @@ const SCHEMA_EDITS: [Edit; 7] = [
     |text| text.replace("integer", "number"),
 ];
 
-/// Each with whether a published version allows it.
+/// Each edit of the terms, with whether a published version allows it. `7d` is the period in which
+/// an event may be sent again, which can be rewritten as `168h` but not shortened.
 const TERM_EDITS: [(Edit, bool); 5] = [
     (|text| format!("# reviewed\n{}", text.replace('"', "'")), true),
     (|text| text.replace("7d", "168h"), true),
@@ -31,6 +37,7 @@ const TERM_EDITS: [(Edit, bool); 5] = [
     (|text| text.replace("7d", "6d"), false),
 ];
 
+/// Whether the database regards two schemas as the same.
 async fn is_same_json(app: &TestApp, left: &str, right: &str) -> bool {
     let compare = "SELECT countersign.schema_identity($1) = countersign.schema_identity($2)";
     let compare = sqlx::query_scalar(compare).bind(left).bind(right.trim_start_matches('\u{feff}'));
@@ -43,6 +50,7 @@ async fn preflight_passes_after_every_successful_publish() {
     let read = |file| fs::read_to_string(app.path().join(file)).unwrap();
     let write = |file, text: &str| fs::write(app.path().join(file), text).unwrap();
 
+    // Add a number for the edit that rewrites `100` as `1e2`.
     let schema = read(SCHEMA).replace("\"integer\"", "\"integer\", \"maximum\": 100");
     let terms = read(TERMS);
     write(SCHEMA, &schema);
@@ -50,7 +58,7 @@ async fn preflight_passes_after_every_successful_publish() {
     let publish = ["contracts", "publish"];
     app.run(&publish);
 
-    // Each edit of the schema alone, and with every later one.
+    // Each edit of the schema alone, and with every later one. The edits of the terms take turns.
     let count = SCHEMA_EDITS.len();
     let pairs = (0..count).flat_map(|first| (first..count).map(move |second| (first, second)));
     for ((first, second), (edit_terms, is_allowed)) in pairs.zip(TERM_EDITS.iter().cycle()) {
@@ -69,9 +77,10 @@ async fn preflight_passes_after_every_successful_publish() {
         assert_eq!(published.status.success(), expected, "{first}, {second}: {published:?}");
 
         let preflight = app.output(&["preflight"]);
-        let names_it = String::from_utf8_lossy(&preflight.stdout).contains("shop.order.placed.v1");
+        let names_contract =
+            String::from_utf8_lossy(&preflight.stdout).contains("shop.order.placed.v1");
         assert_eq!(
-            preflight.status.success() && !names_it,
+            preflight.status.success() && !names_contract,
             expected,
             "{first}, {second}: {preflight:?}"
         );
@@ -87,6 +96,8 @@ async fn prepare_accepts_a_reformatted_schema() {
     assert!(app.run(&["prepare"]).contains("contracts: ok"));
 }
 
+/// A card is a capability of the build with its required tests, and a tuple id identifies the
+/// combination of cards in use. They appear in JSON output, but not in ordinary output or the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn prepare_and_serve_leave_the_cards_to_describe() {
     let app = TestApp::ready().await;

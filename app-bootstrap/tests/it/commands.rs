@@ -1,5 +1,8 @@
 //! The setup commands report every problem that they find, with the documented exit code.
 //! `preflight` marks a failed check with `!`.
+//!
+//! Each `TestApp` is a project folder from `countersign init`, with its own database and topic.
+//! `app.edit(from, to)` replaces text in its profile, `countersign.toml`.
 
 use crate::app::TestApp;
 use crate::{EXIT_NO_PROCESS, EXIT_REJECTED, EXIT_UNHEALTHY};
@@ -10,6 +13,7 @@ use std::process::Stdio;
 #[tokio::test(flavor = "multi_thread")]
 async fn config_check_reports_every_error_at_once() {
     let app = TestApp::new().await;
+    // A misspelt key in line 8, which also leaves a key missing, and an invalid value in line 2.
     app.edit("brokers = [", "broker = [");
     app.edit("development", "test");
     let output = app.output(&["config", "check"]);
@@ -40,6 +44,7 @@ async fn production_refuses_plaintext() {
 async fn production_admits_a_build_whose_cards_have_evidence() {
     let app = TestApp::new().await;
     app.edit("\"development\"", "\"production\"");
+    // Uncomment the login and TLS settings, whose secret files do not exist.
     for key in ["username", "password", "ca"] {
         app.edit(&format!("# {key} ="), &format!("{key} ="));
     }
@@ -64,7 +69,7 @@ async fn production_admits_a_build_whose_cards_have_evidence() {
 async fn publish_fails_if_the_topic_is_missing_or_unreachable() {
     let app = TestApp::new().await;
     app.run(&["migrate"]);
-    let refused = |part: &str| {
+    let assert_publish_fails = |part: &str| {
         let output = app.output(&["contracts", "publish"]);
         let printed = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success() && printed.contains(part), "{printed}");
@@ -72,10 +77,11 @@ async fn publish_fails_if_the_topic_is_missing_or_unreachable() {
 
     let topic = format!("topic = \"{}\"", app.topic);
     app.edit(&topic, "topic = \"not.there\"");
-    refused("not.there");
+    assert_publish_fails("not.there");
+
     app.edit("topic = \"not.there\"", &topic);
     app.edit(&app.brokers, "127.0.0.1:1");
-    refused("BROKER_UNAVAILABLE");
+    assert_publish_fails("BROKER_UNAVAILABLE");
 
     let published = "SELECT count(*) FROM countersign.outbox_contract";
     let published: i64 =
@@ -86,6 +92,14 @@ async fn publish_fails_if_the_topic_is_missing_or_unreachable() {
 #[tokio::test(flavor = "multi_thread")]
 async fn preflight_reports_every_setup_problem() {
     let app = TestApp::new().await;
+    assert_missing_schema_and_topic_are_reported(&app);
+    assert_unpublished_changes_are_reported(&app);
+    assert_tenant_mode_must_be_published(&app).await;
+    assert_missing_roles_and_secrets_are_reported(&app).await;
+}
+
+/// Needs an empty database, and leaves it migrated, with its contracts published.
+fn assert_missing_schema_and_topic_are_reported(app: &TestApp) {
     let missing = format!("{}-missing", app.topic);
     let topic = format!("topic = \"{}\"", app.topic);
     app.edit(&topic, &format!("topic = \"{missing}\""));
@@ -101,8 +115,10 @@ async fn preflight_reports_every_setup_problem() {
     app.prepare();
     let printed = app.run(&["preflight"]);
     assert!(!printed.contains('!'), "{printed}");
+}
 
-    // Preflight compares the schema files and the profile with the published catalog.
+/// Preflight compares the schema files and the profile with what is published in the database.
+fn assert_unpublished_changes_are_reported(app: &TestApp) {
     let schema = app.path().join("messaging/contracts/shop.order.placed.v1.schema.json");
     let published = std::fs::read_to_string(&schema).unwrap();
     testkit::replace_file(&schema, published.replace("\"integer\"", "\"number\""));
@@ -120,8 +136,10 @@ async fn preflight_reports_every_setup_problem() {
 
     testkit::replace_file(&schema, published);
     app.edit(misspelt, "[kafka]");
+}
 
-    // The database enforces the tenant mode, so it has to be published too.
+/// The database enforces whether events need a tenant, so that setting has to be published too.
+async fn assert_tenant_mode_must_be_published(app: &TestApp) {
     app.edit(
         "environment = \"development\"",
         "environment = \"development\"\ntenants = \"required\"",
@@ -136,13 +154,16 @@ async fn preflight_reports_every_setup_problem() {
     assert!(!printed.contains('!'), "{printed}");
 
     let without_tenant = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
-    let refused = sqlx::query(without_tenant).execute(&mut app.connect().await).await;
-    let refused = refused.unwrap_err().into_database_error().unwrap();
-    let refused = refused.downcast::<sqlx::postgres::PgDatabaseError>();
-    let detail = refused.detail().unwrap();
+    let rejection = sqlx::query(without_tenant).execute(&mut app.connect().await).await;
+    let rejection = rejection.unwrap_err().into_database_error().unwrap();
+    let rejection = rejection.downcast::<sqlx::postgres::PgDatabaseError>();
+    let detail = rejection.detail().unwrap();
     assert!(detail.starts_with("tenant_id: missing"), "{detail}");
+}
 
-    // Each missing secret or role is reported under its profile key.
+/// Each missing secret or role is reported under its profile key.
+async fn assert_missing_roles_and_secrets_are_reported(app: &TestApp) {
+    // Switch to a database user that has only the relay's role.
     let user = format!("relay_of_{}", app.topic);
     let grant = format!("CREATE ROLE {user} LOGIN PASSWORD 'x'; GRANT countersign_relay TO {user}");
     let grant = sqlx::raw_sql(sqlx::AssertSqlSafe(grant));
@@ -155,11 +176,11 @@ async fn preflight_reports_every_setup_problem() {
     assert_eq!(output.status.code(), Some(EXIT_REJECTED), "{printed}");
     assert!(printed.contains("NOT_SET_UP") && printed.contains("operators.database"), "{printed}");
 
-    let others = "[operators]\ndatabase = \"secret://env/NOT_SET\"\n\n[subscriptions.mail]\n\
+    let incomplete_sections = "[operators]\ndatabase = \"secret://env/NOT_SET\"\n\n[subscriptions.mail]\n\
                   destination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
                   url = \"http://localhost/events\"\nsecret = \"secret://env/NOT_SET_EITHER\"\n\
                   dead-letter-topic = \"nobody-made-it\"\n\n[kafka]";
-    app.edit("[kafka]", others);
+    app.edit("[kafka]", incomplete_sections);
     let output = app.output(&["preflight"]);
     let printed = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY), "{printed}");
@@ -176,6 +197,9 @@ async fn preflight_reports_every_setup_problem() {
     // Publishing uses the operators' database user, so the relay's user needs no such privilege.
     app.edit("env/NOT_SET\"", "env/DATABASE_URL\"");
     app.run(&["contracts", "publish"]);
+
+    // `events list` now works too. It finds nothing, and says that it omits events that never
+    // failed.
     let output = app.output(&["events", "list", "--aggregate", "a"]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert!(printed.contains("never failed"), "{printed}");
@@ -246,13 +270,15 @@ async fn dropping_a_test_app_removes_its_database_and_topic() {
 async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
     use sqlx::Executor as _;
     let app = TestApp::without_broker().await;
-    let mut long = app.connect().await;
+    let mut long_transaction = app.connect().await;
 
     // Make one migration pending again, and open a transaction that holds a lock that it needs.
-    long.execute("DELETE FROM countersign.migration WHERE description = 'append_times'")
+    long_transaction
+        .execute("DELETE FROM countersign.migration WHERE description = 'append_times'")
         .await
         .unwrap();
-    long.execute("SET application_name = report; BEGIN; SELECT FROM countersign.outbox_delivery")
+    long_transaction
+        .execute("SET application_name = report; BEGIN; SELECT FROM countersign.outbox_delivery")
         .await
         .unwrap();
 
@@ -263,13 +289,13 @@ async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
         std::fs::read_to_string(&log).unwrap().find("application 'report'")
     });
 
-    // NOWAIT fails if another request is queued.
+    // Take a writer's lock repeatedly for three seconds. NOWAIT fails if another request is queued.
     let mut writer = app.connect().await;
     for _ in 0..30 {
         let write = "BEGIN; LOCK countersign.outbox_delivery IN ROW EXCLUSIVE MODE NOWAIT; COMMIT; SELECT pg_sleep(0.1)";
         writer.execute(write).await.unwrap();
     }
 
-    long.execute("COMMIT").await.unwrap();
+    long_transaction.execute("COMMIT").await.unwrap();
     assert!(migrate.wait().unwrap().success());
 }

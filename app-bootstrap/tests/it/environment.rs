@@ -10,7 +10,9 @@ use testkit::http::{read_request, respond};
 /// A proxy that answers as `https://service.test` itself, a name that only it knows.
 struct Proxy {
     url: String,
+    /// The path of its self-signed certificate.
     ca: String,
+    /// The head and body of every request so far.
     requests: Arc<Mutex<String>>,
 }
 
@@ -34,7 +36,9 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
 
     let address = eventually("the operator API listens", async || {
         let log = relay.log();
-        Some(log.split_once(" address=")?.1.split_once(char::is_whitespace)?.0.to_owned())
+        let (_, rest) = log.split_once(" address=")?;
+        let (address, _) = rest.split_once(char::is_whitespace)?;
+        Some(address.to_owned())
     })
     .await;
 
@@ -47,6 +51,8 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
     };
     let proxied = remote("https://service.test").output().unwrap();
     assert!(proxied.status.success(), "{proxied:?}");
+
+    // A loopback address bypasses the proxy and reaches the relay, which rejects the token.
     let direct = remote(&format!("http://{address}")).output().unwrap();
     assert!(String::from_utf8_lossy(&direct.stderr).contains("NO_TOKEN"), "{direct:?}");
 
@@ -67,6 +73,7 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
 async fn traces_follow_exporter_and_service_name_variables() {
     let app = TestApp::ready().await;
     let attribute = ("OTEL_RESOURCE_ATTRIBUTES", "team=shop,service.name=from-attribute");
+    // Each case has its variables, and the exported service name unless nothing is exported.
     let cases: [(&[_], _); 4] = [
         (&[("OTEL_TRACES_EXPORTER", "otlp")], Some("countersign")),
         (&[attribute], Some("from-attribute")),
@@ -74,20 +81,23 @@ async fn traces_follow_exporter_and_service_name_variables() {
         (&[("OTEL_TRACES_EXPORTER", "none")], None),
     ];
 
-    for ((variables, service), sent) in cases.into_iter().zip(1..) {
+    for ((variables, service), records_so_far) in cases.into_iter().zip(1..) {
         let proxy = Proxy::start(&app);
         let relay = app.serve_with("countersign.toml", &[&proxy.variables(), variables].concat());
         append_sampled(&app).await;
-        app.records(sent).await;
+        app.records(records_so_far).await;
 
         // Shutdown flushes the remaining spans.
         assert_eq!(relay.stop().await, Some(0));
         let requests = proxy.requests.lock().unwrap();
 
-        // In Protobuf the value follows its key after two pairs of tag and length.
-        let exported = requests
-            .split_once("service.name")
-            .map(|(_, rest)| &rest[4..][..rest.as_bytes()[3].into()]);
+        // In Protobuf the value follows its key after two pairs of tag and length. The last of
+        // those four bytes is the value's length.
+        let exported = requests.split_once("service.name").map(|(_, rest)| {
+            let (tags_and_lengths, value) = rest.split_at(4);
+            let length = usize::from(tags_and_lengths.as_bytes()[3]);
+            &value[..length]
+        });
         assert_eq!(exported, service, "{variables:?}");
     }
 }
@@ -130,6 +140,7 @@ impl Proxy {
                 };
 
                 shared.lock().unwrap().extend([&head, &*String::from_utf8_lossy(&body)]);
+                // One answer serves as both an empty key set and an empty `inbox list`.
                 let body =
                     if head.starts_with("GET") { r#"{"keys": [], "records": []}"# } else { "" };
                 respond(stream, 200, body);
@@ -150,6 +161,7 @@ impl Proxy {
     }
 }
 
+/// Appends an event whose trace is sampled (flags `01`), so that the relay exports a span for it.
 async fn append_sampled(app: &TestApp) {
     let append = r#"SELECT countersign.append('shop.order.placed', 'order-1', '{"customer": "Ada", "total": "1", "lines": []}',
         traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01')"#;

@@ -24,6 +24,7 @@ fn help_page(path: &str, columns: &str) -> String {
 #[test]
 fn lines_are_wrapped_and_long_option_lists_are_grouped() {
     for path in command_paths(&Cli::command(), "countersign") {
+        // The lines must be short even on a very wide terminal.
         let page = help_page(&path, "300");
         let mut options_under_heading = 0;
         for line in page.lines() {
@@ -34,7 +35,9 @@ fn lines_are_wrapped_and_long_option_lists_are_grouped() {
             if line.starts_with(char::is_alphabetic) {
                 options_under_heading = 0;
             }
-            options_under_heading += usize::from(line.starts_with("      --"));
+            if line.starts_with("      --") {
+                options_under_heading += 1;
+            }
             assert!(options_under_heading <= 10, "{path} needs headings:\n{page}");
         }
     }

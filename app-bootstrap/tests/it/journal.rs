@@ -1,7 +1,6 @@
-//! `countersign journal` reads a hash-chained journal file, and never repairs it in place. It exits
-//! with 1 for a general failure, 2 for bad arguments, 3 for an invalid journal, 4 for a locked one,
-//! 5 if the expected head record is missing, and 6 if an export omitted a damaged tail.
-//! `--registry` selects the record schemas.
+//! `countersign journal` reads a hash-chained journal file, and never repairs it in place.
+//! `--registry` selects the record schemas: `broker` for published events, `facts` for domain
+//! facts, or `none`. A journal's head identifies its last record.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::instant::OccurredAt;
@@ -12,6 +11,14 @@ use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+const EXIT_FAILURE: i32 = 1;
+const EXIT_USAGE: i32 = 2;
+const EXIT_INVALID: i32 = 3;
+const EXIT_LOCKED: i32 = 4;
+const EXIT_HEAD_MISSING: i32 = 5;
+/// An export succeeded, but left out a damaged tail.
+const EXIT_TAIL_OMITTED: i32 = 6;
 
 struct CommandOutput {
     code: Option<i32>,
@@ -25,11 +32,11 @@ impl CommandOutput {
     }
 }
 
-fn journal(command: &str, file: &Path, more: &[&str]) -> CommandOutput {
+fn journal(command: &str, file: &Path, options: &[&str]) -> CommandOutput {
     let output = Command::new(env!("CARGO_BIN_EXE_countersign"))
         .args(["journal", command])
         .arg(file)
-        .args(more)
+        .args(options)
         .output()
         .expect("the binary starts");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("UTF-8");
@@ -77,23 +84,24 @@ fn exit_codes_distinguish_valid_locked_missing_and_mismatched_journals() {
     assert_eq!(found["records"], 3);
     assert_eq!(found["bytes"], ends[2]);
 
-    let held = Journal::open(&path, broker::registry(), Limits::default()).expect("a writer");
+    let open_writer =
+        Journal::open(&path, broker::registry(), Limits::default()).expect("a writer");
     for command in ["verify", "dump", "tail", "head", "stats"] {
         let locked = journal(command, &path, &[]);
-        assert_eq!((locked.code, &*locked.out), (Some(4), ""), "{command}");
+        assert_eq!((locked.code, &*locked.out), (Some(EXIT_LOCKED), ""), "{command}");
     }
 
     let new = folder.path().join("new");
     let locked = journal("export-valid", &path, &[new.to_str().expect("UTF-8")]);
-    assert_eq!(locked.code, Some(4));
-    drop(held);
+    assert_eq!(locked.code, Some(EXIT_LOCKED));
+    drop(open_writer);
 
-    assert_eq!(journal("verify", &new, &[]).code, Some(1));
+    assert_eq!(journal("verify", &new, &[]).code, Some(EXIT_FAILURE));
     assert!(!new.exists(), "verify creates no file");
-    assert_eq!(journal("verify", &path, &["--unknown"]).code, Some(2));
+    assert_eq!(journal("verify", &path, &["--unknown"]).code, Some(EXIT_USAGE));
 
     let facts = journal("verify", &path, &["--registry", "facts", "--json"]);
-    assert_eq!(facts.code, Some(3));
+    assert_eq!(facts.code, Some(EXIT_INVALID));
     assert_eq!(facts.json()["layer"], "schema");
     assert_eq!(journal("verify", &path, &["--registry", "none"]).code, Some(0));
 }
@@ -103,8 +111,8 @@ fn only_expect_head_detects_truncation_at_a_record_boundary() {
     let folder = tempfile::tempdir().expect("folder");
     let (path, ends) = create_journal(folder.path(), 4);
     let head = journal("head", &path, &[]).out.trim().to_owned();
-    let noted = journal("verify", &path, &["--expect-head", &head]);
-    assert_eq!(noted.code, Some(0), "{}", noted.err);
+    let with_head = journal("verify", &path, &["--expect-head", &head]);
+    assert_eq!(with_head.code, Some(0), "{}", with_head.err);
 
     // An earlier head stays valid as the journal grows.
     append(&path, 2);
@@ -112,13 +120,15 @@ fn only_expect_head_detects_truncation_at_a_record_boundary() {
     assert_eq!((grown.code, &grown.json()["records"]), (Some(0), &6.into()));
 
     let whole = fs::read(&path).expect("readable");
+
+    // Cut the file after zero, one, two and three records.
     for (records, end) in [0].iter().chain(&ends[..3]).enumerate() {
         fs::write(&path, &whole[..*end as usize]).expect("writable");
         let shorter = journal("verify", &path, &["--json"]);
         assert_eq!(shorter.code, Some(0), "the hash chain is still valid");
         assert_eq!(shorter.json()["records"], records);
         let missed = journal("verify", &path, &["--expect-head", &head]);
-        assert_eq!(missed.code, Some(5), "{}", missed.err);
+        assert_eq!(missed.code, Some(EXIT_HEAD_MISSING), "{}", missed.err);
     }
 }
 
@@ -131,7 +141,7 @@ fn locates_a_torn_record_and_exports_the_valid_prefix() {
     fs::write(&path, torn).expect("writable");
 
     let refused = journal("verify", &path, &["--json"]);
-    assert_eq!(refused.code, Some(3));
+    assert_eq!(refused.code, Some(EXIT_INVALID));
     let found = refused.json();
     assert_eq!(found["layer"], "framing");
     assert_eq!(found["truncatedTail"], true);
@@ -144,7 +154,7 @@ fn locates_a_torn_record_and_exports_the_valid_prefix() {
     let new = folder.path().join("new.journal");
     let to = new.to_str().expect("UTF-8");
     let exported = journal("export-valid", &path, &[to, "--json"]);
-    assert_eq!(exported.code, Some(6), "{}", exported.err);
+    assert_eq!(exported.code, Some(EXIT_TAIL_OMITTED), "{}", exported.err);
     assert_eq!(exported.json()["records"], 2);
     assert_eq!(fs::read(&new).expect("readable"), whole[..ends[1] as usize].to_vec());
     assert_eq!(fs::read(&path).expect("readable"), torn, "not repaired in place");
@@ -152,7 +162,7 @@ fn locates_a_torn_record_and_exports_the_valid_prefix() {
     assert_eq!(append(&new, 1).len(), 1, "the export accepts appends");
 
     let again = journal("export-valid", &path, &[to]);
-    assert_eq!(again.code, Some(1), "an existing file is not written to");
+    assert_eq!(again.code, Some(EXIT_FAILURE), "an existing file is not written to");
     assert_eq!(
         fs::read_dir(folder.path()).expect("folder").count(),
         2,
@@ -178,8 +188,11 @@ fn prints_one_record_per_line() {
         serde_json::from_str(some.out.lines().next().expect("a line")).expect("JSON");
     assert_eq!(first["offset"], ends[0]);
     assert_eq!(first["eventType"], "EnvelopePublished");
+
+    // The second record was written with the time 1.
     assert_eq!(first["payload"][0], 1);
 
+    // `tail` prints ten records by default.
     let last = journal("tail", &path, &["--json"]);
     assert_eq!(sequences(&last), (3..=12).collect::<Vec<_>>());
     let text = journal("tail", &path, &["-n", "1"]).out;
@@ -212,7 +225,7 @@ fn export_with_the_wrong_registry_fails_instead_of_dropping_records() {
     let new = folder.path().join("new.journal");
     let to = new.to_str().expect("UTF-8");
     let refused = journal("export-valid", &golden, &[to, "--json"]);
-    assert_eq!((refused.code, &*refused.out), (Some(3), ""));
+    assert_eq!((refused.code, &*refused.out), (Some(EXIT_INVALID), ""));
     assert!(refused.err.contains("--registry"), "{}", refused.err);
 
     let left = fs::read_dir(folder.path()).expect("folder").count();
@@ -227,7 +240,7 @@ fn export_with_the_wrong_registry_fails_instead_of_dropping_records() {
     assert!(verified.err.contains(next), "{}", verified.err);
 
     let exported = journal("export-valid", &torn, &[to, "--registry", "facts"]);
-    assert_eq!(exported.code, Some(6), "{}", exported.err);
+    assert_eq!(exported.code, Some(EXIT_TAIL_OMITTED), "{}", exported.err);
     let valid = fs::read(&new).expect("readable");
     assert!(!valid.is_empty() && whole.starts_with(&valid));
 }

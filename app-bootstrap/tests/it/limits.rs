@@ -8,7 +8,8 @@ use std::path::Path;
 use std::process::Command;
 
 /// Runs a shell line in which `cs` is the binary.
-/// A missing limit then aborts at 4 GB instead of filling the machine.
+/// Returns its exit code and output. `ulimit` makes a missing limit abort at 4 GB instead of
+/// filling the machine's memory.
 pub(crate) fn run(folder: &Path, line: &str) -> (Option<i32>, String) {
     let script = format!("ulimit -d 4000000; cs() {{ \"$0\" \"$@\"; }}; {line} 2>&1");
     let mut shell = Command::new("bash");
@@ -17,9 +18,11 @@ pub(crate) fn run(folder: &Path, line: &str) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
 
+/// A new project folder, whose broker and database addresses are a closed port.
 pub(crate) fn project() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    assert_eq!(run(folder.path(), "cs init").0, Some(0));
+    let (code, _) = run(folder.path(), "cs init");
+    assert_eq!(code, Some(0));
     let profile = folder.path().join("countersign.toml");
     let text = fs::read_to_string(&profile).unwrap().replace("localhost:9092", "127.0.0.1:1");
     fs::write(profile, text.replace("secret://env/DATABASE_URL", "postgres://127.0.0.1:1/none"))
@@ -78,6 +81,7 @@ fn refuses_every_endless_file_at_its_limit() {
         fs::remove_file(file).unwrap();
     }
 
+    // Each sample has 5 MB, so only their total exceeds the limit.
     let padded = "<(echo {}; yes '' | head -c 5000000)";
     let twice = format!("cs contracts add --name a.b.c --sample {padded} --sample {padded}");
     assert_fails(folder, &twice, "the total of all files exceeds the limit of 8 MiB");

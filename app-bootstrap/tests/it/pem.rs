@@ -1,6 +1,6 @@
-//! Every key that takes a certificate reads the same PEM forms. The oracle is a TLS server that
-//! requires a client certificate: its handshake succeeds only if the CA, the certificate and the
-//! key were all read.
+//! Every profile setting that takes a certificate accepts the same variations of PEM. The tests run
+//! `preflight` against a TLS server that requires a client certificate: its handshake succeeds only
+//! if the CA, the certificate and the key were all read.
 
 use crate::app::{LIMIT, TestApp};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
@@ -45,6 +45,8 @@ fn bundles(right: &str, spare: &str) -> [(&'static str, String, bool); 6] {
     ]
 }
 
+/// An application in which one dependency is configured with the files `ca`, `certificate` and
+/// `key`. The file `system` stands in for the system's CAs.
 struct Client {
     app: TestApp,
     ca: Authority,
@@ -70,21 +72,25 @@ impl Client {
     async fn assert_reads_every_form(&self) {
         let (certificate, key) = self.ca.issue("client", ClientAuth);
         let spare = Authority::create("spare").pem;
-        let mut wrong = Vec::new();
+        let mut failed_cases = Vec::new();
 
         self.write("system", &spare);
         for (name, form) in FORMS.into_iter().rev() {
             self.write("ca", &form(&self.ca.pem));
             self.write("certificate", &form(&certificate));
             self.write("key", &form(&key));
-            wrong.extend((!self.connects().await).then_some(name));
+            if !self.connects().await {
+                failed_cases.push(name);
+            }
         }
 
         for (name, pem) in [("ca", &self.ca.pem), ("certificate", &certificate), ("key", &key)] {
             let marked = format!("\u{feff}{pem}");
             self.write(name, &Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes)));
         }
-        wrong.extend((!self.connects().await).then_some("UTF-16"));
+        if !self.connects().await {
+            failed_cases.push("UTF-16");
+        }
 
         // The cases below vary only the CA.
         self.write("certificate", &certificate);
@@ -96,9 +102,11 @@ impl Client {
         {
             self.write("system", if is_trusted { &spare } else { &self.ca.pem });
             self.write("ca", &text);
-            wrong.extend((self.connects().await != is_trusted).then_some(name));
+            if self.connects().await != is_trusted {
+                failed_cases.push(name);
+            }
         }
-        assert_eq!(wrong, [""; 0]);
+        assert_eq!(failed_cases, [""; 0]);
     }
 
     /// Runs `preflight` until its first handshake has ended, or it exits without one.
@@ -113,7 +121,8 @@ impl Client {
 
         let is_connected = loop {
             if let Ok(accepted) = timeout(Duration::from_millis(50), listener.accept()).await {
-                break self.handshake(accepted.unwrap().0.into_std().unwrap()).is_ok();
+                let (socket, _) = accepted.unwrap();
+                break self.handshake(socket.into_std().unwrap()).is_ok();
             }
             if process.try_wait().unwrap().is_some() {
                 break false;
@@ -191,6 +200,7 @@ async fn the_registry_reads_every_form() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_reads_every_form() {
     let client = Client::new(|app, files| {
+        // This receiver only writes the subscription, whose URL is then replaced.
         let unused = crate::receiver::Receiver::start(Duration::ZERO);
         unused.subscribe(app, "billing", files);
         app.edit(&format!("http://{}", unused.address), "https://localhost:PORT");
@@ -221,7 +231,7 @@ async fn nats_reads_every_form() {
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_sslcert_and_sslkey_without_sslrootcert() {
     let app = TestApp::ready().await;
-    File::create(app.path().join("huge")).unwrap().set_len(200 << 20).unwrap();
+    File::create(app.path().join("huge")).unwrap().set_len(200 * 1024 * 1024).unwrap();
 
     for (command, parameter) in [("migrate", "sslcert"), ("status", "sslkey")] {
         let url = format!("{}?sslmode=require&{parameter}=huge", app.url);

@@ -6,9 +6,10 @@ use crate::status::await_status_problems;
 use crate::wire::{append, sql};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
+/// A name in a payload, which no read-only command may print.
 const PRIVATE: &str = "Lovelace";
 
-const READING: [&str; 19] = [
+const READ_ONLY_COMMANDS: [&str; 19] = [
     "status",
     "outbox status",
     "events list",
@@ -38,15 +39,18 @@ async fn user(app: &TestApp, role: &str) -> String {
 }
 
 /// Returns a command's exit code and everything that it printed.
-fn run_as(app: &TestApp, url: &str, command: &str, more: &[&str]) -> (Option<i32>, String) {
+fn run_as(app: &TestApp, url: &str, command: &str, options: &[&str]) -> (Option<i32>, String) {
     let mut command = app.command(&Vec::from_iter(command.split(' ')));
-    let output = command.args(more).env("DATABASE_URL", url).output().unwrap();
+    let output = command.args(options).env("DATABASE_URL", url).output().unwrap();
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_and_operators_see_status_and_history_but_only_operators_act() {
     let app = TestApp::ready().await;
+
+    // Give the commands something to show: a record that the subscriber rejects, an event that
+    // fails validation (`TROUBLE`), and one that is parked behind it.
     Billing::subscribe(&app, "").await.respond(|_| 422);
     let order = format!(r#"{{"customer": "{PRIVATE}", "total": "1", "lines": []}}"#);
     for (id, aggregate, payload) in
@@ -61,8 +65,9 @@ async fn readers_and_operators_see_status_and_history_but_only_operators_act() {
     let operator = user(&app, "operator").await;
 
     let mut failures = Vec::new();
-    for (url, command) in
-        [&reader, &operator].into_iter().flat_map(|url| READING.map(|command| (url, command)))
+    for (url, command) in [&reader, &operator]
+        .into_iter()
+        .flat_map(|url| READ_ONLY_COMMANDS.map(|command| (url, command)))
     {
         let (code, printed) = run_as(&app, url, command, &[]);
         let is_refused = ["permission denied", "STORE_REFUSED", PRIVATE]
@@ -81,7 +86,8 @@ async fn readers_and_operators_see_status_and_history_but_only_operators_act() {
         let (code, printed) = run_as(&app, &operator, command, &REASON);
         assert_eq!(code, Some(0), "{command}: {printed}");
     }
-    assert_eq!(run_as(&app, &operator, "contracts publish", &[]).0, Some(0));
+    let (code, _) = run_as(&app, &operator, "contracts publish", &[]);
+    assert_eq!(code, Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,21 +111,24 @@ async fn a_relay_audits_its_settings_and_reloads_and_nothing_else() {
     app.run(&["preflight"]);
 
     struct Start {
+        /// The number of audited reloads so far.
         reloads: usize,
+        /// What is added to the profile before this start.
         settings: &'static str,
-        rows: usize,
+        /// The number of audited profiles so far.
+        profiles: usize,
     }
 
     // The second start has the same settings, and the third has others.
-    for Start { reloads, settings, rows } in [
-        Start { reloads: 1, settings: "", rows: 1 },
-        Start { reloads: 2, settings: "", rows: 1 },
-        Start { reloads: 3, settings: "[retention]\nperiod = '9d'\n", rows: 2 },
+    for Start { reloads, settings, profiles } in [
+        Start { reloads: 1, settings: "", profiles: 1 },
+        Start { reloads: 2, settings: "", profiles: 1 },
+        Start { reloads: 3, settings: "[retention]\nperiod = '9d'\n", profiles: 2 },
     ] {
         app.edit("[kafka]", &format!("{settings}[kafka]"));
         let serving = app.serve();
         serving.logged("relay started").await;
-        await_row_count(&app, "outbox_audit WHERE act = 'use_profile'", rows).await;
+        await_row_count(&app, "outbox_audit WHERE act = 'use_profile'", profiles).await;
 
         serving.signal("-HUP");
         await_row_count(&app, "outbox_audit WHERE act = 'renew_secrets'", reloads).await;

@@ -1,4 +1,6 @@
-//! One test's installation, set up as `docs/guides/deployment.md` describes.
+//! One test's installation, set up as `docs/guides/deployment.md` describes: a project
+//! folder with its profile (`countersign.toml`) and secret files, a database, a topic, and an HTTPS
+//! server that receives the events of the subscription `billing`.
 
 use crate::authority::Authority;
 use crate::https::Https;
@@ -10,6 +12,9 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+
+/// The exit code of `preflight` when a check fails.
+const EXIT_UNHEALTHY: i32 = 7;
 
 pub(crate) struct Deployment {
     /// The name of the database and of the topic.
@@ -26,23 +31,23 @@ impl Deployment {
             "this test needs the deployable binary; run it with \
              `cargo xtask test --test production`",
         );
-        let this =
+        let deployment =
             Self { name, binary, https: Https::start(), folder: tempfile::tempdir().unwrap() };
 
         BROKER.create_topic(name, "delete");
         execute(&POSTGRES.superuser_url, &format!("CREATE DATABASE {name} OWNER owner"));
-        this.run("init .");
-        this.run("contracts lock");
-        this.secret("system-cas", &this.https.ca);
-        this.configure(&this.plain("plain"), "");
-        this
+        deployment.run("init .");
+        deployment.run("contracts lock");
+        deployment.secret("system-cas", &deployment.https.ca);
+        deployment.configure(&deployment.plain("plain"), "");
+        deployment
     }
 
     /// Also migrates the database as its owner, and grants each role to a separate user.
     pub(crate) fn new(name: &'static str) -> Self {
-        let this = Self::empty(name);
+        let deployment = Self::empty(name);
         let owner = POSTGRES.url("owner", name);
-        this.run(&format!("migrate --database {}", this.secret("owner", &owner)));
+        deployment.run(&format!("migrate --database {}", deployment.secret("owner", &owner)));
 
         for (user, roles) in [
             ("app", "countersign_business"),
@@ -54,7 +59,7 @@ impl Deployment {
                 &format!("CREATE ROLE {name}_{user} LOGIN PASSWORD '{SECRET}' IN ROLE {roles}"),
             );
         }
-        this
+        deployment
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -71,9 +76,9 @@ impl Deployment {
         POSTGRES.url(&format!("{}_{user}", self.name), self.name)
     }
 
-    /// Writes the profile. `kafka` is the body of `[kafka]`; `more` continues
+    /// Writes the profile. `kafka` is the body of `[kafka]`; `subscription` continues
     /// `[subscriptions.billing]`.
-    pub(crate) fn configure(&self, kafka: &str, more: &str) {
+    pub(crate) fn configure(&self, kafka: &str, subscription: &str) {
         let [relay, operator] =
             ["relay", "operator"].map(|user| self.secret(user, &self.database_url(user)));
         let signing = self.secret("signing", "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
@@ -84,7 +89,7 @@ impl Deployment {
              [kafka]\n{kafka}\n\
              [destinations.shop-events]\ntopic = '{topic}'\nminimum-in-sync-replicas = 1\n\
              [subscriptions.billing]\ndestination = 'shop-events'\ncontracts = ['shop.order.placed']\n\
-             url = '{url}/events'\nsecret = '{signing}'\n{more}\n"
+             url = '{url}/events'\nsecret = '{signing}'\n{subscription}\n"
         );
         testkit::replace_file(self.path("countersign.toml"), profile);
     }
@@ -101,6 +106,7 @@ impl Deployment {
         format!("brokers = ['localhost:{port}']\nca = '{}'\n", self.secret("ca", &BROKER.ca.pem))
     }
 
+    /// The `[kafka]` keys of a user name and its password.
     pub(crate) fn user(&self, name: &str) -> String {
         format!(
             "username = '{}'\npassword = '{}'\n",
@@ -109,10 +115,12 @@ impl Deployment {
         )
     }
 
+    /// A `[kafka]` body for SASL/PLAIN over TLS.
     pub(crate) fn plain(&self, user: &str) -> String {
         self.listener(BROKER.sasl_port) + "mechanism = 'PLAIN'\n" + &self.user(user)
     }
 
+    /// A `[kafka]` body for OAUTHBEARER, as the client `relay`.
     pub(crate) fn oauth(&self) -> String {
         format!(
             "{}mechanism = 'OAUTHBEARER'\noauth.token-url = '{}/token'\noauth.scopes = ['kafka']\n{}",
@@ -122,13 +130,14 @@ impl Deployment {
         )
     }
 
-    /// The client's secret is in the file `NAME.secret`.
+    /// The keys of an OAuth client's credentials. Its secret is in the file `NAME.secret`.
     pub(crate) fn oauth_client(&self, name: &str) -> String {
         let id = self.secret(&format!("{name}.id"), name);
         let secret = self.secret(&format!("{name}.secret"), SECRET);
         format!("oauth.client-id = '{id}'\noauth.client-secret = '{secret}'\n")
     }
 
+    /// A `[kafka]` body with a new client certificate that `issuer` signs.
     pub(crate) fn mutual_tls(&self, issuer: &Authority) -> String {
         let (certificate, key) = issuer.issue("relay", ClientAuth);
         let (certificate, key) =
@@ -170,14 +179,14 @@ impl Deployment {
         text
     }
 
-    /// Asserts that preflight fails with a line that contains all of `parts`.
+    /// Asserts that preflight reports a failed check (marked `!`) that contains all of `parts`.
     #[track_caller]
     pub(crate) fn assert_preflight_reports(&self, parts: &[&str]) {
         let (code, text) = self.output("preflight");
         let found = text
             .lines()
             .any(|line| line.starts_with('!') && parts.iter().all(|part| line.contains(part)));
-        assert!(found && code == Some(7), "expected {parts:?}, got {code:?}:\n{text}");
+        assert!(found && code == Some(EXIT_UNHEALTHY), "expected {parts:?}, got {code:?}:\n{text}");
     }
 
     /// Publishes the contracts, passes preflight and starts `serve`.
@@ -198,6 +207,7 @@ impl Deployment {
         Relay { child, log }
     }
 
+    /// The running process's description of itself, or null if there is none.
     pub(crate) fn describe(&self) -> Value {
         let (_, text) = self.output("describe --json");
         serde_json::from_str(text.lines().next().unwrap_or_default()).unwrap_or_default()
@@ -220,6 +230,7 @@ impl Deployment {
         });
     }
 
+    /// Appends five events, and waits until the subscriber has them.
     #[track_caller]
     pub(crate) fn assert_delivers(&self, prefix: &str) {
         self.append(prefix, 5);

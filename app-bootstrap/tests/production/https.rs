@@ -29,6 +29,7 @@ pub(crate) struct State {
     pub(crate) rejected: Option<&'static str>,
     /// The secret of every OAuth client.
     pub(crate) client_secret: String,
+    /// The lifetime of newly issued tokens.
     pub(crate) token_seconds: u64,
     /// When the most recent token expires, in Unix seconds.
     pub(crate) last_expiry: u64,
@@ -77,7 +78,8 @@ impl Https {
 fn respond(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
-    while stream.read_line(&mut head)? > 2 {}
+    // Read up to the blank line that ends the headers.
+    while stream.read_line(&mut head)? > "\r\n".len() {}
     let headers: BTreeMap<_, _> = head.lines().filter_map(|line| line.split_once(": ")).collect();
     let Some(length) = headers.get("content-length") else {
         return Ok(());
@@ -116,9 +118,11 @@ impl State {
         let (client, secret) = str::from_utf8(&basic).unwrap().split_once(':').unwrap();
         let form: BTreeMap<_, _> = url::form_urlencoded::parse(form).collect();
         if secret != self.client_secret || form["grant_type"] != "client_credentials" {
+            // The error repeats the secret, so that a client that logs it fails the leak check.
             return (401, json!({ "error": "invalid_client", "error_description": secret }));
         }
 
+        // The extra second makes up for rounding the current time down.
         self.last_expiry = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1 + self.token_seconds;
         let claims = json!({ "sub": client, "scope": form["scope"], "exp": self.last_expiry });
         let [header, claims] =

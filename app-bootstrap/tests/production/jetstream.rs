@@ -33,10 +33,12 @@ fn delivers_over_tls_and_reloads_its_password() {
     let config = format!(
         "tls: {tls}\nallow_non_tls: true\nno_auth_user: admin\nauthorization {{ users: {users} }}"
     );
-    let nats = Nats::configured(VERSIONS[1], &config);
+    let [_, newest_version] = VERSIONS;
+    let nats = Nats::configured(newest_version, &config);
     let stream = Stream(&nats, "SHOP");
     stream.create("shop.events", json!({}));
 
+    // Replace Kafka with NATS in the profile, at first without the CA and with a wrong password.
     let file = deployment.path("countersign.toml");
     let profile = fs::read_to_string(&file).unwrap();
     let (database, _) = profile.split_once("[kafka]").unwrap();
@@ -53,10 +55,12 @@ fn delivers_over_tls_and_reloads_its_password() {
 
     deployment.secret("nats-password", &format!("{SECRET}-old"));
     let relay = deployment.start();
+    // A stream with a single replica causes only a warning.
     relay.await_log(&["TOPIC_NOT_DURABLE", "num_replicas is 1"]);
     deployment.append("before", 5);
     wait_until("the events are stored", || stream.messages().len() == 5);
 
+    // Switch to the other user while the relay runs.
     deployment.secret("nats-password", &format!("{SECRET}-new"));
     deployment.edit_profile("user = 'old'", "user = 'new'");
     relay.reload();

@@ -1,8 +1,10 @@
-//! A profile that does not fit a real broker's listener is told the address and the step that failed.
+//! If the security settings in the profile (`countersign.toml`) do not match a real broker's
+//! listener, `preflight` reports the address, the step of the connection that failed, and a hint.
 
 use crate::deployment::Deployment;
 use crate::services::BROKER;
 
+/// The security settings in the profile.
 #[derive(Debug, Clone, Copy)]
 enum Client {
     Plaintext,
@@ -19,10 +21,13 @@ fn preflight_tells_each_mismatch_with_a_listener_apart() {
     let deployment = &Deployment::new("listeners");
     let plaintext = BROKER.admin.port();
     struct Case<'a> {
+        /// Selects the listener: plaintext, SASL without TLS, TLS alone, SASL over TLS
+        /// (`sasl_port`) or mutual TLS.
         port: u16,
         client: Client,
         /// The step of the connection that fails.
         step: &'a str,
+        /// Text that must follow the address in the report.
         hint: &'a str,
     }
 
@@ -76,7 +81,8 @@ fn preflight_tells_each_mismatch_with_a_listener_apart() {
 
     let with_certificate = deployment.mutual_tls(&BROKER.ca);
 
-    // Production would reject the profiles without TLS or a login before it connects.
+    // Write one profile per case. Each is a development profile, because production would reject
+    // those without TLS or a login before it connects.
     for (number, Case { port, client, .. }) in cases.iter().enumerate() {
         let kafka = match client {
             Client::Plaintext => format!("brokers = ['localhost:{port}']\n"),
@@ -93,10 +99,12 @@ fn preflight_tells_each_mismatch_with_a_listener_apart() {
         .unwrap();
     }
 
+    // A failing check can take the whole timeout, so the cases run concurrently.
     std::thread::scope(|scope| {
         for (number, Case { port, client, step, hint }) in cases.iter().enumerate() {
             scope.spawn(move || {
                 let (_, text) = deployment.output(&format!("--profile {number}.toml preflight"));
+                // Join wrapped lines.
                 let text = Vec::from_iter(text.split_whitespace()).join(" ");
                 let diagnosis = format!("{step} (address localhost:{port}: ");
                 let (_, rest) = text

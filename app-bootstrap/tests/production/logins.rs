@@ -7,6 +7,10 @@ use crate::services::{BROKER, SECRET};
 use crate::wait_until;
 use std::time::UNIX_EPOCH;
 
+/// The exit code of `preflight` when a check fails.
+const EXIT_UNHEALTHY: i32 = 7;
+
+/// Asserts that events reach the subscriber with `kafka` as the profile's `[kafka]` table.
 fn assert_end_to_end(deployment: &Deployment, kafka: &str) {
     deployment.configure(kafka, "");
     let relay = deployment.start();
@@ -20,7 +24,9 @@ fn assert_end_to_end(deployment: &Deployment, kafka: &str) {
 fn assert_broker_is_verified(deployment: &Deployment, logins: &[String]) {
     let mut profiles = Vec::new();
     for login in logins {
-        for (from, to) in [("\nca =", "\n# ca ="), ("['localhost", "['127.0.0.1")] {
+        let remove_ca = ("\nca =", "\n# ca =");
+        let change_host_name = ("['localhost", "['127.0.0.1");
+        for (from, to) in [remove_ca, change_host_name] {
             let (name, kafka) =
                 (format!("unverified-{}.toml", profiles.len()), login.replace(from, to));
             deployment.configure(&kafka, "");
@@ -37,7 +43,10 @@ fn assert_broker_is_verified(deployment: &Deployment, logins: &[String]) {
                 let reported = |line: &str| {
                     line.starts_with("! topic rejected") && line.contains("TLS_FAILED")
                 };
-                assert!(code == Some(7) && text.lines().any(reported), "{kafka}\n{text}");
+                assert!(
+                    code == Some(EXIT_UNHEALTHY) && text.lines().any(reported),
+                    "{kafka}\n{text}"
+                );
             });
         }
     });
@@ -46,6 +55,7 @@ fn assert_broker_is_verified(deployment: &Deployment, logins: &[String]) {
 #[test]
 fn delivers_over_plain() {
     let deployment = Deployment::new("plain");
+    // Without `ca` in the profile, the broker is verified against the system's CAs.
     deployment.secret("system-cas", &format!("{}{}", deployment.https.ca, BROKER.ca.pem));
     let with_system_cas = deployment.plain("plain").replace("\nca =", "\n# ca =");
     assert_end_to_end(&deployment, &with_system_cas);
@@ -83,12 +93,14 @@ fn delivers_over_mutual_tls() {
 #[test]
 fn preflight_names_each_rejected_login() {
     let deployment = Deployment::new("rejected");
-    let check = |kafka: &str, expected: &[&str]| {
+    let assert_rejected = |kafka: &str, expected: &[&str]| {
         deployment.configure(kafka, "");
         deployment.assert_preflight_reports(&[&["! topic rejected"], expected].concat());
     };
+
+    // The broker has no user `stranger`.
     let login = format!("the login to Kafka failed (address localhost:{}: ", BROKER.sasl_port);
-    check(&deployment.plain("stranger"), &["AUTHENTICATION_FAILED", &login]);
+    assert_rejected(&deployment.plain("stranger"), &["AUTHENTICATION_FAILED", &login]);
 
     let sasl = deployment.listener(BROKER.sasl_port);
     let iam = format!("{sasl}mechanism = 'AWS_MSK_IAM'\naws.region = 'eu-west-1'");
@@ -100,14 +112,17 @@ fn preflight_names_each_rejected_login() {
         deployment.mutual_tls(&BROKER.ca),
     ];
     assert_broker_is_verified(&deployment, &logins);
-    check(
+
+    // The broker does not trust the client's certificate.
+    assert_rejected(
         &deployment.mutual_tls(&Authority::create("unknown CA")),
         &["TLS_FAILED", "the TLS handshake with Kafka failed (address localhost:"],
     );
 
+    // The token issuer rejects the OAuth client's secret.
     let oauth = deployment.oauth();
     deployment.secret("relay.secret", &format!("wrong-{SECRET}"));
-    check(
+    assert_rejected(
         &oauth,
         &[
             "AUTHENTICATION_FAILED",
@@ -117,8 +132,9 @@ fn preflight_names_each_rejected_login() {
     );
 
     // Apache Kafka cannot verify an MSK token, but its answer shows that one was signed and sent.
-    check(&iam, &["AUTHENTICATION_FAILED", "invalid_token"]);
+    assert_rejected(&iam, &["AUTHENTICATION_FAILED", "invalid_token"]);
 
+    // The private key does not belong to the client's certificate.
     deployment.configure(&deployment.mutual_tls(&BROKER.ca), "");
     deployment.secret("key", &rcgen::KeyPair::generate().unwrap().serialize_pem());
     deployment.assert_preflight_reports(&["! brokers", "key values mismatch"]);
@@ -141,9 +157,12 @@ fn reloads_rotated_client_secret() {
     });
     deployment.assert_delivers("refreshed");
 
+    // The issuer changes the secret first, so the relay's next token request fails.
     let rotated = format!("new-{SECRET}");
     deployment.https.state().client_secret.clone_from(&rotated);
     relay.await_log(&["AUTHENTICATION_FAILED", "invalid_client"]);
+
+    // The relay recovers once it has reloaded the new secret.
     deployment.https.state().token_seconds = 3_600;
     deployment.secret("relay.secret", &rotated);
     relay.reload();

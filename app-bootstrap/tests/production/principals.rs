@@ -1,5 +1,9 @@
 //! The relay, a subscription and its dead-letter producer can each use their own Kafka principal
 //! with only the documented ACLs. A missing ACL is reported by name.
+//!
+//! `Deployment::oauth` logs in as the principal `relay`, and `oauth_client` as the given one.
+//! Kafka applies metadata in order, so ACLs are in force once a topic that was created after them
+//! exists. The topics named `*.barrier` serve only that purpose.
 
 use crate::acls::Operation::{Describe, DescribeConfigs, Read};
 use crate::acls::{PRODUCER, grant, grant_group};
@@ -10,6 +14,7 @@ use crate::wait_until;
 #[test]
 fn relay_consumer_and_dead_letters_use_separate_principals() {
     const DEAD_LETTERS: &str = "principals.dead";
+    const GZIP_CODEC: u8 = 1;
     let deployment = Deployment::new("principals");
     grant(BROKER.admin, "relay", deployment.name, &PRODUCER);
     grant(BROKER.admin, "dead-letters", DEAD_LETTERS, &PRODUCER);
@@ -17,16 +22,18 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
         grant(BROKER.admin, "reader", topic, &[Describe, DescribeConfigs, Read]);
     }
 
-    // Metadata is applied in order, so the ACLs are in force once the topic exists.
+    // This also waits for the ACLs.
     BROKER.create_topic(DEAD_LETTERS, "delete");
 
+    // The subscription inherits the relay's principal, which may not read the topic.
     let kafka = deployment.oauth() + "compression = 'gzip'";
     let mut subscription = format!("dead-letter-topic = '{DEAD_LETTERS}'\n");
     deployment.configure(&kafka, &subscription);
     deployment.assert_preflight_reports(&["reading topic principals", "lacks the Read ACL"]);
+
+    // The dead-letter producer inherits the reader's principal, which may not write.
     subscription +=
         &format!("[subscriptions.billing.kafka]\n{}", deployment.oauth_client("reader"));
-
     deployment.configure(&kafka, &subscription);
     deployment.assert_preflight_reports(&[
         "dead-letter topic",
@@ -51,18 +58,21 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
         "invalid_client",
     ]);
 
+    // The receiver rejects the next event, whose customer is `poison-1`.
     deployment.https.state().rejected = Some("poison-1");
     deployment.append("poison", 1);
     relay.await_log(&["DEAD_LETTER"]);
-    assert_eq!(BROKER.batch_codecs(DEAD_LETTERS), [1], "one gzip batch");
+    assert_eq!(BROKER.batch_codecs(DEAD_LETTERS), [GZIP_CODEC], "one gzip batch");
 
-    // A replay opens three more clients, and each needs a token.
+    // Replay the dead letter. A replay opens three more clients, and each needs a token.
     deployment.https.state().rejected = None;
-    let why = "--reference INC-1 --reason fixed";
+    let audit_flags = "--reference INC-1 --reason fixed";
     let id = "replay-0001";
-    deployment.run(&format!("replay count billing --topic {DEAD_LETTERS} {why} --key {id}"));
+    deployment
+        .run(&format!("replay count billing --topic {DEAD_LETTERS} {audit_flags} --key {id}"));
     wait_until("the replay is counted", || {
-        deployment.output(&format!("replay begin {id} {why}")).0 == Some(0)
+        let (exit_code, _) = deployment.output(&format!("replay begin {id} {audit_flags}"));
+        exit_code == Some(0)
     });
 
     deployment.await_received("poison", 1);
@@ -88,8 +98,9 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
     deployment.assert_delivers("order");
     relay.stop();
 
-    // Each start runs both jobs at once, which saves waiting for their intervals. The SQL simulates
-    // a database restart, after which reconciliation asks the relay to read and verify the topic.
+    // Simulate a database restart, after which reconciliation (the search for lost events) asks the
+    // relay to read and verify the topic. The relay runs reconciliation and verification when it
+    // starts, so the test restarts it instead of waiting for their intervals.
     let restart = "SELECT countersign.reconcile('shop-events', false, 1); \
                    UPDATE countersign.outbox_account SET server = 'before'; \
                    SELECT countersign.reconcile('shop-events', false, 1)";
@@ -97,7 +108,8 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
 
     let relay = deployment.serve();
     wait_until("the verification has failed", || {
-        deployment.output("status").1.contains("reconciliation acknowledge")
+        let (_, status) = deployment.output("status");
+        status.contains("reconciliation acknowledge")
     });
     relay.stop();
 
@@ -108,7 +120,10 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
     );
     assert!(acknowledged.contains("verification given up"), "{acknowledged}");
 
-    wait_until("the deployment is healthy", || deployment.output("status").0 == Some(0));
+    wait_until("the deployment is healthy", || {
+        let (exit_code, _) = deployment.output("status");
+        exit_code == Some(0)
+    });
     relay.stop();
 }
 
@@ -123,6 +138,7 @@ fn preflight_warns_of_a_consumer_group_that_the_relay_cannot_describe() {
     deployment.edit_profile("topic = 'handover'", groups);
     deployment.run("contracts publish");
 
+    // `preflight` marks a warning with `?`.
     let printed = deployment.run("preflight");
     for line in [
         "  consumer group handover.allowed: ok",

@@ -25,19 +25,23 @@ pub(crate) static POSTGRES: LazyLock<Postgres> = LazyLock::new(Postgres::open);
 pub(crate) struct Broker {
     /// Signs the broker's certificate and the client certificates that it accepts.
     pub(crate) ca: Authority,
+    /// A plaintext listener, on which the tests are a superuser.
     pub(crate) admin: SocketAddr,
+    /// A login over TLS.
     pub(crate) sasl_port: u16,
     pub(crate) mutual_tls_port: u16,
     /// TLS without a login.
     pub(crate) tls_port: u16,
     /// A login without TLS.
     pub(crate) sasl_plaintext_port: u16,
+    /// The folder and ports that the test processes of a run share. The first starts the server.
     shared: Shared,
 }
 
 impl Broker {
     fn open() -> Self {
         let shared = Shared::open("logins", Self::start);
+        // The ports are in the order in which `start` assigns them.
         let [_, _, sasl_port, mutual_tls_port, _, _, tls_port, sasl_plaintext_port] =
             shared.ports();
         Self {
@@ -128,13 +132,20 @@ group.initial.rebalance.delay.ms=0
 
     /// The codec number of each record batch in a topic, read from the broker's log segment.
     pub(crate) fn batch_codecs(&self, topic: &str) -> Vec<u8> {
-        let segment =
-            fs::read(self.shared.path(&format!("kafka/data/{topic}-0/{:020}.log", 0))).unwrap();
+        // A batch's header has its offset (8 bytes), length (4), leader epoch (4), magic (1),
+        // CRC (4) and attributes (2). The lowest three bits of the attributes are the codec.
+        const LENGTH_START: usize = 8;
+        const LENGTH_END: usize = 12;
+        const ATTRIBUTES_LOW_BYTE: usize = 22;
+        const CODEC_MASK: u8 = 0b111;
+
+        let first_segment = format!("kafka/data/{topic}-0/{:020}.log", 0);
+        let segment = fs::read(self.shared.path(&first_segment)).unwrap();
         let (mut codecs, mut start) = (Vec::new(), 0);
-        // Offset (8 bytes), length (4), leader epoch (4), magic (1), CRC (4), attributes (2).
-        while let Some(header) = segment.get(start..start + 23) {
-            codecs.push(header[22] & 0b111);
-            start += 12 + u32::from_be_bytes(header[8..12].try_into().unwrap()) as usize;
+        while let Some(header) = segment.get(start..=start + ATTRIBUTES_LOW_BYTE) {
+            codecs.push(header[ATTRIBUTES_LOW_BYTE] & CODEC_MASK);
+            let length = u32::from_be_bytes(header[LENGTH_START..LENGTH_END].try_into().unwrap());
+            start += LENGTH_END + length as usize;
         }
         codecs
     }
@@ -166,10 +177,14 @@ impl Postgres {
     }
 
     fn start(shared: &Shared) {
-        shared.spawn("postgres", "postgres", shared.ports::<1>()[0], &[]);
+        let [port] = shared.ports();
+        shared.spawn("postgres", "postgres", port, &[]);
         let superuser_url = shared.url("postgres");
         let (ca, data) = (Authority::shared(shared), shared.path("postgres/data"));
         let (certificate, key) = ca.issue("localhost", ServerAuth);
+
+        // Only the superuser may connect without TLS. PostgreSQL accepts a key only if it is
+        // private to the server's user.
         let rules = "host all postgres all scram-sha-256\nhostssl all all all scram-sha-256\n";
         for (name, text) in [
             ("server.crt", certificate.as_str()),

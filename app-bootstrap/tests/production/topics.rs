@@ -19,6 +19,7 @@ fn compresses_with_each_codec() {
 
     let mut codecs = BROKER.batch_codecs(deployment.name);
     codecs.dedup();
+    // Kafka numbers the codecs in the order of the list above.
     assert_eq!(codecs, [0, 1, 2, 3, 4]);
 }
 
@@ -28,6 +29,8 @@ fn declared_settings_replace_only_unreported_ones() {
                             unclean.leader.election.enable = false\nmax.message.bytes = 1048588\nretention.ms = 86400000";
     let deployment = Deployment::new("declared");
     let proxy = BROKER.without_describe_configs();
+
+    // Point the destination at a compacted topic. The broker's report overrides the declaration.
     BROKER.create_topic("compacted", "compact");
     deployment.configure(&deployment.plain("plain"), DECLARED);
     deployment.edit_profile("'declared'", "'compacted'");
@@ -59,13 +62,15 @@ fn reports_quota_as_throttled() {
     deployment.configure(&deployment.plain("limited"), "");
     let relay = deployment.start();
     deployment.assert_delivers("before");
-    BROKER.set_quota("limited", 1_024);
+    let low_bytes_per_second = 1_024;
+    BROKER.set_quota("limited", low_bytes_per_second);
 
     // The broker accepts this batch, then ignores the connection for longer than a request may
     // take.
     deployment.append("burst", 100);
     relay.await_log(&["THROTTLED", "producer"]);
 
+    // The subscription `billing` has the same user, so it is throttled too.
     let throttled_from = relay.log().len();
     deployment.append("delayed", 1);
     relay.await_log(&["THROTTLED", "billing"]);
@@ -79,7 +84,8 @@ fn reports_quota_as_throttled() {
         assert!(!log[throttled_from..].contains(outage), "{outage}");
     }
 
-    BROKER.set_quota("limited", u32::MAX >> 1);
+    let practically_unlimited = u32::MAX >> 1;
+    BROKER.set_quota("limited", practically_unlimited);
     deployment.await_received("burst", 100);
     deployment.await_received("delayed", 1);
     wait_until("the relay is ready", || deployment.describe()["ready"] == true);

@@ -1,14 +1,15 @@
-//! The two destinations and three contracts that are published before each case.
+//! The two destinations and three contracts that a store has before each conformance test.
+//! A destination is the logical name of a topic, and a contract is a versioned event type.
 
 use application_core::relay::ports::Contracts;
 use application_core::store::StoreError;
 use application_core::wire::InvalidPayload;
 use std::time::Duration;
 
-/// Each destination with its partitions. A store of one lane ignores the numbers.
+/// Each destination's name and partition count. A store with a single queue ignores the counts.
 pub const DESTINATIONS: [(&str, i32); 2] = [("customer-events", 7), ("shop-events", 12)];
 
-/// The requeue horizon of every contract here.
+/// The requeue horizon of every contract here: how long after its append an event may be resent.
 pub const HORIZON: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The sensitivity class of every contract here.

@@ -1,4 +1,4 @@
-//! An in-memory reference implementation of the inbox.
+//! An in-memory reference implementation of the inbox, which lets a consumer apply each event once.
 //! Its handler only appends the event's id to `effects`.
 //!
 //! A failed record is *held*: it is stored, and later records of its ordering key (`scope`) are
@@ -31,7 +31,7 @@ use std::time::Duration;
 /// The database of any number of consumers.
 pub struct FakeInboxes {
     time: Arc<dyn Time>,
-    bad: Mutex<BTreeSet<String>>,
+    failing_ids: Mutex<BTreeSet<String>>,
     tables: Mutex<Tables>,
 }
 
@@ -43,8 +43,8 @@ struct Tables {
     /// An unknown event older than that may be a duplicate.
     purge_horizon: BTreeMap<Consumer, DatabaseInstant>,
     effects: Vec<String>,
-    /// The number of records stored so far.
-    arrival: usize,
+    /// The last `Stored::arrival` that was allocated.
+    last_arrival: usize,
     /// Failed records and those queued behind them, by (consumer, partition, offset).
     stored: BTreeMap<(Consumer, i32, i64), Stored>,
     /// The number of upcoming calls that fail because the store is unavailable.
@@ -60,10 +60,13 @@ struct Stored {
     failure: Option<Trouble>,
     /// Whether an operator has requested a retry since it was held.
     released: bool,
+    /// Raised whenever a hold begins or ends, so that an outdated operator request is rejected.
     version: i64,
     /// The record's rank in order of arrival.
     arrival: usize,
+    /// When the record was first stored.
     since: DatabaseInstant,
+    /// Its attempts and backoff, if it failed under a retry schedule.
     failures: Option<retries::Failures>,
 }
 
@@ -78,21 +81,21 @@ impl Stored {
 pub struct FakeInbox {
     tables: Arc<FakeInboxes>,
     consumer: Consumer,
+    /// The most records that one partition may have stored.
     max_stored: usize,
 }
 
 impl FakeInboxes {
     /// Creates an empty database.
     pub fn new(time: Arc<dyn Time>) -> Arc<Self> {
-        let (bad, tables) = (Mutex::default(), Mutex::default());
-        Arc::new(Self { time, bad, tables })
+        Arc::new(Self { time, failing_ids: Mutex::default(), tables: Mutex::default() })
     }
 
     /// The ids of the events whose handler fails. An id that starts with `late` simulates an
     /// unavailable dependency (`ApplyError::Later`); any other simulates a failure caused by the
     /// event.
     pub fn bad(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.bad.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failing_ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// One consumer's view.
@@ -123,6 +126,7 @@ impl FakeInboxes {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Locks the tables, unless a simulated outage makes this call fail.
     fn connect(&self) -> Result<MutexGuard<'_, Tables>, StoreError> {
         let mut tables = self.tables();
         if tables.unavailable_calls > 0 {
@@ -140,7 +144,7 @@ impl FakeInboxes {
 
 impl Tables {
     /// The first stored record of an ordering key.
-    fn first(&self, consumer: &Consumer, ordering_key: &[u8]) -> Option<&Stored> {
+    fn first_stored(&self, consumer: &Consumer, ordering_key: &[u8]) -> Option<&Stored> {
         let stored = self.stored.iter();
         let same_key = stored.filter(|((owner, ..), stored)| {
             owner == consumer && stored.record.scope() == ordering_key
@@ -171,7 +175,7 @@ impl FakeInbox {
             && let Some(mut old) = tables.stored.remove(&key)
         {
             old.record.offset = -(old.arrival as i64);
-            tables.stored.insert((key.0.clone(), key.1, old.record.offset), old);
+            tables.stored.insert((self.consumer.clone(), record.partition, old.record.offset), old);
         }
 
         let of_partition = |(owner, partition, _): &&(Consumer, i32, i64)| {
@@ -182,8 +186,8 @@ impl FakeInbox {
             return HoldOutcome::Full;
         }
 
-        tables.arrival += 1;
-        let arrival = tables.arrival;
+        tables.last_arrival += 1;
+        let arrival = tables.last_arrival;
         let stored = tables.stored.entry(key).or_insert_with(|| Stored {
             record: record.clone(),
             failure: None,
@@ -206,55 +210,65 @@ impl FakeInbox {
     /// Otherwise deduplicates and applies it.
     fn apply_one(&self, tables: &mut Tables, event: &Received) -> Result<Answer, ApplyError> {
         let record = &event.record;
-        let first = tables.first(&self.consumer, &record.scope());
+        let first = tables.first_stored(&self.consumer, &record.scope());
         let location = (record.partition, record.offset);
-        let released = first.is_some_and(|first| {
+        // The record is itself the first stored one of its key, and is not held.
+        let is_next_stored = first.is_some_and(|first| {
             !first.is_held() && (first.record.partition, first.record.offset) == location
         });
-        if first.is_some() && !released {
+        if first.is_some() && !is_next_stored {
             return match self.store(tables, record, None) {
                 HoldOutcome::Stored => Ok(Answer::Stored),
                 HoldOutcome::Full => Err(ApplyError::Full),
             };
         }
 
-        let id = event.event_id.to_string();
-        let key = (self.consumer.clone(), event.tenant_scope().to_owned(), id.clone());
-
-        let answer = match tables.applied.get(&key) {
-            Some((sha256, _)) if *sha256 == event.envelope_sha256 => Answer::Duplicate,
-            Some(_) => {
-                let failure = Trouble::new(TroubleClass::IdentityCollision, "another document");
-                return Err(ApplyError::Failed(failure));
-            }
-            None => {
-                if self.tables.bad().contains(&id) && id.starts_with("late") {
-                    return Err(ApplyError::Later(Later("not now".to_owned())));
-                }
-                if self.tables.bad().contains(&id) {
-                    let failure = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
-                    return Err(ApplyError::Failed(failure));
-                }
-
-                let purge_horizon = tables.purge_horizon.get(&self.consumer);
-                let purge_horizon = purge_horizon.map(|before| before.epoch_micros() / 1_000);
-                if record.timestamp.is_some_and(|at| Some(at) <= purge_horizon) {
-                    let failure = Trouble::new(TroubleClass::Forgotten, "it may have been applied");
-                    return Err(ApplyError::Failed(failure));
-                }
-
-                let applied = (event.envelope_sha256, self.tables.now());
-                tables.applied.insert(key, applied);
-                tables.effects.push(id);
-                Answer::Applied
-            }
-        };
-
-        if released {
+        let answer = self.deduplicate_and_handle(tables, event)?;
+        if is_next_stored {
             let key = (self.consumer.clone(), record.partition, record.offset);
             tables.stored.remove(&key);
         }
         Ok(answer)
+    }
+
+    /// Runs the handler and adds the inbox row, unless the inbox already has the event's id.
+    fn deduplicate_and_handle(
+        &self,
+        tables: &mut Tables,
+        event: &Received,
+    ) -> Result<Answer, ApplyError> {
+        let id = event.event_id.to_string();
+        let key = (self.consumer.clone(), event.tenant_scope().to_owned(), id.clone());
+
+        if let Some((sha256, _)) = tables.applied.get(&key) {
+            if *sha256 == event.envelope_sha256 {
+                return Ok(Answer::Duplicate);
+            }
+            let failure = Trouble::new(TroubleClass::IdentityCollision, "another document");
+            return Err(ApplyError::Failed(failure));
+        }
+
+        // The failures that a test has injected through `FakeInboxes::bad`.
+        if self.tables.bad().contains(&id) {
+            if id.starts_with("late") {
+                return Err(ApplyError::Later(Later("not now".to_owned())));
+            }
+            let failure = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
+            return Err(ApplyError::Failed(failure));
+        }
+
+        let purge_horizon = tables.purge_horizon.get(&self.consumer);
+        let horizon_millis = purge_horizon.map(|horizon| horizon.epoch_micros() / 1_000);
+        if let (Some(timestamp), Some(horizon)) = (event.record.timestamp, horizon_millis)
+            && timestamp <= horizon
+        {
+            let failure = Trouble::new(TroubleClass::Forgotten, "it may have been applied");
+            return Err(ApplyError::Failed(failure));
+        }
+
+        tables.applied.insert(key, (event.envelope_sha256, self.tables.now()));
+        tables.effects.push(id);
+        Ok(Answer::Applied)
     }
 }
 
@@ -278,31 +292,33 @@ impl Inbox for FakeInbox {
         Ok(self.store(&mut tables, record, Some(failure)))
     }
 
+    /// The partition's stored records that are neither held nor behind a held record.
     async fn released(&self, _: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
         let tables = self.tables.connect()?;
-        let free = tables.stored.iter().filter(|((owner, at, _), stored)| {
-            let is_blocked = tables.stored.iter().any(|((of, ..), other)| {
-                let same = of == owner && other.record.scope() == stored.record.scope();
-                same && other.is_held() && other.arrival <= stored.arrival
+        let unblocked = tables.stored.iter().filter(|((owner, stored_partition, _), stored)| {
+            let is_blocked = tables.stored.iter().any(|((other_owner, ..), other)| {
+                let same_key =
+                    other_owner == owner && other.record.scope() == stored.record.scope();
+                same_key && other.is_held() && other.arrival <= stored.arrival
             });
-            *owner == self.consumer && *at == partition && !is_blocked
+            *owner == self.consumer && *stored_partition == partition && !is_blocked
         });
-        let mut free: Vec<_> = free.map(|(_, stored)| stored).collect();
-        free.sort_by_key(|stored| stored.arrival);
+        let mut unblocked: Vec<_> = unblocked.map(|(_, stored)| stored).collect();
+        unblocked.sort_by_key(|stored| stored.arrival);
 
         // Interleave the keys, so that a long queue delays no other: each key's first record, then
         // each second one.
-        let mut aggregates = BTreeMap::new();
-        free.sort_by_cached_key(|stored| {
-            let before = aggregates.entry(stored.record.scope()).or_insert(0);
-            *before += 1;
-            *before
+        let mut count_by_key = BTreeMap::new();
+        unblocked.sort_by_cached_key(|stored| {
+            let rank_in_key = count_by_key.entry(stored.record.scope()).or_insert(0);
+            *rank_in_key += 1;
+            *rank_in_key
         });
 
         // A stored record has no timestamp, so an operator's retry is not rejected by the purge
         // horizon again.
         let released =
-            free.into_iter().map(|stored| Record { timestamp: None, ..stored.record.clone() });
+            unblocked.into_iter().map(|stored| Record { timestamp: None, ..stored.record.clone() });
         Ok(released.collect())
     }
 
@@ -310,9 +326,12 @@ impl Inbox for FakeInbox {
         let now = self.tables.now();
         let mut tables = self.tables.connect()?;
         let (before, mut left) = (tables.applied.len(), limit);
-        tables.applied.retain(|(owner, ..), (_, at)| {
-            let is_purged = left > 0 && *owner == self.consumer && at.plus(older_than) < now;
-            left -= u32::from(is_purged);
+        tables.applied.retain(|(owner, ..), (_, applied_at)| {
+            let is_purged =
+                left > 0 && *owner == self.consumer && applied_at.plus(older_than) < now;
+            if is_purged {
+                left -= 1;
+            }
             !is_purged
         });
 
@@ -328,6 +347,8 @@ impl Inbox for FakeInbox {
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
         Ok(self.apply(std::slice::from_ref(event)).await?[0])
     }
+
+    // The remaining methods are stubs: the fake keeps no dead letters, decisions or erasures.
 
     async fn dead_lettered(&self, _record: &Record, _failure: &Trouble) -> Result<(), StoreError> {
         Ok(())
@@ -387,6 +408,7 @@ impl FakeInboxes {
             stored.failure.is_some()
                 && (skips || !stored.released || stored.version == request.row_version)
         });
+        // Rejects the request if it lacks a required approval, or names an outdated version.
         request.judge(approved, held.as_ref().map(|held| held.version))?;
 
         let held = held.ok_or(Refusal::NotHeld)?;
@@ -398,7 +420,7 @@ impl FakeInboxes {
         }
 
         let record = held.record.clone();
-        if request.how == Resume::Skip {
+        if skips {
             // Remove the record and its stored copies.
             // The inbox row below makes any later copy a duplicate.
             tables.stored.retain(|(owner, ..), other| {
@@ -408,8 +430,8 @@ impl FakeInboxes {
 
             if let Some(id) = &record.headers.id {
                 let key = (consumer.clone(), Record::tenant_of(&record.value), id.clone());
-                let known = (*Record::sha256_of(&record.value).as_bytes(), self.now());
-                tables.applied.entry(key).or_insert(known);
+                let inbox_row = (*Record::sha256_of(&record.value).as_bytes(), self.now());
+                tables.applied.entry(key).or_insert(inbox_row);
             }
         }
 

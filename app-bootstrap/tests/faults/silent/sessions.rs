@@ -1,4 +1,8 @@
-//! A session host in the test's process, whose handler inserts a row for each command.
+//! The `countersign_sessions` library as a component in the tests of silent network outages.
+//!
+//! The library accepts a client's commands over HTTP, and runs each in a database transaction. Its
+//! host runs in the test's process. The handler inserts one `effect` row per command, so the row
+//! count shows whether each command ran exactly once.
 
 use super::http::{ACTOR, Api, PROFILE};
 use super::pools;
@@ -13,6 +17,9 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 
 const TOKEN: &str = "sesame";
+/// The version of the actor's profile, which the client and the host must agree on.
+const PROFILE_VERSION: &str = "1";
+/// The number of handlers that run at once, each with a connection.
 const HANDLER_CONNECTIONS: u8 = 4;
 /// The library's pool for requests and leases.
 const OWN_CONNECTIONS: usize = 8;
@@ -22,17 +29,20 @@ pub(super) struct Sessions {
     client: Client,
     submitted: usize,
     outcomes: JoinSet<Status>,
+    /// Dropping it stops `task`, which runs the service.
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 pub(super) fn service(site: &Site) -> Service {
-    let actor =
-        Actor::new(ACTOR, PROFILE, "1").handle("place", async |tx, command: Command<Value>| {
+    let actor = Actor::new(ACTOR, PROFILE, PROFILE_VERSION).handle(
+        "place",
+        async |tx, command: Command<Value>| {
             let insert = sqlx::query("INSERT INTO effect VALUES ($1)").bind(command.session_id());
             insert.execute(&mut **tx).await?;
             Ok(json!({}))
-        });
+        },
+    );
 
     Service::builder(&PgPool::connect_lazy(&site.database).unwrap())
         .actor(actor)
@@ -65,7 +75,7 @@ impl Component for Sessions {
     async fn submit(&mut self, _: &Site) {
         self.submitted += 1;
         let id = format!("order-{}", self.submitted);
-        let mut session = self.client.session(&id, Profile::new(ACTOR, PROFILE, "1"));
+        let mut session = self.client.session(&id, Profile::new(ACTOR, PROFILE, PROFILE_VERSION));
 
         self.outcomes.spawn(async move {
             session.submit(&id, "place", json!({})).await.unwrap();
@@ -80,6 +90,8 @@ impl Component for Sessions {
         self.outcomes.is_empty() && site.effects().await == self.submitted
     }
 
+    /// Asserts that the outages cost neither pool a connection. `assert_size` locks a schema's
+    /// tables, and generates load until that many connections wait for them.
     async fn assert_full_pools(&mut self, site: &Site) {
         let api = Api::Sessions(self.server.address());
         let requests = async || {

@@ -1,4 +1,6 @@
-//! One case's database, topic and project, with a proxy in front of one dependency.
+//! The environment of one test of a silent network outage: a database, a topic and a project
+//! folder. The component under test reaches one of its dependencies through a TCP proxy, which the
+//! test can make stop forwarding without closing its connections.
 
 use crate::app::{Serving, TestApp, environment};
 use crate::server::Server;
@@ -19,11 +21,14 @@ pub(super) enum Dependency {
     Postgres,
     Kafka,
     Nats,
+    /// The schema registry.
     Registry,
+    /// The endpoint that serves a token issuer's public keys.
     TokenKeys,
 }
 
 pub(super) struct Site {
+    /// The test case's name, for failure messages.
     pub(super) case: String,
     pub(super) dependency: Dependency,
     pub(super) proxy: TcpProxy,
@@ -33,11 +38,13 @@ pub(super) struct Site {
     pub(super) database: String,
     /// The bootstrap address for the component.
     pub(super) brokers: String,
+    /// The test's own connections, which bypass the proxy.
     direct: PgPool,
 }
 
 impl Dependency {
-    /// About as many messages as a few rounds of work exchange with it.
+    /// Roughly how many network messages a few rounds of work exchange with this dependency.
+    /// An outage starts after a random number of messages below this.
     pub(super) fn messages(self) -> usize {
         match self {
             Self::Postgres => 200,
@@ -52,6 +59,7 @@ impl Site {
     pub(super) async fn new(case: &str, server: &str, dependency: Dependency) -> Self {
         let mut brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
         let app = TestApp::on(server.to_owned(), brokers.clone()).await;
+        // The database is a copy of the template, so it needs an identity of its own.
         postgres::execute(&app.url, postgres::NEW_STORE_ID).await;
 
         let mut database = app.url.clone();
@@ -62,6 +70,8 @@ impl Site {
                 proxy
             }
             Dependency::Kafka => {
+                // Clients connect to the address that the broker advertises, so a gateway replaces
+                // it with the proxy's.
                 let gateway = Gateway::to(&app.brokers).await;
                 let proxy = TcpProxy::to(gateway.address).await;
                 gateway.advertise(proxy.address);
@@ -70,6 +80,7 @@ impl Site {
                 proxy
             }
             Dependency::Registry => {
+                // The mock answers every request with version 1 of the test's Avro schema.
                 let file = app.path().join(write_schema(&app, "avro", 1));
                 let schema = std::fs::read_to_string(file).unwrap();
                 use_mock_with(&app, move |_, _| Some(json!({ "id": 1, "schema": schema }))).await
@@ -91,7 +102,9 @@ impl Site {
 
     /// Returns the server, and its URL for the component.
     pub(super) fn start_nats(&self) -> (Nats, String) {
-        let nats = Nats::start(VERSIONS[1], 1);
+        let [_, newest_version] = VERSIONS;
+        let nodes = 1;
+        let nats = Nats::start(newest_version, nodes);
         let url = if self.dependency == Dependency::Nats {
             self.proxy.redirect((Ipv4Addr::LOCALHOST, nats.port()).into());
             format!("nats://{}", self.proxy.address)
@@ -117,7 +130,7 @@ impl Site {
         self.direct.execute(AssertSqlSafe(sql)).await.unwrap();
     }
 
-    /// Counts the handlers' effects, and asserts that none was repeated.
+    /// Counts the rows that handlers inserted into `effect`, and asserts that no id was repeated.
     pub(super) async fn effects(&self) -> usize {
         let effects = self.count("effect").await;
         let repeated = "(SELECT FROM effect GROUP BY id HAVING count(*) > 1) AS repeated";
@@ -134,7 +147,7 @@ impl Site {
 }
 
 /// Starts a server whose new databases are migrated, and have a table for the handlers' effects.
-/// Silenced connections would use up the shared server's.
+/// The shared test server would run out of connections, because silenced ones stay open.
 pub(super) async fn start_postgres() -> (Server, String) {
     let mut server = Server::start("postgres", &["-c", "max_connections=600"]);
     let url = server.url().await;

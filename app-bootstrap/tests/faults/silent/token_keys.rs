@@ -1,4 +1,6 @@
-//! An API whose callers' tokens are each signed with a new key, which it must fetch.
+//! An HTTP API as a component in the tests of silent network outages. Each request's token is
+//! signed with a new key, so the API must fetch the issuer's keys through the proxy that the test
+//! interrupts.
 
 use super::http::Api;
 use super::issuer::{self, MockIssuer};
@@ -16,6 +18,7 @@ pub(super) struct TokenApi {
     api: Api,
     issuer: MockIssuer,
     latest_token: String,
+    /// The requests in flight. Each returns whether its token was accepted.
     requests: JoinSet<bool>,
 }
 
@@ -25,6 +28,7 @@ enum Host {
 }
 
 impl TokenApi {
+    /// The operator API of a `countersign serve` process.
     pub(super) fn of_operators(site: &Site) -> Self {
         let ca = Authority::create("issuer CA");
         site.write("ca.pem", &ca.pem);
@@ -45,6 +49,7 @@ impl TokenApi {
         Self::new(Host::Serve(serving), Api::Operators(address), issuer)
     }
 
+    /// The API of the `countersign_sessions` library, in the test's process.
     pub(super) async fn of_sessions(site: &Site) -> Self {
         let issuer = MockIssuer::start(None);
         site.proxy.redirect(issuer.address);

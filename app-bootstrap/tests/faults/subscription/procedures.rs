@@ -1,4 +1,6 @@
-//! The routine procedures that an operator runs between the faults.
+//! The operator procedures of the webhook subscription's fault test: an erasure, a replay and a
+//! rename. Each record's payload has its number as `n`. A record that the receiver rejects is
+//! *held*: it has a row in `inbox_hold`, with the failure in `trouble`.
 
 use super::SubscriptionFaultRun;
 use super::records::{Shape, Written};
@@ -11,31 +13,41 @@ use testkit::service::second_operator::approve_erasure;
 impl SubscriptionFaultRun {
     /// Erases a rejected record by the aggregate that its request showed.
     pub(super) async fn erase(&mut self) {
-        let record = self.draw(Shape::Rejected, 0);
+        let partition = 0;
+        let record = self.draw(Shape::Rejected, partition);
         self.send(&self.producer(), record).await;
         let Written { number, offset, .. } = *self.written.last().unwrap();
-        let stored = format!("inbox_hold WHERE (partition, record_offset) = (0, {offset})");
+        let stored =
+            format!("inbox_hold WHERE (partition, record_offset) = ({partition}, {offset})");
         await_row_count(&self.app, &format!("{stored} AND trouble IS NOT NULL"), 1).await;
 
         let requests = self.requests.lock().unwrap().clone();
-        let shown = requests.iter().find(|body| body["payload"]["n"] == number);
-        let aggregate = shown.unwrap()["aggregate"]["id"].as_str().unwrap();
-        let kind = ["", " --aggregate-type external"][self.random.below(2)];
-        let preview =
-            run_audited(&self.app, &format!("--json events erase --aggregate {aggregate}{kind}"));
+        let request = requests.iter().find(|body| body["payload"]["n"] == number);
+        let aggregate = request.unwrap()["aggregate"]["id"].as_str().unwrap();
+
+        // The erasure must find the record with or without the aggregate's type.
+        let type_option = ["", " --aggregate-type external"][self.random.below(2)];
+        let preview = run_audited(
+            &self.app,
+            &format!("--json events erase --aggregate {aggregate}{type_option}"),
+        );
         let preview: Value = preview.lines().last().unwrap().parse().unwrap();
         let id = preview["erasureId"].as_str().unwrap();
         approve_erasure(&self.app, id).await;
 
         run_audited(&self.app, &format!("erasures apply {id} --discard-undelivered"));
-        let left = format!("SELECT topic FROM countersign.{stored}");
-        assert_eq!(query_column(&self.app, &left).await, [""; 0], "record {number} was not erased");
+        let remaining = format!("SELECT topic FROM countersign.{stored}");
+        assert_eq!(
+            query_column(&self.app, &remaining).await,
+            [""; 0],
+            "record {number} was not erased"
+        );
     }
 
     /// Replays the whole topic, which must not post an accepted record again.
     pub(super) async fn replay(&mut self) {
         self.settle().await;
-        let before = self.requests.lock().unwrap().len();
+        let earlier_requests = self.requests.lock().unwrap().len();
         run_audited(
             &self.app,
             &format!("replay count billing --topic {} --key all", self.app.topic),
@@ -45,42 +57,47 @@ impl SubscriptionFaultRun {
         await_row_count(&self.app, "inbox_replay WHERE records_left = 0 OR state = 'DONE'", 1)
             .await;
 
-        // It would wait for the held records.
+        // An unfinished replay would wait for the held records, so cancel it. `all` is its key.
         self.app.output(
             &[&["replay", "cancel", "all"][..], &testkit::service::billing::REASON].concat(),
         );
         let requests = self.requests.lock().unwrap();
-        for request in &requests[before..] {
-            let is_repeated =
-                requests[..before].iter().any(|earlier| earlier["payload"] == request["payload"]);
+        for request in &requests[earlier_requests..] {
+            let is_repeated = requests[..earlier_requests]
+                .iter()
+                .any(|earlier| earlier["payload"] == request["payload"]);
             assert!(!is_repeated || request["payload"]["rejected"] == true, "{request}");
         }
     }
 
     /// Renames the subscription while it lags. The new name gets exactly the unread records.
     pub(super) async fn rename(&mut self) {
-        let group = await_subscription(&self.app, json!({})).await["group"].clone();
+        let any_state = json!({});
+        let group = await_subscription(&self.app, any_state).await["group"].clone();
         assert_eq!(self.serving.take().unwrap().stop().await, Some(0));
-        let (first, before) = (self.written.len(), self.requests.lock().unwrap().len());
+        let (first_unread, earlier_requests) =
+            (self.written.len(), self.requests.lock().unwrap().len());
         for partition in 0..self.partitions {
             let record = self.draw(Shape::Plain, partition);
             self.send(&self.producer(), record).await;
         }
 
+        // The new subscription starts at the offsets of the old one's consumer group.
         self.app.edit("[subscriptions.billing]", "[subscriptions.invoicing]");
         self.app.edit("\"latest\"", &format!("'group:{}'", group.as_str().unwrap()));
         self.serve();
-        let numbers = || {
+        let received_numbers = || {
             let requests = self.requests.lock().unwrap();
-            let numbers = requests[before..].iter().map(|body| body["payload"]["n"].as_u64());
-            std::collections::BTreeSet::from_iter(numbers)
+            let received_numbers =
+                requests[earlier_requests..].iter().map(|body| body["payload"]["n"].as_u64());
+            std::collections::BTreeSet::from_iter(received_numbers)
         };
-        let unread = (first..self.written.len()).map(|number| Some(number as u64)).collect();
+        let unread = (first_unread..self.written.len()).map(|number| Some(number as u64)).collect();
         eventually("the unread records arrive", async || {
-            numbers().is_superset(&unread).then_some(())
+            received_numbers().is_superset(&unread).then_some(())
         })
         .await;
-        assert_eq!(numbers(), unread);
+        assert_eq!(received_numbers(), unread);
     }
 
     fn producer(&self) -> FutureProducer {

@@ -30,8 +30,11 @@ pub(super) enum Shape {
     Unlisted,
     /// It has an `envelopeVersion` and contract headers of its producer's own.
     Lookalike,
+    /// A value of the Avro union with schema id 1. Odd numbers use its second branch.
     AvroUnion,
+    /// An `AUDIT` message, whose `Any` field has a type that the schema does not define.
     ProtobufAny,
+    /// It has Apicurio's schema id header, which the subscription does not support.
     Apicurio,
     /// The receiver answers 400.
     Rejected,
@@ -42,13 +45,14 @@ pub(super) enum Shape {
 pub(super) struct Written {
     pub(super) shape: Shape,
     pub(super) number: usize,
+    /// The number in its event id. It differs from `number` if an earlier record's id is reused.
     pub(super) id: usize,
     pub(super) key: Vec<u8>,
     pub(super) partition: i32,
     pub(super) offset: i64,
 }
 
-/// The mock registry's answer.
+/// The mock schema registry's answer to a request for this path.
 pub(super) fn schema(target: &str, _: &Value) -> Option<Value> {
     match target.split('?').next()? {
         "/schemas/ids/1" => Some(json!({"schema": bank_union().to_string()})),
@@ -58,7 +62,8 @@ pub(super) fn schema(target: &str, _: &Value) -> Option<Value> {
 }
 
 impl Written {
-    /// The aggregate that the manual promises.
+    /// The `aggregate` of the record's request. Its id is the payload of a Kafka Connect JSON key,
+    /// the text of another UTF-8 key, or the SHA-256 of a binary key.
     pub(super) fn aggregate(&self) -> Value {
         let wrapped = serde_json::from_slice::<Value>(&self.key).map(|key| key["payload"].clone());
         let id = wrapped.unwrap_or_else(|_| match str::from_utf8(&self.key) {
@@ -91,10 +96,11 @@ impl Written {
                 // Confluent's framing (magic byte, schema id 2, first message), and then the tag
                 // and length of field `id`.
                 let start = [0, 0, 0, 0, 2, 0, 0x0a, id.len().try_into().unwrap()];
+                let tag_of_n = b"\x15";
                 let n = u32::try_from(n).unwrap().to_le_bytes();
-                return Some(
-                    [&start[..], id.as_bytes(), b"\x15", &n, b"\x1a\x05\x0a\x03a/B"].concat(),
-                );
+                // Field `detail`, with the type URL `a/B`.
+                let detail = b"\x1a\x05\x0a\x03a/B";
+                return Some([&start[..], id.as_bytes(), tag_of_n, &n, detail].concat());
             }
             Shape::Tombstone => return None,
         };
@@ -148,6 +154,7 @@ impl Written {
         format!("id-{}", self.id)
     }
 
+    /// A W3C `traceparent` whose trace id is unique to the record, and never the invalid zero.
     fn trace(&self) -> String {
         format!("00-{:032x}-00f067aa0ba902b7-01", self.number + 1)
     }

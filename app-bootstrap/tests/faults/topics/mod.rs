@@ -3,7 +3,7 @@
 
 mod soak;
 
-use crate::app::TestApp;
+use crate::app::{PARTITIONS, TestApp};
 use crate::server::Server;
 use serde_json::json;
 use testkit::service::billing::{
@@ -12,8 +12,10 @@ use testkit::service::billing::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stops_on_another_cluster_until_reset() {
-    const CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
-    let mut other = Server::start("kafka", &["", "1", "", CLUSTER]);
+    const OTHER_CLUSTER_ID: &str = "b3RoZXItY2x1c3Rlci1pZA";
+    // The arguments are a topic to create (none), the node id, the controller's port (the default)
+    // and the cluster id.
+    let mut other = Server::start("kafka", &["", "1", "", OTHER_CLUSTER_ID]);
     let mut app = TestApp::ready().await;
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve();
@@ -21,11 +23,13 @@ async fn stops_on_another_cluster_until_reset() {
     billing.receives(10).await;
     serving.stop().await;
 
+    // Point the profile at the other cluster, which has a topic of the same name.
     let brokers = other.url().await;
     app.edit(&app.brokers, &brokers);
     app.brokers = brokers;
-    app.create_topic(&app.topic, 6).await;
+    app.create_topic(&app.topic, PARTITIONS).await;
 
+    // The relay publishes ten more events, but the subscription delivers none of them.
     let serving = app.serve();
     app.append(0..10).await;
     await_row_count(&app, "outbox_waiting", 0).await;
@@ -35,10 +39,10 @@ async fn stops_on_another_cluster_until_reset() {
 
     run_audited(&app, "subscriptions reset billing");
     billing.receives(20).await;
-    await_subscription(&app, json!({"state": "ACTIVE", "clusterId": CLUSTER})).await;
+    await_subscription(&app, json!({"state": "ACTIVE", "clusterId": OTHER_CLUSTER_ID})).await;
     assert_eq!(
         audit_details(&app, "reset_subscription").await[0]["topics"][0]["acceptedClusterId"],
-        CLUSTER
+        OTHER_CLUSTER_ID
     );
     assert_eq!(audit_details(&app, "cluster_changed").await.len(), 1);
 }

@@ -1,6 +1,10 @@
 //! `countersign adopt` takes over an outbox table from a team's own poller without losing a row or
 //! failing an insert. It imports the rows, fences the table so that the poller cannot update it,
 //! and switches to the relay. A later row that cannot become an event is quarantined.
+//!
+//! The table `outbox` and its view `outbox_records` are in `poller/table.sql`. Row ids count from 1
+//! in order of insertion, and row N becomes the event `outbox-N`. Only rows of the default `kind`,
+//! `order`, go to a topic that the adoption's plan knows.
 
 use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, consumer, eventually};
 use rdkafka::Message as _;
@@ -13,10 +17,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const GUIDE: &str = include_str!("../../../../docs/guides/migrating-from-a-poller.md");
-const WHY: &str = "--reference CHG-1 --reason test --approval CHG-1";
-const EVENTS: &str = "SELECT count(*)::text FROM countersign.outbox_event";
+const AUDIT_FLAGS: &str = "--reference CHG-1 --reason test --approval CHG-1";
+const EVENT_COUNT: &str = "SELECT count(*)::text FROM countersign.outbox_event";
+const SIGKILL: i32 = 9;
 
-struct Polled {
+/// An application with a polled outbox table, a plan for adopting it, and a running relay.
+struct PolledTable {
     /// Declared first, so that it ends before its log is deleted.
     _relay: Serving,
     app: TestApp,
@@ -25,7 +31,7 @@ struct Polled {
     owner: String,
 }
 
-impl Polled {
+impl PolledTable {
     /// `rows` are the `(aggregate, body, state)` of the existing rows.
     async fn new(rows: &str) -> Self {
         let app = TestApp::ready().await;
@@ -41,7 +47,7 @@ impl Polled {
             include_str!("../poller/table.sql").replace("TOPIC", &topic)
         );
         admin.execute(AssertSqlSafe(setup)).await.unwrap();
-        plan(&app, 0);
+        plan(&app, NO_QUIET_PERIOD);
         let _relay = app.serve();
         Self { _relay, app, admin, owner }
     }
@@ -51,8 +57,10 @@ impl Polled {
         let mut url = url::Url::parse(&self.app.url).unwrap();
         url.set_username(&self.owner).unwrap();
         url.set_password(Some("owner")).unwrap();
+
+        // Insert the option after the command's first word.
         let arguments = arguments.replacen(' ', " --database secret://env/OWNER_URL ", 1);
-        let arguments = format!("{arguments} {WHY}");
+        let arguments = format!("{arguments} {AUDIT_FLAGS}");
         let mut command = self.app.command(&arguments.split(' ').collect::<Vec<_>>());
         command.env("OWNER_URL", url.as_str());
         command
@@ -83,13 +91,15 @@ impl Polled {
         apply.stderr(Stdio::null()).spawn().unwrap()
     }
 
+    /// Runs `adopt apply` with a test hook that kills it after the named step.
     #[track_caller]
     fn apply_until_killed_after(&self, step: &str) {
         let mut apply = self.command("adopt apply outbox");
         let output = apply.env("COUNTERSIGN_TEST_KILL_AFTER", step).output().unwrap();
-        assert_eq!(output.status.signal(), Some(9), "{output:?}");
+        assert_eq!(output.status.signal(), Some(SIGKILL), "{output:?}");
     }
 
+    /// Runs statements as the administrator, and returns the first column of their rows.
     async fn sql(&mut self, sql: &str) -> Vec<String> {
         let rows = self.admin.fetch_all(AssertSqlSafe(sql)).await.unwrap();
         rows.iter().map(|row| row.get(0)).collect()
@@ -123,22 +133,27 @@ impl Polled {
         }
         assert_eq!(by_key(&found), by_key(&expected));
 
-        // Imported rows have no delivery history, which must not make them missing.
-        let steps = "SELECT countersign.reconcile(destination, false, 10000)::text FROM countersign.outbox_destination";
+        // Imported rows have no delivery history, which must not make reconciliation (the search
+        // for lost events) report them as missing.
+        let reconcile = "SELECT countersign.reconcile(destination, false, 10000)::text FROM countersign.outbox_destination";
         let result = "SELECT format('%s behind, %s missing', count(behind), sum(missing)) FROM countersign.reconciliation_status()";
         eventually("every event is accounted for", async || {
-            self.sql(steps).await;
+            self.sql(reconcile).await;
             (self.sql(result).await == ["0 behind, 0 missing"]).then_some(())
         })
         .await;
     }
 }
 
+const NO_QUIET_PERIOD: u32 = 0;
+
+/// Plans the adoption. The table is fenced only after the poller has been idle for `quiet_seconds`.
 fn plan(app: &TestApp, quiet_seconds: u32) {
     let plan = format!("adopt plan outbox --view outbox_records --quiet-seconds {quiet_seconds}");
     app.run(&plan.split(' ').collect::<Vec<_>>());
 }
 
+/// Groups lines of the form `KEY BODY` by key, and keeps their order.
 fn by_key(lines: &[String]) -> BTreeMap<&str, Vec<&str>> {
     let mut keys: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (key, body) in lines.iter().filter_map(|line| line.split_once(' ')) {
@@ -168,7 +183,9 @@ async fn insert_continually(mut connection: PgConnection, role: String, running:
 /// become failed events, which block their aggregates until they are requeued.
 #[tokio::test(flavor = "multi_thread")]
 async fn adopts_under_load_despite_sigkill_and_hands_back() {
-    let mut polled = Polled::new(
+    // Rows 1 to 3000 share seven keys, and the poller has sent the first 1500. Rows 3001 and 3003
+    // are dead and stuck in flight, and each has a new row of its key behind it.
+    let mut polled = PolledTable::new(
         "SELECT 'key-' || n % 7, 'old ' || n, \
          CASE WHEN n <= 1500 THEN 'SENT' WHEN n % 10 = 0 THEN 'RETRY' ELSE 'NEW' END
            FROM generate_series(1, 3000) n
@@ -212,6 +229,7 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     assert!(polled.is_fenced("DELETE FROM outbox WHERE id = 1").await);
 
     polled.apply_until_killed_after("import-rest");
+    // The relay has sent no batch before the switch.
     assert_eq!(polled.sql("SELECT count(*)::text FROM countersign.outbox_window").await, ["0"]);
     polled.apply_until_killed_after("switch");
     polled.assert_succeeds("adopt apply outbox");
@@ -222,6 +240,8 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     running.store(false, Ordering::Relaxed);
     writer.await.unwrap();
 
+    // The poller's sent rows count as published without proof, and the deleted row 6 is gone.
+    // Rows 3001 and 3003 have failed and may have been sent, so 3002 and 3004 are still pending.
     let states = "SELECT concat_ws(' ', event_id, state, certainty) FROM countersign.outbox_status \
                    WHERE event_id IN ('outbox-1', 'outbox-6', 'outbox-1501') OR event_id ~ '-300[1-4]$' ORDER BY position";
     assert_eq!(
@@ -247,6 +267,8 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
 
     polled.assert_delivered("state <> 'SENT'").await;
     polled.app.run(&["adopt", "status"]);
+
+    // Updates stay fenced after the adoption, but old rows can be deleted again.
     assert!(polled.is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000").await);
     polled.sql("DELETE FROM outbox WHERE id = 1").await;
 
@@ -261,6 +283,7 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     let poll = "UPDATE outbox SET state = 'SENDING' WHERE state <> 'SENT' RETURNING body";
     assert_eq!(polled.sql(poll).await, ["for the poller"]);
 
+    // The revert leaves no trigger function behind.
     let functions = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'public'::regnamespace";
     assert_eq!(polled.sql(functions).await, [""; 0]);
 }
@@ -268,16 +291,18 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
     let mut polled =
-        Polled::new("VALUES ('a', '1', 'SENT'), ('a', '2', 'NEW'), ('a', '3', 'PAUSED')").await;
+        PolledTable::new("VALUES ('a', '1', 'SENT'), ('a', '2', 'NEW'), ('a', '3', 'PAUSED')")
+            .await;
     polled.sql("INSERT INTO outbox (kind, aggregate, body) VALUES ('invoice', 'b', '1')").await;
     polled.assert_fails("adopt apply outbox", r#"1 rows with the unknown status "PAUSED""#);
     polled.assert_fails(
         "adopt apply outbox",
         r#"1 rows for the topic "invoice", which is not in the plan"#,
     );
-    assert_eq!(polled.sql(EVENTS).await, ["0"]);
+    assert_eq!(polled.sql(EVENT_COUNT).await, ["0"]);
     polled.sql("UPDATE outbox SET state = 'NEW', kind = 'order' WHERE id > 2").await;
 
+    // A body that is too large for an event.
     polled.sql("UPDATE outbox SET body = repeat('x', 2000000) WHERE id = 4").await;
     polled.assert_fails(
         "adopt apply outbox",
@@ -295,23 +320,25 @@ async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
     polled.assert_fails("adopt apply outbox", "has 4 rows and 4 were imported; row '2' differs");
     polled.assert_succeeds("cutover abort");
 
-    let left = "SELECT ((SELECT count(*) FROM countersign.outbox_event) + (SELECT count(*) FROM countersign.outbox_parked) \
+    // The abort removes everything that was imported, and the table's triggers.
+    let leftovers = "SELECT ((SELECT count(*) FROM countersign.outbox_event) + (SELECT count(*) FROM countersign.outbox_parked) \
                       + (SELECT count(*) FROM countersign.outbox_delivery) + (SELECT count(*) FROM countersign.outbox_adopted_row) \
                       + (SELECT count(*) FROM pg_trigger WHERE tgrelid = 'outbox'::regclass))::text";
-    assert_eq!(polled.sql(left).await, ["0"]);
+    assert_eq!(polled.sql(leftovers).await, ["0"]);
 
     // The poller is not fenced until it has been quiet for as long as the plan says.
-    plan(&polled.app, 3600);
+    let quiet_seconds = 3600;
+    plan(&polled.app, quiet_seconds);
     let mut apply = polled.start_apply();
-    let asked =
+    let waits_for_poller =
         "SELECT count(*)::text FROM countersign.cutover WHERE progress LIKE '%stop the poller%'";
-    polled.await_value(asked, "1").await;
+    polled.await_value(waits_for_poller, "1").await;
     polled.sql("UPDATE outbox SET state = 'SENT' WHERE id = 2").await;
 
     apply.kill().unwrap();
     apply.wait().unwrap();
     polled.assert_succeeds("cutover abort");
-    plan(&polled.app, 0);
+    plan(&polled.app, NO_QUIET_PERIOD);
     polled.assert_succeeds("adopt apply outbox");
     polled.assert_delivered("state <> 'SENT'").await;
 }
@@ -321,7 +348,7 @@ async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
 /// `SENT`, one for an unplanned topic, and one that is inserted while the view is missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_insert_fails_after_the_adoption() {
-    let mut polled = Polled::new("VALUES ('a', '1', 'NEW')").await;
+    let mut polled = PolledTable::new("VALUES ('a', '1', 'NEW')").await;
     polled.assert_succeeds("adopt apply outbox");
     for transaction in [
         "INSERT INTO outbox (aggregate, body) VALUES ('a', 'draft'); UPDATE outbox SET body = '2' WHERE body = 'draft'",
@@ -343,6 +370,7 @@ async fn no_insert_fails_after_the_adoption() {
         assert!(status.contains(reason), "{status}");
     }
 
+    // Row 5 is the one that was inserted as `SENT`. The last transaction above dropped the trigger.
     polled.assert_succeeds("adopt discard outbox 5");
     assert!(polled.assert_succeeds("adopt apply outbox").contains("restored its trigger"));
     polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '4')").await;
@@ -352,7 +380,7 @@ async fn no_insert_fails_after_the_adoption() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_deletes_the_source_rows_and_the_quarantined_ones() {
     let mut polled =
-        Polled::new("VALUES ('a', 'Secret Name', 'SENT'), ('b', 'Public Name', 'NEW')").await;
+        PolledTable::new("VALUES ('a', 'Secret Name', 'SENT'), ('b', 'Public Name', 'NEW')").await;
     polled.assert_succeeds("adopt apply outbox");
     let rows = "INSERT INTO outbox (aggregate, body, kind) VALUES ('a', 'Secret Name', 'order'), ('a', 'Secret Name', 'invoice')";
     polled.sql(rows).await;
@@ -361,6 +389,7 @@ async fn an_erasure_deletes_the_source_rows_and_the_quarantined_ones() {
         "SELECT count(*)::text FROM countersign.outbox_adopted_row WHERE state = 'QUARANTINED'";
     polled.await_value(quarantined, "1").await;
     let result = crate::history::erasure::erase(&polled.app, "--aggregate a").await;
+    // The aggregate's three rows in `outbox`, and the quarantined copy of the last.
     assert_eq!(result["erased"]["sourceRows"], 4, "{result}");
     assert!(!crate::history::erasure::dump_contains(&polled.app, "Secret Name"));
     assert_eq!(polled.sql("SELECT body FROM outbox").await, ["Public Name"]);
@@ -368,7 +397,7 @@ async fn an_erasure_deletes_the_source_rows_and_the_quarantined_ones() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn inserts_survive_a_renamed_id_column() {
-    let mut polled = Polled::new("VALUES ('a', '1', 'PENDING')").await;
+    let mut polled = PolledTable::new("VALUES ('a', '1', 'PENDING')").await;
     polled.assert_succeeds("adopt apply outbox");
     polled.sql("ALTER TABLE outbox RENAME id TO number").await;
     polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('b', '2')").await;

@@ -33,7 +33,7 @@ async fn the_metrics_listener_serves_only_metrics_and_probes() {
         let counts = sent.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u32>().ok());
         // The database is polled at startup and then every few seconds.
         let has_backlog = page.contains("countersign_outbox_oldest_age_seconds");
-        // The Kafka clients report their statistics periodically too.
+        // The Kafka clients report their statistics periodically too. The idle buffer has 64 MiB.
         let has_client_stats =
             page.contains("\ncountersign_producer_buffer_available_bytes 67108864.0\n");
         (has_backlog && has_client_stats && counts.sum::<u32>() == 7).then_some(page)
@@ -42,6 +42,7 @@ async fn the_metrics_listener_serves_only_metrics_and_probes() {
     assert!(page.contains("content-type: application/openmetrics-text"), "{page}");
     assert!(page.ends_with("# EOF\n"), "{page}");
 
+    // The relay has one lane, or queue, for each partition.
     let lanes = format!(
         "countersign_relay_lanes{{messaging_destination_name=\"shop-events\"}} {PARTITIONS}"
     );
@@ -75,7 +76,7 @@ async fn propagates_trace_context_to_the_record_headers() {
 }
 
 /// Responds 200 to every `POST`, and collects the bodies sent to `/v1/traces`.
-fn collect(listener: &TcpListener, spans: &Mutex<Vec<u8>>) {
+fn collect_spans(listener: &TcpListener, spans: &Mutex<Vec<u8>>) {
     for stream in listener.incoming() {
         let mut reader = BufReader::new(stream.unwrap());
         let (mut head, mut line) = (String::new(), String::new());
@@ -107,6 +108,8 @@ async fn exports_send_and_process_spans_only_for_sampled_traces() {
     let app = TestApp::ready().await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
+
+    // One listener is both the trace collector and the webhook receiver.
     let subscription = format!(
         "[subscriptions.{}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
          url = \"{address}/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[destinations.shop-events]",
@@ -115,13 +118,14 @@ async fn exports_send_and_process_spans_only_for_sampled_traces() {
     app.edit("[destinations.shop-events]", &subscription);
 
     let spans = Arc::new(Mutex::new(Vec::new()));
-    let kept = Arc::clone(&spans);
-    std::thread::spawn(move || collect(&listener, &kept));
+    let collected = Arc::clone(&spans);
+    std::thread::spawn(move || collect_spans(&listener, &collected));
     let variables =
         [("OTEL_EXPORTER_OTLP_ENDPOINT", &*address), ("OTEL_BSP_SCHEDULE_DELAY", "100")];
     let serving = app.serve_with("countersign.toml", &variables);
 
     let mut database = app.connect().await;
+    // The trace `bb…b` is not sampled (flags 00), and `aa…a` is. A trace id has 32 hex digits.
     for (trace, flags) in [("b", "00"), ("a", "01")] {
         let append = "SELECT countersign.append('shop.order.placed', 'order-1', \
             '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', traceparent => $1)";
@@ -130,11 +134,12 @@ async fn exports_send_and_process_spans_only_for_sampled_traces() {
         append.execute(&mut database).await.unwrap();
     }
 
-    let has = |bytes: &[u8]| spans.lock().unwrap().windows(bytes.len()).any(|part| part == bytes);
+    let exported =
+        |bytes: &[u8]| spans.lock().unwrap().windows(bytes.len()).any(|part| part == bytes);
     for operation in ["send", "process"] {
         let name = format!("{operation} {}", app.topic);
-        eventually(&name, async || has(name.as_bytes()).then_some(())).await;
+        eventually(&name, async || exported(name.as_bytes()).then_some(())).await;
     }
-    assert!(has(&[0xaa; 16]) && !has(&[0xbb; 16]), "only the sampled trace is exported");
+    assert!(exported(&[0xaa; 16]) && !exported(&[0xbb; 16]), "only the sampled trace is exported");
     assert_eq!(serving.stop().await, Some(0));
 }

@@ -1,6 +1,10 @@
 //! An erasure deletes an aggregate's or a tenant's data from every table, except events under a
 //! legal hold, and needs a second operator's approval. The file also covers the other ways in which
 //! events are deleted: a contract's own retention period, and a manual `DELETE`.
+//!
+//! `outbox_waiting` has the pending events, and `outbox_parked` the failed events and those blocked
+//! behind them. `inbox_hold` has the records that a subscription could not deliver. Commands run as
+//! the local user, or as the operator `developer` if they are sent to the operator API.
 
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
@@ -59,6 +63,7 @@ pub(crate) fn dump_contains(app: &TestApp, text: &str) -> bool {
     dump.contains(text) || dump.contains(&hex)
 }
 
+/// Appends a valid event.
 async fn append_order(app: &TestApp, id: &str, aggregate: &str, customer: &str) {
     let payload = json!({ "customer": customer, "total": "1", "lines": [] });
     append(app, "shop.order.placed", id, aggregate, &payload.to_string()).await;
@@ -79,7 +84,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     });
 
     let relay = app.serve();
-    let server = operator_api(&relay).await;
+    let as_developer = operator_api(&relay).await;
     // Two events are delivered and held by the subscription, one has failed and one is parked
     // behind it.
     append_order(&app, "held", "person-4711", "Secret Name").await;
@@ -99,7 +104,10 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     assert_eq!(preview["preview"], counts, "{preview}");
 
     let id = preview["erasureId"].as_str().unwrap();
+    // An event that is appended after the preview must be erased too.
     append_order(&app, "pending", "person-4711", "Secret Name").await;
+
+    // The requester can neither apply nor approve it alone, even with an approval reference.
     for step in ["apply", "approve"] {
         let (code, message) = run_json(&app, &[], &format!("erasures {step} {id} --approval bob"));
         assert!(
@@ -108,11 +116,12 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
         );
     }
 
-    assert_eq!(run_json(&app, &server, &format!("erasures approve {id}")).1["state"], "APPROVED");
-    assert_eq!(
-        run_json(&app, &server, &format!("erasures apply {id} --discard-undelivered")).0,
-        EXIT_REJECTED
-    );
+    // A second operator can approve it, but cannot then also apply it.
+    let (_, approved) = run_json(&app, &as_developer, &format!("erasures approve {id}"));
+    assert_eq!(approved["state"], "APPROVED");
+    let (code, _) =
+        run_json(&app, &as_developer, &format!("erasures apply {id} --discard-undelivered"));
+    assert_eq!(code, EXIT_REJECTED);
     assert!(dump_contains(&app, "Secret Name"));
 
     let (code, result) = run_json(&app, &[], &format!("erasures apply {id} --discard-undelivered"));
@@ -127,14 +136,17 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     assert!(app.run(&["erasures", "list", "--aggregate", "person-4711"]).contains(id));
     assert_eq!(audit_details(&app, "finish_erasure").await[0]["approvedBy"], "developer");
 
+    // The audit log still verifies across the erasure.
     std::fs::write(app.path().join("after.jsonl"), app.run(&["audit", "export"])).unwrap();
     app.run(&["audit", "verify", "before.jsonl", "after.jsonl"]);
 
+    // Three events reached Kafka. `erasures offsets` lists the records of the two erased ones.
     let sent = read(&app, &app.topic, 3);
-    let partition = sent.iter().find(|one| one.header("ce_id") == Some("held")).unwrap().partition;
-    let in_partition = sent.iter().filter(|one| one.partition == partition).enumerate();
+    let partition =
+        sent.iter().find(|record| record.header("ce_id") == Some("held")).unwrap().partition;
+    let in_partition = sent.iter().filter(|record| record.partition == partition).enumerate();
     let expected: Vec<_> = in_partition
-        .map(|(offset, one)| (offset, one.header("ce_id").unwrap()))
+        .map(|(offset, record)| (offset, record.header("ce_id").unwrap()))
         .filter(|(_, id)| *id != "kept")
         .map(|(offset, id)| {
             format!("{}  partition {partition}  offset {offset}  {id}\n", app.topic)
@@ -161,6 +173,7 @@ async fn a_lagging_subscription_does_not_store_an_erased_event() {
         _ => 200,
     });
 
+    // Publish and erase both events before the subscription reads them.
     let relay = app.serve_profile(crate::inbox::topics::fixture::RELAY_ONLY);
     append_order(&app, "rejected", "a", "Secret Name").await;
     append_order(&app, "retried", "a", "Secret Name").await;
@@ -179,8 +192,8 @@ async fn a_lagging_subscription_does_not_store_an_erased_event() {
 async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
-    // More than one step's events.
-    // Another tenant's payloads look like the header that is searched for.
+    // The 1,200 even events belong to `acme`, which is more than one step of an erasure deletes.
+    // The odd ones belong to `acme-2`, and their payloads imitate the tenant field of `acme`.
     let events = "SELECT countersign.append('shop.order.placed', 'order-' || n % 7, \
                          CASE n % 2 WHEN 0 THEN '{\"customer\":\"Secret Name\"}' ELSE '{\"tenantId\":\"acme\"}' END, \
                          event_id => 'e-' || n, tenant_id => CASE n % 2 WHEN 0 THEN 'acme' ELSE 'acme-2' END) \
@@ -197,22 +210,28 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
                   FROM countersign.outbox_event WHERE event_id = 'e-1000'";
     sql(&app, open).await;
 
+    // Neither an operator of another tenant nor one without `Destroy` may request the erasure.
     let mut limited = Principal::owner("limited".parse().unwrap());
     let tenant = |name| TenantScope::from_stored(name).unwrap();
     limited.tenants = Reach::Only([tenant("acme-2")].into());
     let mut reader = Principal::owner("reader".parse().unwrap());
     reader.permissions.remove(&Permission::Destroy);
 
-    let (api, key, acme) =
-        (history(&app), "denied".parse().unwrap(), ErasureSubject::Tenant(tenant("acme")));
+    let api = history(&app);
+    let key = "denied".parse().unwrap();
+    let acme = ErasureSubject::Tenant(tenant("acme"));
     for principal in [&limited, &reader] {
         api.request_erasure(principal, &key, why(), &acme).await.unwrap_err();
     }
     assert_eq!(audit_details(&app, "denied").await.len(), 2);
-    assert_eq!(run_json(&app, &[], "events erase --tenant system").0, EXIT_REJECTED);
+
+    // `system` stands for the events without a tenant, and cannot be erased as one.
+    let (code, _) = run_json(&app, &[], "events erase --tenant system");
+    assert_eq!(code, EXIT_REJECTED);
 
     let id = request_and_approve(&app, "--tenant acme").await;
     assert_eq!(api.erasures(&limited, None).await.unwrap(), []);
+
     // An operator who is interrupted leaves the erasure to any other process.
     let mut apply = app
         .command(&["erasures", "apply", &id, "--discard-undelivered"])
@@ -222,6 +241,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     wait_for(&app, "(SELECT waiting_for IS NOT NULL FROM countersign.outbox_erasure)").await;
     apply.kill().unwrap();
     apply.wait().unwrap();
+    // While e-1000 is in flight, only acme's 700 newer events are erased.
     await_row_count(&app, "outbox_erased_event", 700).await;
 
     // Expire the lease, so that e-1000 is no longer in flight.
@@ -263,7 +283,8 @@ async fn keeps_events_for_their_contracts_own_period() {
     wait_until_delivered(&app).await;
     relay.stop().await;
 
-    let after_days = async |days: u32| {
+    // Ages all events, runs retention with a default of 30 days, and returns the remaining ids.
+    let kept_after_days = async |days: u32| {
         let age = format!(
             "UPDATE countersign.outbox_event SET created_at = now() - interval '{days} days 1 hour'; \
              UPDATE countersign.outbox_window SET written_at = now() - interval '{days} days 1 hour'; \
@@ -272,12 +293,12 @@ async fn keeps_events_for_their_contracts_own_period() {
         sql(&app, &age).await;
         query_column(&app, "SELECT event_id FROM countersign.outbox_event ORDER BY position").await
     };
-    assert_eq!(after_days(0).await, ["short", "usual", "long", "held"]);
-    assert_eq!(after_days(1).await, ["usual", "long", "held"]);
-    assert_eq!(after_days(30).await, ["long", "held"]);
+    assert_eq!(kept_after_days(0).await, ["short", "usual", "long", "held"]);
+    assert_eq!(kept_after_days(1).await, ["usual", "long", "held"]);
+    assert_eq!(kept_after_days(30).await, ["long", "held"]);
 
     run_audited(&app, "events remove-legal-hold held");
-    assert_eq!(after_days(70).await, ["long"]);
+    assert_eq!(kept_after_days(70).await, ["long"]);
 
     // The period is not locked, and removing it restores the profile's.
     add_contract(&app, "clinic.long", "");
@@ -286,8 +307,10 @@ async fn keeps_events_for_their_contracts_own_period() {
     assert!(published.contains(short), "{published}");
 
     let audit = app.run(&["audit", "list", "--action", "set_retention"]);
+    // The audit log has the period of one day in seconds.
     assert!(audit.contains("86400"), "{audit}");
-    assert_eq!(after_days(70).await, [""; 0]);
+    assert_eq!(kept_after_days(70).await, [""; 0]);
+    // Two periods were set, and one was removed.
     assert_eq!(audit_details(&app, "set_retention").await.len(), 3);
 
     let file = app.path().join("messaging/contracts/clinic.long.v1.toml");
@@ -334,6 +357,8 @@ async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let table = "CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text NOT NULL, \
                  aggregateid text NOT NULL, payload jsonb)";
     sql(&app, table).await;
+
+    // Adopt this Debezium-style table, so that each of its new rows becomes an event.
     let route = format!("route.topic.replacement={}.${{routedByValue}}", app.topic);
     app.run(&["adopt", "plan", "outbox", "--set", &route, "--topic", &orders, "--topic", &users]);
 
@@ -344,6 +369,7 @@ async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let rows = r#"INSERT INTO outbox (aggregatetype, aggregateid, payload)
                   VALUES ('order', '1', '["Secret Name"]'), ('user', '1', '["Secret Name"]'), ('order', '2', '["Public Name"]')"#;
     sql(&app, rows).await;
+    // No relay runs, so turn the rows into events by hand, at most 60 of them.
     sql(&app, "DO 'BEGIN PERFORM countersign.release_adopted_rows(60); END'").await;
 
     let result = erase(&app, "--aggregate 1").await;

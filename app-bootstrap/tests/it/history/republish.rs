@@ -13,7 +13,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _, PgPool};
 use std::time::Duration;
 
-const VALID: &str = r#"'{"customer":"A","total":"1","lines":[]}'"#;
+const VALID_PAYLOAD: &str = r#"'{"customer":"A","total":"1","lines":[]}'"#;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct OrderPlaced {}
@@ -25,7 +25,8 @@ impl Event for OrderPlaced {
     }
 }
 
-/// Has no unique key, so that an event that is applied twice leaves two rows.
+/// The subscriber's handler. It inserts the event's sequence, which defaults to its position in the
+/// outbox. That column is not unique, so an event that is applied twice leaves two rows.
 async fn apply(mut tx: Transaction, order: Received<OrderPlaced>) -> Result<Transaction, Error> {
     let position = order.event.order.sequence().value();
     let insert = sqlx::query("INSERT INTO effect (position) VALUES ($1)").bind(position);
@@ -51,7 +52,7 @@ async fn wait_until(app: &TestApp, condition: &str) {
 /// Appends events of 1,000 aggregates, and waits until they are delivered.
 async fn deliver(app: &TestApp, events: u32) {
     let append = format!(
-        "SELECT count(countersign.append(contract_id, 'order-' || n % 1000, {VALID}, schema_sha256 => schema_sha256))
+        "SELECT count(countersign.append(contract_id, 'order-' || n % 1000, {VALID_PAYLOAD}, schema_sha256 => schema_sha256))
            FROM countersign.outbox_contract, generate_series(1, {events}) AS n WHERE contract_id = 'shop.order.placed'"
     );
     sql(app, &append).await;
@@ -74,7 +75,7 @@ async fn consume_until(app: &TestApp, events: u32) {
     consumer.run(wait_until(app, &applied)).await.unwrap();
 }
 
-/// The first line of a command's JSON output.
+/// Runs an audited command, asserts its exit code, and returns the first line of its JSON output.
 fn run_json(app: &TestApp, exit: i32, command: &str) -> Value {
     let arguments = command.split(' ').chain(REASON).chain(["--json"]);
     let output = app.output(&arguments.collect::<Vec<_>>());
@@ -102,6 +103,7 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
     let effect = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, position bigint)";
     sql(&app, effect).await;
 
+    // The topic is lost after the subscriber has applied only the first events.
     let _relay = app.serve();
     deliver(&app, APPLIED_BEFORE).await;
     consume_until(&app, APPLIED_BEFORE).await;
@@ -137,7 +139,10 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
 async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_canary() {
     let app = app().await;
     let relay = app.serve();
-    let server = operator_api(&relay).await;
+    let api_environment = operator_api(&relay).await;
+
+    // Five events of three aggregates, which are then aged past their requeue horizon: the period
+    // in which an event may be sent again.
     app.append([1, 2, 1, 2, 3].into_iter()).await;
     await_row_count(&app, "outbox_waiting", 0).await;
     let age =
@@ -147,7 +152,8 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     let command = "events republish --destination shop-events --canary 1 --key lost --no-input";
     let preview = run_json(&app, EXIT_REJECTED, command);
     assert_eq!(preview["republish"]["pastHorizon"], 5, "{preview}");
-    assert_eq!(preview["requested"]["reference"], REASON[1], "{preview}");
+    let [_, reference, _, _] = REASON;
+    assert_eq!(preview["requested"]["reference"], reference, "{preview}");
 
     let text = app.run(&["bulk", "show", "lost"]);
     assert!(
@@ -155,17 +161,21 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
         "{text}"
     );
 
+    // A command that goes through the operator API runs as a second operator, `developer`.
     let mut approve = app.command(&[&["bulk", "approve", "lost"][..], &REASON].concat());
-    assert!(approve.envs(server).output().unwrap().status.success());
+    assert!(approve.envs(api_environment).output().unwrap().status.success());
     let canary = run_json(&app, EXIT_PARTIAL, "bulk apply lost");
     assert!(canary["state"] == "PAUSED" && canary["applied"] == 2, "{canary}");
     run_audited(&app, "bulk resume lost");
 
+    // Each of the five events is now in the topic twice, with the same content.
     let mut records: Vec<_> = (app.records(10).await.iter().map(Value::to_string)).collect();
     records.sort();
     assert!(records.chunks(2).all(|pair| pair[0] == pair[1]));
 
     await_row_count(&app, "outbox_waiting", 0).await;
+
+    // An event's timeline shows both sends, with the approved republish between them.
     let first = "SELECT event_id FROM countersign.outbox_event ORDER BY position LIMIT 1";
     let first = &query_column(&app, first).await[0];
     let shown: Value =
@@ -175,25 +185,27 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
         steps.filter(|step| !step["what"].to_string().contains("deferred")).collect();
     let stages: Vec<_> = steps.iter().map(|step| &step["stage"]).collect();
     assert_eq!(stages, ["append", "publish", "operator", "publish"], "{shown}");
+    let (first_send, republish, second_send) = (steps[1], steps[2], steps[3]);
     assert!(
-        steps[2]["what"] == "republish" && steps[2]["approval"]["approvedBy"] == "developer",
+        republish["what"] == "republish" && republish["approval"]["approvedBy"] == "developer",
         "{shown}"
     );
 
     let latest = format!("sent; acknowledged by the broker at offset {}", shown["offset"]);
-    assert!(steps[3]["what"] == latest && steps[1]["what"] != latest, "{shown}");
+    assert!(second_send["what"] == latest && first_send["what"] != latest, "{shown}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     let app = app().await;
     let relay = app.serve();
-    let server = operator_api(&relay).await;
+    let api_environment = operator_api(&relay).await;
 
-    // Each aggregate has three invalid events, and a valid one between them.
+    // Each aggregate has three invalid events, and a valid one in third place. The valid one is
+    // parked, which means that it is blocked behind the failed ones.
     let append = format!(
         "SELECT count(countersign.append('shop.order.placed', 'order-' || n % 100,
-                                         CASE n / 100 WHEN 2 THEN {VALID} ELSE '{{}}' END, event_id => 'e-' || n))
+                                         CASE n / 100 WHEN 2 THEN {VALID_PAYLOAD} ELSE '{{}}' END, event_id => 'e-' || n))
            FROM generate_series(0, 399) AS n"
     );
     sql(&app, &append).await;
@@ -216,26 +228,33 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
 
     let skip = "events skip --all --failure INVALID_PAYLOAD --key deploy --no-input";
     let preview = run_json(&app, EXIT_REJECTED, skip);
+    // 300 events of 100 aggregates (`scopes`) match, and 100 valid ones wait behind them.
     assert_eq!(["matched", "scopes", "waiting"].map(|count| &preview[count]), [300, 100, 100]);
 
-    let typed = [&["bulk", "apply", "deploy", "--approval", "bob"][..], &REASON].concat();
-    let typed = String::from_utf8(app.output(&typed).stderr).unwrap();
-    assert!(typed.contains("An approval reference does not count"), "{typed}");
+    let with_typed_approval =
+        [&["bulk", "apply", "deploy", "--approval", "bob"][..], &REASON].concat();
+    let with_typed_approval = String::from_utf8(app.output(&with_typed_approval).stderr).unwrap();
+    assert!(
+        with_typed_approval.contains("An approval reference does not count"),
+        "{with_typed_approval}"
+    );
 
     // The approver has no profile, so the suggested command must name the server too.
-    let (_, url) = server.iter().find(|(name, _)| name == "COUNTERSIGN_SERVER").unwrap();
+    let (_, url) = api_environment.iter().find(|(name, _)| name == "COUNTERSIGN_SERVER").unwrap();
     let mut list = app.command(&["bulk", "list", "--server", url]);
-    let list = list.envs(server.clone()).env_remove("COUNTERSIGN_SERVER").output();
+    let list = list.envs(api_environment.clone()).env_remove("COUNTERSIGN_SERVER").output();
     let list = String::from_utf8(list.unwrap().stdout).unwrap();
+    let [_, reference, _, reason] = REASON;
     for part in [
         "filter: failure INVALID_PAYLOAD",
         "requested by local:",
-        &format!("{} ({})", REASON[3], REASON[1]),
+        &format!("{reason} ({reference})"),
         &format!("audit list --subject deploy --server {url}"),
     ] {
         assert!(list.contains(part), "{part}\n{list}");
     }
 
+    // The suggested review command, run locally, lists the selected events.
     let review = list.lines().find_map(|line| line.strip_prefix("  review: countersign "));
     let review = review.unwrap().split(" --server").next().unwrap().split(' ');
     let review: Vec<_> = review.chain(["--limit", "1000"]).collect();
@@ -243,7 +262,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
 
     let as_approver = |step| {
         let mut command = app.command(&[&["bulk", step, "deploy"][..], &REASON].concat());
-        command.envs(server.clone()).output().unwrap()
+        command.envs(api_environment.clone()).output().unwrap()
     };
     assert!(as_approver("approve").status.success());
 
@@ -254,6 +273,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     );
     assert_eq!(run_json(&app, 0, "bulk apply deploy")["applied"], 300);
 
+    // The valid events are no longer blocked.
     assert_eq!(app.records(100).await.len(), 100);
     eventually("nothing is unresolved", async || {
         let status = app.run(&["outbox", "status"]);

@@ -1,6 +1,9 @@
 //! An operator can find out what happened to an aggregate: search, timelines and `events tail` miss
 //! no event, even if it commits late, and the audit log shows who approved an action. The search
 //! index covers complete ranges of 960 positions.
+//!
+//! A position is an event's number in the outbox. `append(&app, prefix, n, k)` appends `n` events
+//! that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use crate::app::{TestApp, eventually};
 use crate::operator::actions::operator_api;
@@ -20,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PAYLOAD: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
-const WHY: &str = "--reference INC-1 --reason test";
+const AUDIT_FLAGS: &str = "--reference INC-1 --reason test";
 
 /// A command that does not outlive its test.
 struct Running(Child);
@@ -60,7 +63,9 @@ async fn query_number(database: &mut PgConnection, query: &'static str) -> i64 {
 /// Runs the index job's step until nothing is due, and returns the position below which all events
 /// are indexed.
 async fn run_index_job(database: &mut PgConnection) -> i64 {
-    while query_number(database, "SELECT countersign.index_history(2)::int::bigint").await == 1 {}
+    // A step indexes up to two ranges, and returns 1 if another step is due.
+    let step = "SELECT countersign.index_history(2)::int::bigint";
+    while query_number(database, step).await == 1 {}
     let progress = "SELECT indexed_below FROM countersign.outbox_history_progress";
     query_number(database, progress).await
 }
@@ -88,23 +93,25 @@ async fn restrict_to_roles(app: &mut TestApp, roles: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn search_is_complete_before_during_and_after_indexing() {
     let mut app = app_without_aggregate_locks().await;
-    let (mut database, mut slow) = (app.connect().await, app.connect().await);
+    let (mut database, mut slow_writer) = (app.connect().await, app.connect().await);
     append(&app, "order", 1_000, 500).await;
     assert_eq!(run_index_job(&mut database).await, 960);
 
     // This event commits long after the range around it has filled up.
-    slow.execute("BEGIN").await.unwrap();
-    let late = append_one(&mut slow, "order-7", PAYLOAD).await;
-    let odd = r#"주문 "id":"7\"#;
+    slow_writer.execute("BEGIN").await.unwrap();
+    let late = append_one(&mut slow_writer, "order-7", PAYLOAD).await;
+
+    // The index must also cope with an id that needs JSON escapes, and with a large payload.
+    let unusual_aggregate = r#"주문 "id":"7\"#;
     let large = json!({ "customer": "Ada ".repeat(9_000), "total": "1", "lines": [] });
-    let odd_event = append_one(&mut database, odd, &large.to_string()).await;
+    let unusual_event = append_one(&mut database, unusual_aggregate, &large.to_string()).await;
     let tenant =
         "SELECT countersign.append('shop.order.placed', 'order-7', '{}', tenant_id => 'acme')";
     database.execute(tenant).await.unwrap();
     append(&app, "order", 2_000, 500).await;
     assert_eq!(run_index_job(&mut database).await, 960, "a writer is still open");
 
-    slow.execute("COMMIT").await.unwrap();
+    slow_writer.execute("COMMIT").await.unwrap();
     restrict_to_roles(&mut app, "countersign_operator").await;
 
     let unindexed = run_json(&app, "events history --aggregate order-7");
@@ -112,6 +119,8 @@ async fn search_is_complete_before_during_and_after_indexing() {
     let positions = [7, 507, 1_001, 1_003, 1_010, 1_510, 2_010, 2_510];
     assert_eq!(column(&unindexed, "position"), positions);
     assert_eq!(unindexed[2]["eventId"], late);
+
+    // With the writer gone, all three complete ranges are indexed. The results stay the same.
     assert_eq!(run_index_job(&mut database).await, 2_880);
     assert_eq!(run_json(&app, "events history order-7"), unindexed);
 
@@ -128,27 +137,31 @@ async fn search_is_complete_before_during_and_after_indexing() {
     assert!(find("--contract shop.order.paid").is_empty());
     assert!(find("--state DELIVERY_RECORDED").is_empty());
 
-    let by_odd_id = app.run(&["events", "history", "--aggregate", odd]);
-    assert!(by_odd_id.starts_with(&odd_event) && by_odd_id.contains(odd));
+    let by_unusual_id = app.run(&["events", "history", "--aggregate", unusual_aggregate]);
+    assert!(by_unusual_id.starts_with(&unusual_event) && by_unusual_id.contains(unusual_aggregate));
 
     // More than one page, across the end of the index.
-    let at = |index: usize| unindexed[index]["appendedAt"].as_str().unwrap();
+    let appended_at = |position: i32| {
+        let event = unindexed.iter().find(|event| event["position"] == position);
+        event.unwrap()["appendedAt"].as_str().unwrap()
+    };
     let contract = "--contract shop.order.placed --state READY --limit 5000";
     let expected: Vec<_> = (1_510..=3_003).collect();
-    assert_eq!(find(&format!("{contract} --since {}", at(5))), expected);
+    assert_eq!(find(&format!("{contract} --since {}", appended_at(1_510))), expected);
 
     let expected: Vec<_> = (507..2_010).rev().collect();
-    let period = format!("--since {} --until {}", at(1), at(6));
+    let period = format!("--since {} --until {}", appended_at(507), appended_at(2_010));
     assert_eq!(find(&format!("{contract} {period} --newest-first")), expected);
 
-    run(&app, &format!("events hold {late} {WHY}"));
+    run(&app, &format!("events hold {late} {AUDIT_FLAGS}"));
     assert_eq!(find("--state HOLD"), [1_001]);
     let bad = app.output(&["events", "history", "--since", "yesterday"]);
     assert!(String::from_utf8_lossy(&bad.stderr).contains("such as 2026-"), "{bad:?}");
 
-    // A search that runs out of time continues where it stopped.
-    let hurried = "SELECT next FROM countersign.search_events('{\"aggregate\": \"order-7\"}', 959, false, 99, '0 s')";
-    assert_eq!(query_number(&mut database, hurried).await, 1_919);
+    // A search that runs out of time says where to continue. This one starts after position 959
+    // with no time at all, so it stops at the end of the next range.
+    let hurried_search = "SELECT next FROM countersign.search_events('{\"aggregate\": \"order-7\"}', 959, false, 99, '0 s')";
+    assert_eq!(query_number(&mut database, hurried_search).await, 1_919);
 
     // Once the first range's events are deleted, the next sweep deletes its index row.
     let expire = "DELETE FROM countersign.outbox_event WHERE position < 960; \
@@ -162,6 +175,9 @@ async fn search_is_complete_before_during_and_after_indexing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn erased_events_are_named_and_tenants_see_only_their_own() {
     let mut app = TestApp::ready().await;
+
+    // The tenants `acme` and `globex` each have an event whose id is the tenant's name, and two
+    // consumers have applied acme's. A third event, `gone`, was deleted by the erasure `gdpr-1`.
     let setup = "SELECT countersign.append('shop.order.placed', 'order-1', '{}', tenant_id => tenant, event_id => tenant) \
                    FROM unnest('{acme,globex}'::text[]) AS tenant; \
                  INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'acme', 'acme', ''); \
@@ -180,6 +196,7 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
     let listed = run(&app, "events history acme");
     assert!(listed.ends_with("tenant acme  billing=APPLIED  shipping=APPLIED\n"), "{listed}");
 
+    // An operator who is limited to `acme` sees neither globex's events nor the consumers.
     let store = Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1));
     let history = History::new(Operators::new(&store), &store);
     let mut ada = Principal::owner("ada".parse().unwrap());
@@ -205,6 +222,8 @@ async fn timeline_reaches_each_subscription() {
     app.create_topic(&dead, 1).await;
 
     let dead_letters = format!("dead-letter-topic = \"{dead}\"");
+
+    // Each subscription has a name, its receiver's response for `order-1`, and its settings.
     let subscriptions = [
         ("applies", "200 OK", ""),
         ("discards", "422 No", dead_letters.as_str()),
@@ -226,32 +245,34 @@ async fn timeline_reaches_each_subscription() {
     let first = append_one(&mut database, "order-1", PAYLOAD).await;
     append_one(&mut database, "order-1", PAYLOAD).await;
 
+    // One row for each of the two events, and one column for each subscription.
     let expected = [
         ["APPLIED", "DEAD_LETTERED", "HELD", "RETRYING"],
         ["APPLIED", "DEAD_LETTERED", "BLOCKED", "BLOCKED"],
     ];
     let states = |event: &Value| column(event["subscriptions"].as_array().unwrap(), "state");
 
-    let mut healthy = 0;
+    let mut good_events = 0;
     let events = eventually("every subscription has an outcome", async || {
         // A failure counts against an event only while the receiver accepts others.
-        healthy += 1;
-        append_one(&mut database, &format!("good-{healthy}"), PAYLOAD).await;
+        good_events += 1;
+        append_one(&mut database, &format!("good-{good_events}"), PAYLOAD).await;
         let events = run_json(&app, "events history --aggregate order-1");
         let delivered = column(&events, "state") == ["DELIVERY_RECORDED"; 2];
         (delivered && events.iter().map(states).eq(expected)).then_some(events)
     })
     .await;
-    let record = events[0]["subscriptions"][2]["record"].as_str().unwrap();
+    const HOLDS: usize = 2; // The index of the subscription `holds`.
+    let record = events[0]["subscriptions"][HOLDS]["record"].as_str().unwrap();
 
     // It has been held since its last attempt, not since it was first stored for a retry.
-    let attempts = run_json(&app, &format!("inbox attempts {record} {WHY}"));
+    let attempts = run_json(&app, &format!("inbox attempts {record} {AUDIT_FLAGS}"));
     let attempts: Vec<_> = attempts.iter().map(|one| one["at"].as_str().unwrap()).collect();
     let later =
         "SELECT count(*) FROM unnest($1::text[]) AS at WHERE at::timestamptz > $2::timestamptz";
     let later = sqlx::query_scalar(later)
         .bind(&attempts)
-        .bind(events[0]["subscriptions"][2]["at"].as_str());
+        .bind(events[0]["subscriptions"][HOLDS]["at"].as_str());
     let later: i64 = later.fetch_one(&mut database).await.unwrap();
     assert!(attempts.len() > 2 && later <= 1, "{attempts:?}: {}", events[0]);
 
@@ -267,16 +288,18 @@ async fn timeline_reaches_each_subscription() {
     ] {
         assert!(shown.contains(text), "{text}\n{shown}");
     }
+
+    // That is the body of the receivers' responses.
     assert!(!shown.contains("private text"), "{shown}");
 
     let listed = run(&app, "events history --aggregate order-1 --limit 1");
     assert!(listed.contains("discards=DEAD_LETTERED  holds=HELD"), "{listed}");
 
-    receivers[2].answer(|_, _| "200 OK");
-    run(&app, &format!("inbox skip {record} {WHY} --approval CHG-1"));
+    receivers[HOLDS].answer(|_, _| "200 OK");
+    run(&app, &format!("inbox skip {record} {AUDIT_FLAGS} --approval CHG-1"));
     let events = eventually("the later event is applied", async || {
         let events = run_json(&app, "events history --aggregate order-1");
-        (states(&events[1])[2] == "APPLIED").then_some(events)
+        (states(&events[1])[HOLDS] == "APPLIED").then_some(events)
     })
     .await;
     assert_eq!(states(&events[0]), ["APPLIED", "DEAD_LETTERED", "SKIPPED", "RETRYING"]);
@@ -296,7 +319,7 @@ async fn timeline_reaches_each_subscription() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tail_prints_events_that_commit_out_of_order() {
     let mut app = app_without_aggregate_locks().await;
-    let (mut database, mut slow) = (app.connect().await, app.connect().await);
+    let (mut database, mut slow_writer) = (app.connect().await, app.connect().await);
     restrict_to_roles(&mut app, "countersign_operator").await;
     append_one(&mut database, "order-1", PAYLOAD).await;
     let mut expected = vec![append_one(&mut database, "order-1", PAYLOAD).await];
@@ -305,7 +328,7 @@ async fn tail_prints_events_that_commit_out_of_order() {
     tail.stdout(File::create(&file).unwrap());
 
     let _tail = Running(tail.spawn().unwrap());
-    let printed = async |expected: &[String]| {
+    let assert_printed = async |expected: &[String]| {
         let text = eventually("the events are printed", async || {
             let text = std::fs::read_to_string(&file).unwrap();
             (text.matches('\n').count() >= expected.len()).then_some(text)
@@ -314,21 +337,21 @@ async fn tail_prints_events_that_commit_out_of_order() {
         let ids = text.lines().map(|line| line.split(' ').next().unwrap());
         assert_eq!(ids.collect::<Vec<_>>(), expected);
     };
-    printed(&expected).await;
+    assert_printed(&expected).await;
 
-    slow.execute("BEGIN").await.unwrap();
-    let late = append_one(&mut slow, "order-1", PAYLOAD).await;
+    slow_writer.execute("BEGIN").await.unwrap();
+    let late = append_one(&mut slow_writer, "order-1", PAYLOAD).await;
     for _ in 0..2 {
         append_one(&mut database, "order-2", PAYLOAD).await;
         expected.push(append_one(&mut database, "order-1", PAYLOAD).await);
-        printed(&expected).await;
+        assert_printed(&expected).await;
     }
 
-    slow.execute("COMMIT").await.unwrap();
+    slow_writer.execute("COMMIT").await.unwrap();
     expected.push(late);
-    printed(&expected).await;
+    assert_printed(&expected).await;
     expected.push(append_one(&mut database, "order-1", PAYLOAD).await);
-    printed(&expected).await;
+    assert_printed(&expected).await;
 }
 
 /// `--approval developer` is only text that the acting operator typed, whereas `bulk approve` is an
@@ -338,33 +361,41 @@ async fn tail_prints_events_that_commit_out_of_order() {
 async fn audit_distinguishes_an_approval_reference_from_a_second_operators_approval() {
     let app = crate::operator::actions::app().await;
     let mut database = app.connect().await;
-    let typed = append_one(&mut database, "order-1", PAYLOAD).await;
-    let given = append_one(&mut database, "order-2", PAYLOAD).await;
-    run(&app, &format!("events hold {typed} {given} {WHY}"));
+    let with_reference = append_one(&mut database, "order-1", PAYLOAD).await;
+    let bulk_approved = append_one(&mut database, "order-2", PAYLOAD).await;
+    run(&app, &format!("events hold {with_reference} {bulk_approved} {AUDIT_FLAGS}"));
     std::fs::write(app.path().join("old"), run(&app, "audit export")).unwrap();
 
     // The relay's token belongs to `developer`, who approves only the bulk action.
     let relay = app.serve();
-    run(&app, &format!("events skip {typed} --reference INC-2 --reason test --approval developer"));
+    run(
+        &app,
+        &format!(
+            "events skip {with_reference} --reference INC-2 --reason test --approval developer"
+        ),
+    );
 
-    let preview = format!("events skip --all --key bulk-1 --dry-run {WHY}");
+    let preview = format!("events skip --all --key bulk-1 --dry-run {AUDIT_FLAGS}");
     let bulk = run_json(&app, &preview)[0]["bulkId"].as_str().unwrap().to_owned();
-    let approve = format!("bulk approve {bulk} {WHY}");
+    let approve = format!("bulk approve {bulk} {AUDIT_FLAGS}");
     let mut approve = app.command(&approve.split(' ').collect::<Vec<_>>());
     assert!(approve.envs(operator_api(&relay).await).output().unwrap().status.success());
-    run(&app, &format!("bulk apply {bulk} {WHY}"));
+    run(&app, &format!("bulk apply {bulk} {AUDIT_FLAGS}"));
 
     let skips = eventually("both are skipped", async || {
         Some(run_json(&app, "audit list --action skip")).filter(|rows| rows.len() == 2)
     })
     .await;
-    assert_eq!(column(&skips, "subject"), [given.as_str(), typed.as_str()]);
+    assert_eq!(column(&skips, "subject"), [bulk_approved.as_str(), with_reference.as_str()]);
     assert_eq!(column(&skips, "approval"), ["developer"; 2]);
     assert_eq!(column(&skips, "approvedBy"), [json!("developer"), Value::Null]);
     assert_eq!(column(&skips, "unverifiedReference"), [Value::Null, json!("developer")]);
 
-    let words = ["approved by developer", "unverified approval reference \"developer\""];
-    for (event, [shown, absent]) in [(&given, words), (&typed, [words[1], words[0]])] {
+    let approved = "approved by developer";
+    let unverified = "unverified approval reference \"developer\"";
+    for (event, shown, absent) in
+        [(&bulk_approved, approved, unverified), (&with_reference, unverified, approved)]
+    {
         for command in ["events show", "audit list --subject"] {
             let text = run(&app, &format!("{command} {event}"));
             assert!(text.contains(shown) && !text.contains(absent), "{text}");
@@ -372,7 +403,10 @@ async fn audit_distinguishes_an_approval_reference_from_a_second_operators_appro
     }
 
     // A payload read can reuse the bulk action's id as its key, and must not inherit its approval.
-    run(&app, &format!("events payload {typed} {WHY} --key {bulk} --approval developer"));
+    run(
+        &app,
+        &format!("events payload {with_reference} {AUDIT_FLAGS} --key {bulk} --approval developer"),
+    );
     let reads = run_json(&app, "audit list --action read_payload");
     assert_eq!(column(&reads, "approvedBy"), [Value::Null]);
 
@@ -393,10 +427,12 @@ async fn audit_finds_an_action_by_the_command_that_was_typed() {
     let schedule = "SELECT countersign.schedule_by_key('a', now() + interval '1 day', 'shop.order.placed', 'order-2', $1::text)";
     let schedule = sqlx::query_scalar(schedule).bind(PAYLOAD);
     let later: String = schedule.fetch_one(&mut database).await.unwrap();
-    run(&app, &format!("events hold {event} {WHY}"));
+    run(&app, &format!("events hold {event} {AUDIT_FLAGS}"));
 
-    let preview = run_json(&app, &format!("events requeue --all --dry-run {WHY}"));
+    let preview = run_json(&app, &format!("events requeue --all --dry-run {AUDIT_FLAGS}"));
     let bulk = preview[0]["bulkId"].as_str().unwrap();
+
+    // Each command, with the different name under which the audit log stores it.
     let commands = [
         (format!("bulk cancel {bulk}"), "cancel_bulk"),
         (format!("events retry {event}"), "remediate_and_requeue"),
@@ -405,9 +441,9 @@ async fn audit_finds_an_action_by_the_command_that_was_typed() {
     ];
 
     for (command, logged) in commands {
-        run(&app, &format!("{command} {WHY}"));
-        let typed = command.split(' ').nth(1).unwrap();
-        let rows = run_json(&app, &format!("audit list --action {typed}"));
+        run(&app, &format!("{command} {AUDIT_FLAGS}"));
+        let verb = command.split(' ').nth(1).unwrap();
+        let rows = run_json(&app, &format!("audit list --action {verb}"));
         assert_eq!(column(&rows, "act"), [logged], "{command}");
     }
 }
@@ -415,9 +451,11 @@ async fn audit_finds_an_action_by_the_command_that_was_typed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn payloads_are_escaped_only_on_a_terminal() {
     let app = TestApp::ready().await;
+
+    // The payload has a terminal's "clear screen" sequence, a right-to-left override, DEL and CR.
     let payload = "{\"customer\": \"\u{9b}2J\u{202e}Ada\u{7f}\",\r\"total\": \"1\", \"lines\": []}";
     let event = append_one(&mut app.connect().await, "order-1", payload).await;
-    let read = format!("events payload {event} {WHY}");
+    let read = format!("events payload {event} {AUDIT_FLAGS}");
     assert_eq!(run(&app, &read), format!("{payload}\n"));
 
     let on_terminal = |arguments: &str| {

@@ -1,5 +1,8 @@
 //! `outbox verify` compares the delivered events with the topic's records, in every wire format. It
 //! tells lost and changed records from those that retention or compaction deleted.
+//!
+//! `Verified::counts` has one entry for each result, such as `found` or `missing`. `expired` means
+//! deleted by retention, and `otherTopic` means sent to a topic that the destination had before.
 
 use crate::app::{PARTITIONS, TestApp, eventually};
 use crate::inbox::topics::fixture::{audit_details, query_column, recreate};
@@ -41,10 +44,11 @@ struct Verified {
     items: Vec<Value>,
 }
 
-/// Verifies the topic.
-fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> Verified {
+/// Runs `outbox verify` with these extra variables and options. Asserts that its counts add up, and
+/// that it fails exactly if it lists an event.
+fn verify(app: &TestApp, environment: &[(String, String)], options: &[&str]) -> Verified {
     let mut command = app.command(&VERIFY);
-    let output = command.args(more).envs(environment.iter().cloned()).output().unwrap();
+    let output = command.args(options).envs(environment.iter().cloned()).output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
 
     let mut lines = stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -88,6 +92,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     assert_eq!(relay.warnings(), "");
     assert_eq!(relay.stop().await, Some(0));
 
+    // No event is that recent.
     let later = ["--since", "2999-01-01T00:00:00Z"];
     assert_eq!(verify(&app, &[], &later).counts, json!({}));
 
@@ -105,6 +110,8 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
 
     let offsets: Vec<_> = items.iter().map(|item| item["offset"].as_i64().unwrap()).collect();
     assert_eq!(offsets, (0..10).collect::<Vec<_>>());
+
+    // With a size limit on the topic, retention may have deleted them.
     app.kafka().configure(&[("retention.bytes", "1000000000")]).await;
     await_verify_counts(&app, json!({ "found": 4490, "expired": 10 })).await;
 
@@ -133,6 +140,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     assert_eq!(unknown.status.code(), Some(EXIT_REJECTED));
 }
 
+/// Writes a record to partition 0, with `id` as its key and as its event id header.
 async fn produce(app: &TestApp, id: &str, value: &str) {
     let mut config = ClientConfig::new();
     let producer: FutureProducer = config.set("bootstrap.servers", &app.brokers).create().unwrap();
@@ -150,6 +158,8 @@ async fn verifies_every_wire_format() {
     app.prepare();
 
     let relay = app.serve();
+
+    // Send one event and one tombstone in each of four formats.
     let mut previous = "envelope";
     for (sequence, format) in
         (1..).zip(["envelope", "payload", "cloudevents", "cloudevents-structured"])
@@ -177,8 +187,8 @@ async fn verifies_every_wire_format() {
 
     let _relay = app.serve();
     wait_for(&app, "(SELECT count(*) = 2 FROM countersign.outbox_topic)").await;
-    let twin = r#"{"key": "k", "value": "v", "headers": [["h", null]]}"#;
-    for (id, payload) in [("twin-1", twin), ("twin-2", twin), ("null", "{}")] {
+    let identical = r#"{"key": "k", "value": "v", "headers": [["h", null]]}"#;
+    for (id, payload) in [("twin-1", identical), ("twin-2", identical), ("null", "{}")] {
         append(&app, "clinic.booked", id, "c", payload).await;
     }
 
@@ -214,5 +224,7 @@ async fn allows_for_compaction() {
         (first.header("id") == Some("e-4")).then_some(())
     })
     .await;
+
+    // e-4 and e-5 are found.
     assert_eq!(verify(&app, &[], &[]).counts, json!({ "found": 2, "compacted": 3 }));
 }

@@ -1,4 +1,9 @@
-//! A stalled subscription says what ends the stall, and advises nothing that does not.
+//! When a webhook subscription is stalled, `countersign status` names the remedy, and suggests no
+//! action that would not help.
+//!
+//! Five failing aggregates open the circuit breaker, which then sends only probe requests.
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use super::topics::fixture::{await_subscription, query_column, run_audited};
 use crate::app::{TestApp, eventually};
@@ -36,6 +41,8 @@ pub(crate) async fn names_the_remedy_for_each_status() {
         ("413 No", "Raise the request size limit"),
     ] {
         receiver.answer(move |_, _| status);
+
+        // An event of a new aggregate, named after the status code, gets the new response.
         append(&app, &status[..3], 1, 1).await;
         await_status(&app, remedy).await;
     }
@@ -53,11 +60,15 @@ async fn advises_no_skip_and_shows_no_past_attempt_for_rejected_events_without_s
 
     let serving = app.serve_fast();
     await_status(&app, "the circuit breaker is open").await;
-    let probed = receiver.requests().len() + 2;
-    eventually("two probes", async || (receiver.requests().len() >= probed).then_some(())).await;
+    let after_two_probes = receiver.requests().len() + 2;
+    eventually("two probes", async || {
+        (receiver.requests().len() >= after_two_probes).then_some(())
+    })
+    .await;
     let status = await_status(&app, "the circuit breaker is open").await;
     assert!(!status.contains("skip"), "{status}");
 
+    // A retry that is overdue must not be shown with its past time.
     sql(&app, "UPDATE countersign.inbox_hold SET retry_at = '2020-02-02'").await;
     for text in [
         app.run(&["inbox", "list", "--retrying"]),
@@ -91,6 +102,7 @@ pub(crate) async fn says_when_a_retry_after_ends_and_how_to_end_it() {
     })
     .await;
 
+    // Pausing and unpausing the subscription ends the wait.
     run_audited(&app, "subscriptions pause billing");
     await_subscription(&app, json!({"state": "PAUSED"})).await;
     assert_eq!(receiver.requests().len(), 1);

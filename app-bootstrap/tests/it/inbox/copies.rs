@@ -2,6 +2,10 @@
 //! or at an unknown address waits for `outbox claim` or `outbox detach`. For any other, the consumer
 //! groups decide: a database takes a rank, a timestamp, when it first joins a group, and is refused
 //! while the group has a rival, which is a member whose database has an earlier rank.
+//!
+//! Other object ids and an unknown address are called *signs* of a copy. `Billing` is a webhook
+//! subscription, and `Revenue` is a Rust consumer. `app.append(0..5)` appends one event to each of
+//! the aggregates `order-0` to `order-4`.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{
@@ -30,6 +34,7 @@ pub(super) async fn logical_copy(original: &TestApp) -> TestApp {
     copy
 }
 
+/// Pipes `pg_dump` of the original's database into the copy's.
 pub(super) fn restore_dump(original: &TestApp, copy: &TestApp) {
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
     let script = r#"set -o pipefail; source "$0"; bin=$(postgres_home)/bin
@@ -117,6 +122,8 @@ async fn a_restored_dump_with_the_profile_of_production_publishes_nothing() {
     assert!(query_column(&copy, "SELECT group_id FROM countersign.inbox_group").await.is_empty());
 
     run_audited(&copy, "outbox claim --approval CHG-1");
+
+    // The original's event, and the copy's ten.
     staging.await_applied(11).await;
 }
 
@@ -317,25 +324,27 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let id = store.store_id().await.unwrap();
 
     // A member of an earlier release, whose client id has no rank.
-    let released: BaseConsumer = ClientConfig::new()
+    let earlier_release: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", &app.brokers)
         .set("group.id", format!("{}.billing.{id}", app.topic))
         .set("client.id", "countersign")
         .set("partition.assignment.strategy", "cooperative-sticky")
         .create()
         .unwrap();
-    released.subscribe(&[&app.topic]).unwrap();
+    earlier_release.subscribe(&[&app.topic]).unwrap();
 
-    let owns = async |partitions| {
+    let await_owned_partitions = async |partitions| {
         eventually("the group has rebalanced", async || {
-            drop(released.poll(Duration::ZERO));
-            (released.assignment().unwrap().count() == partitions).then_some(())
+            drop(earlier_release.poll(Duration::ZERO));
+            (earlier_release.assignment().unwrap().count() == partitions).then_some(())
         })
         .await;
     };
-    owns(6).await;
+
+    // It owns all six partitions, until it shares them with the new process.
+    await_owned_partitions(6).await;
     let mut crashed = app.serve();
-    owns(3).await;
+    await_owned_partitions(3).await;
 
     crashed.kill();
     let replacement = app.serve();
@@ -356,11 +365,11 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     let store = PostgresStore::new(app.url.parse().unwrap(), 1);
     // Reports the ranks of the group's members, or `None` if it was not inspected. Returns this
     // database's rank, or `None` if it is refused.
-    let check = async |ranks: Option<&[i64]>, role| {
+    let check_group = async |ranks: Option<&[i64]>, role| {
         let member = |&rank| RankedMember { rank, host: "/10.0.0.7".to_owned() };
         let members: Option<Vec<_>> = ranks.map(|ranks| ranks.iter().map(member).collect());
-        let check = GroupCheck { group: "g", cluster: "c", members: members.as_deref(), role };
-        store.check_group(check).await.unwrap()
+        let request = GroupCheck { group: "g", cluster: "c", members: members.as_deref(), role };
+        store.check_group(request).await.unwrap()
     };
 
     let update = async |columns: &str| {
@@ -368,32 +377,32 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
         sql(&app, &update).await;
     };
     let (candidate, restart) = (GroupRole::Candidate, "instance = 'before the restart'");
-    let first = check(Some(&[]), candidate).await.unwrap();
-    assert_eq!(check(Some(&[first]), candidate).await, Some(first));
+    let first_rank = check_group(Some(&[]), candidate).await.unwrap();
+    assert_eq!(check_group(Some(&[first_rank]), candidate).await, Some(first_rank));
 
     // After a restart of the server, a member is a rival until it confirms its rank or leaves.
     update(restart).await;
-    assert_eq!(check(Some(&[first]), candidate).await, None);
+    assert_eq!(check_group(Some(&[first_rank]), candidate).await, None);
     assert_eq!(store.refusal().await.unwrap().unwrap().host, "10.0.0.7");
-    assert_eq!(check(None, GroupRole::Member(first)).await, Some(first));
+    assert_eq!(check_group(None, GroupRole::Member(first_rank)).await, Some(first_rank));
     assert_eq!(store.refusal().await.unwrap(), None);
 
     update(restart).await;
-    assert_eq!(check(Some(&[first]), candidate).await, None);
-    assert_eq!(check(None, candidate).await, None);
+    assert_eq!(check_group(Some(&[first_rank]), candidate).await, None);
+    assert_eq!(check_group(None, candidate).await, None);
 
     // The group is empty, but the refusal continues, because the rival may be about to rejoin.
-    assert_eq!(check(Some(&[]), candidate).await, None);
+    assert_eq!(check_group(Some(&[]), candidate).await, None);
     update("rival_seen_at = rival_seen_at - interval '10 s'").await;
-    let second = check(Some(&[]), candidate).await.unwrap();
-    assert!(second > first);
+    let second_rank = check_group(Some(&[]), candidate).await.unwrap();
+    assert!(second_rank > first_rank);
 
     // A rival that was seen for an hour was alive and may only be restarting, so the longer delay
     // applies.
-    assert_eq!(check(Some(&[first]), candidate).await, None);
+    assert_eq!(check_group(Some(&[first_rank]), candidate).await, None);
 
     update("refused_since = refused_since - interval '1 hour'").await;
-    assert_eq!(check(Some(&[]), candidate).await, None);
+    assert_eq!(check_group(Some(&[]), candidate).await, None);
     update("rival_seen_at = rival_seen_at - interval '30 s'").await;
-    assert!(check(Some(&[]), candidate).await > Some(second));
+    assert!(check_group(Some(&[]), candidate).await > Some(second_rank));
 }

@@ -1,5 +1,8 @@
 //! A restart or a reload undoes no dead letter, skip or backoff, although it fetches their records
 //! again. In the webhook tests, a request that never ends keeps the committed offset at 0.
+//!
+//! Such outcomes are remembered in `inbox_decision` until Kafka's committed offset has passed them.
+//! `inbox_hold` has the records that failed and await a retry or an operator.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{audit_details, await_row_count, query_column, recreate, run_audited};
@@ -40,7 +43,7 @@ fn dead_letter_topic(app: &TestApp) -> String {
 
 /// Appends an event whose id is `AGGREGATE-NUMBER`.
 async fn append(app: &TestApp, id: &str) {
-    let aggregate = id.split_once('-').unwrap().0;
+    let (aggregate, _) = id.split_once('-').unwrap();
     let order = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
     wire::append(app, "shop.order.placed", id, aggregate, order).await;
 }
@@ -55,20 +58,20 @@ async fn await_requests(receiver: &Receiver, id: &str, count: usize) {
 }
 
 /// Never answers the aggregate `busy`, and gives every other one this status.
-fn answer(receiver: &Receiver, status: &'static str) {
+fn hang_busy_and_answer(receiver: &Receiver, status: &'static str) {
     receiver.answer(move |aggregate, _| if aggregate == "busy" { Receiver::HANG } else { status });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_replay_sends_a_dead_letter_again() {
     let (app, receiver) = subscribed("dead-letter-topic = 'DEAD'").await;
-    answer(&receiver, "422 Rejected");
+    hang_busy_and_answer(&receiver, "422 Rejected");
     append(&app, "busy-1").await;
     append(&app, "order-1").await;
 
     let serving = app.serve_fast();
     await_row_count(&app, "inbox_dead_letter", 1).await;
-    answer(&receiver, "200 OK");
+    hang_busy_and_answer(&receiver, "200 OK");
     append(&app, "order-2").await;
     await_row_count(&app, "inbox_consumption", 1).await;
     let attempts = requests_for(&receiver, "order-1");
@@ -87,19 +90,21 @@ async fn only_a_replay_sends_a_dead_letter_again() {
     }
 
     receiver.answer(|_, _| "200 OK");
-    replay(&app, &app.topic, 4).await;
+    let records_in_topic = 4;
+    replay(&app, &app.topic, records_in_topic).await;
     await_requests(&receiver, "order-1", attempts + 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_skip_and_a_backoff_outlive_a_reload() {
     let (app, receiver) = subscribed("retry-schedule = ['10h']").await;
-    answer(&receiver, "500 Broken");
+    hang_busy_and_answer(&receiver, "500 Broken");
     append(&app, "busy-1").await;
     append(&app, "order-1").await;
     let serving = app.serve_fast();
     await_row_count(&app, "inbox_hold", 1).await;
 
+    // Write an unreadable record, which gets offset 2 in partition 0, and skip it.
     let producer: FutureProducer =
         ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
     let contract = Header { key: "contract-id", value: Some("shop.order.placed") };
@@ -111,11 +116,13 @@ async fn a_skip_and_a_backoff_outlive_a_reload() {
     await_row_count(&app, "inbox_hold", 2).await;
     run_audited(&app, &format!("inbox skip billing:{}:0:2 --approval CHG-1", app.topic));
 
+    // A changed signing secret makes the reload replace the consumer, which starts at offset 0.
     receiver.answer(|_, _| "200 OK");
     app.edit("MfKQ9r8G", "AAAA9r8G");
     serving.signal("-HUP");
     await_row_count(&app, "inbox_partition WHERE next_offset = 3", 1).await;
 
+    // Only `order-1`, at offset 1, is still stored, and its backoff has not ended.
     let stored = "SELECT record_offset::text FROM countersign.inbox_hold";
     assert_eq!(query_column(&app, stored).await, ["1"]);
     assert_eq!(requests_for(&receiver, "order-1"), 1);
@@ -157,6 +164,8 @@ async fn a_rust_consumer_repeats_no_dead_letter_after_a_lost_commit() {
     // The commit is lost only afterwards, so keep the consumer from acting on it.
     sql(&app, "CREATE RULE keep AS ON DELETE TO countersign.inbox_decision DO INSTEAD NOTHING")
         .await;
+
+    // The handler of the Rust consumer `Revenue` rejects ids that start with `bad`.
     append(&app, "bad-1").await;
     append(&app, "good-1").await;
     let first = Revenue::start(&app, settings.clone());
@@ -170,6 +179,7 @@ async fn a_rust_consumer_repeats_no_dead_letter_after_a_lost_commit() {
     let second = Revenue::start(&app, settings);
     second.await_applied(1).await;
 
+    // `good-1` was read again as a duplicate, and `bad-1` was not dead-lettered again.
     let progress = second.status.progress();
     assert_eq!((progress.duplicates, progress.dead_letters), (1, 0));
     second.stop().await;

@@ -1,6 +1,9 @@
 //! In a rolling deploy, the replicas of a subscription can accept different contracts. A replica
 //! must not skip an event that a running peer accepts. Each replica records its contracts as a
 //! filter in `inbox_filter`.
+//!
+//! A contract is an event type. The old replica has the `NARROW` list, and the new one the `WIDE`
+//! list. The *log* is the table that replaces Kafka when PostgreSQL is the broker.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{
@@ -15,10 +18,11 @@ const PAID: &str = "shop.order.paid";
 const NARROW: &str = r#"contracts = ["shop.order.placed"]"#;
 const WIDE: &str = r#"contracts = ["shop.order.placed", "shop.order.paid"]"#;
 /// Makes the deploy look five minutes old.
-const AGE: &str = "UPDATE countersign.inbox_filter SET first_seen_at = now() - interval '5 min', resumed_at = NULL";
+const AGE_DEPLOY: &str = "UPDATE countersign.inbox_filter SET first_seen_at = now() - interval '5 min', resumed_at = NULL";
 /// Makes the replicas with both contracts look stopped.
-const EXPIRE: &str = "UPDATE countersign.inbox_filter SET last_seen_at = now() - interval '2 min' WHERE cardinality(contracts) = 2";
+const EXPIRE_WIDE_FILTER: &str = "UPDATE countersign.inbox_filter SET last_seen_at = now() - interval '2 min' WHERE cardinality(contracts) = 2";
 
+/// An application with both contracts, and a topic with this many partitions.
 async fn app(partitions: i32) -> TestApp {
     let app = TestApp::migrated().await;
     recreate(&app, partitions).await;
@@ -56,6 +60,7 @@ async fn await_healthy(app: &TestApp) {
 /// arrive.
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_a_contract_loses_no_event() {
+    // Two partitions, so that each replica can own one.
     let app = app(2).await;
     let billing = Billing::subscribe(&app, "").await;
     let old = app.serve_fast();
@@ -68,7 +73,7 @@ async fn adding_a_contract_loses_no_event() {
     let paid = format!(
         "SELECT countersign.append('{PAID}', 'a-' || n % 20, '{{}}') FROM generate_series(1, 60) AS n"
     );
-    sql(&app, &format!("{paid}; {AGE}")).await;
+    sql(&app, &format!("{paid}; {AGE_DEPLOY}")).await;
 
     old.logged("which only other replicas accept").await;
     assert_eq!(old.stop().await, Some(0));
@@ -90,14 +95,14 @@ async fn rust_consumer_waits_for_a_peer_until_it_has_stopped() {
     renew_wide_filter(&app).await;
     append(&app, PAID, "paid", "a", "{}").await;
     app.append(1..2).await;
-    sql(&app, AGE).await;
+    sql(&app, AGE_DEPLOY).await;
 
     let line = await_subscription(&app, json!({"state": "STALLED", "unread": 2})).await;
     assert!(line["reason"].to_string().contains(PAID), "{line}");
     assert_eq!(app.output(&["status"]).status.code(), Some(EXIT_UNHEALTHY));
     assert_eq!(revenue.status.stall_reasons(), [""; 0], "it stays ready");
 
-    sql(&app, EXPIRE).await;
+    sql(&app, EXPIRE_WIDE_FILTER).await;
     revenue.await_applied(2).await;
     await_healthy(&app).await;
 }
@@ -114,8 +119,8 @@ async fn a_rollback_closes_a_filter_but_an_outage_does_not() {
     renew_wide_filter(&app).await;
 
     let outage = "UPDATE countersign.inbox_filter SET last_seen_at = now() - interval '2 min'";
-    for (change, open_filters) in [(outage, 2), (EXPIRE, 1)] {
-        sql(&app, &format!("{AGE}; {change}")).await;
+    for (change, open_filters) in [(outage, 2), (EXPIRE_WIDE_FILTER, 1)] {
+        sql(&app, &format!("{AGE_DEPLOY}; {change}")).await;
         renew_filter(&app, "shop.order.placed").await;
         await_row_count(&app, "inbox_filter WHERE until_offsets IS NULL", open_filters).await;
     }
@@ -162,6 +167,7 @@ async fn the_holder_of_a_log_yields_to_a_canary_that_accepts_more() {
     let _canary = app.serve_with("new.toml", &[TestApp::SHORT_INTERVALS]);
     await_row_count(&app, "inbox_filter", 2).await;
 
+    // One `paid` event between two sets of ten events, each spread over five aggregates.
     crate::receiver::append(&app, "order", 10, 5).await;
     sql(&app, &format!("SELECT countersign.append('{PAID}', 'a', '{{}}')")).await;
     crate::receiver::append(&app, "order", 10, 5).await;

@@ -1,5 +1,8 @@
 //! An erasure waits for its subject's events to be delivered. Once it is done, no consumer is given an
 //! erased event, although the topic or the consumer's memory may still have it.
+//!
+//! The subject of an erasure is here one aggregate. `append_order` takes an event id, an aggregate
+//! and the customer's name. `Revenue` is a Rust consumer.
 
 use super::copies::assert_rejected;
 use super::rust_consumer::{Revenue, configuration};
@@ -36,12 +39,16 @@ async fn a_busy_subscription_posts_nothing_that_it_has_read_ahead(app: TestApp) 
     let receiver = Receiver::start(latency);
     receiver.subscribe(&app, "billing", "timeout = '2s'");
     let _serving = app.serve_fast();
+
+    // 100 events of the one aggregate `erased-0`, which the slow receiver gets one at a time.
     receiver::append(&app, "erased", 100, 1).await;
     receiver.accepts(1).await;
 
     erase(&app, "--aggregate erased-0").await;
     let (done, before) = (Instant::now(), receiver.requests().len());
     assert!(before < 100, "the subscription was not busy");
+
+    // Every request had ended when the erasure finished.
     assert!(receiver.requests().iter().all(|request| request.at + latency <= done));
 
     // An event of the same key comes after whatever is left of the others.
@@ -99,6 +106,7 @@ async fn an_empty_selection_is_a_warning_at_every_step() {
     let app = TestApp::ready().await;
     append_order(&app, "kept", "person-1", "Secret Name").await;
 
+    // The aggregate's id is misspelled. `--key` gives the erasure its id.
     let preview = run_audited(&app, "events erase --aggregate persom-1 --key typo");
     approve_erasure(&app, "typo").await;
     let approved = app.run(&["erasures", "show", "typo"]);
@@ -150,6 +158,8 @@ async fn a_lagging_rust_consumer_neither_applies_nor_dead_letters_an_erased_even
     let mut configuration = configuration(&app);
     configuration.dead_letter_topic = Some(topic.clone());
     let revenue = Revenue::start(&app, configuration);
+
+    // Of the four records, only `good-new` is applied, and only `bad-new` is dead-lettered.
     await_row_count(&app, "inbox_partition WHERE next_offset = 4", 1).await;
     revenue.await_applied(1).await;
     let reader = crate::app::consumer(&app.brokers, &topic, 1);

@@ -1,6 +1,11 @@
 //! A subscription can read a topic that another team writes, and delivers each record once. The
 //! `id` rule says where a record without an id gets one: `json:/n` is the value's field `n`, and
 //! `offset` is its place in the topic. `Reader` is the fixture for such tests.
+//!
+//! A *held* record is one that could not be delivered. It is stored in `inbox_hold` for an
+//! operator, and the later records of its key are stored behind it.
+//!
+//! `produce_numbered(partition, n)` writes the record `{"n": n}`.
 
 use crate::app::{LIMIT, TestApp, eventually};
 use crate::inbox::topics::fixture::{Billing, await_row_count, query_column, recreate};
@@ -14,6 +19,7 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use serde_json::{Value, json};
 
+/// The subscription's settings for reading this outbox's own events.
 const OWN_SOURCE: &str = "destination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]";
 
 /// A service whose profile has only a database, brokers and a subscription, with the other team's
@@ -25,6 +31,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
+    /// Subscribes with these settings, in which `TOPIC` stands for the topic's name.
     pub(crate) async fn new(settings: &str) -> Self {
         Self::of(TestApp::migrated().await, settings).await
     }
@@ -81,18 +88,19 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     alter_topic(app, &[("max.message.bytes", "500000")]).await;
 
-    let cloud = |source| {
+    let cloud_event_headers = |source| {
         [("ce_specversion", "1.0"), ("ce_id", "1"), ("ce_source", source), ("ce_type", "Paid")]
     };
     let structured =
         br#"{"specversion": "1.0", "id": "1", "source": "/c", "type": "Paid", "data": {"c": 1}}"#;
 
     let key = b"\0\0\xff\x07";
+    // The key is not UTF-8, and the first id is too large for a 64-bit float.
     for _ in 0..2 {
         reader.send(key, Some(br#"{"n": 9007199254740993}"#), &[("contract-id", "policy 7")]).await;
         reader.send(key, Some(br#"{"n": 2}"#), &[("id", "from-header")]).await;
-        reader.send(key, Some(br#"{"a": 1}"#), &cloud("/a")).await;
-        reader.send(key, Some(br#"{"b": 1}"#), &cloud("/b")).await;
+        reader.send(key, Some(br#"{"a": 1}"#), &cloud_event_headers("/a")).await;
+        reader.send(key, Some(br#"{"b": 1}"#), &cloud_event_headers("/b")).await;
         reader
             .send(key, Some(structured), &[("content-type", "application/cloudevents+json")])
             .await;
@@ -122,6 +130,8 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     await_status_problems(app, &[]).await;
 
     let large = json!({ "n": "x".repeat(9_000) }).to_string();
+
+    // Each value, with part of the reason why it is held. The reason also serves as a unique key.
     let held = [
         ("{}", "subscription's `id`"),
         ("[1]", "not an object"),
@@ -183,7 +193,7 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
     replay(app, &dead, 1).await;
     assert_eq!(ids.try_recv().unwrap(), bodies.lock().unwrap()[0]["eventId"]);
 
-    recreate(app, 6).await;
+    recreate(app, crate::app::PARTITIONS).await;
     reader.produce_numbered(3, 1).await;
     reader.billing.receives(2).await;
 }
@@ -287,6 +297,8 @@ async fn needs_only_a_principal_that_can_read() {
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
     grant_group(brokers.controller(), user, &query_column(app, group).await[0]);
     grant(brokers.controller(), user, &app.topic, &[Operation::Read]);
+
+    // Switch the profile to the listener that requires TLS and a login.
     let [plain, safe] =
         [Listener::Plain, Listener::Safe].map(|api| brokers.addresses(api).join("\", \""));
     app.edit(&plain, &safe);

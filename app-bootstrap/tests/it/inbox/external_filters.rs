@@ -1,6 +1,8 @@
 //! On another team's topic, a subscription skips a record of an unlisted type even if it is
 //! unreadable. It holds an unreadable record that it may need, and one that has Countersign's own
 //! fields or headers but is not a valid event.
+//!
+//! To *hold* a record is to store it in `inbox_hold` for an operator.
 
 use super::external::Reader;
 use crate::app::eventually;
@@ -8,7 +10,9 @@ use crate::inbox::topics::fixture::query_column;
 use crate::wire::consumers::{accept_and_record_bodies, wait_for_offset};
 use Outcome::{Delivered, Held, Skipped};
 
-const SENT: &str = "contracts = ['parcel.sent']\ntypes = ['Sent=parcel.sent']\nrecord-bytes = 8192";
+/// Accepts only records of the producer's type `Sent`, of up to 8,192 bytes.
+const ONLY_SENT_TYPE: &str =
+    "contracts = ['parcel.sent']\ntypes = ['Sent=parcel.sent']\nrecord-bytes = 8192";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Outcome {
@@ -20,6 +24,8 @@ enum Outcome {
 /// A record's value and headers, and its expected outcome.
 type Case<'a> = (&'a str, &'a [(&'a str, &'a str)], Outcome);
 
+/// Sends each case's record under its own key, so that none blocks another, and checks what becomes
+/// of it.
 async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
     let reader = Reader::new(&format!("id = 'offset'\n{settings}")).await;
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
@@ -49,13 +55,14 @@ async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
 /// is held whatever its type header says.
 #[tokio::test(flavor = "multi_thread")]
 async fn skips_an_unlisted_type_whatever_its_content() {
-    let (lost, sent, large) = (("type", "Lost"), ("type", "Sent"), "x".repeat(9_000));
+    let (lost, sent, too_large) = (("type", "Lost"), ("type", "Sent"), "x".repeat(9_000));
     let binary_data = r#"{"specversion": "1.0", "id": "1", "source": "/a", "type": "Lost", "data_base64": "AA=="}"#;
 
     let cases: &[Case<'_>] = &[
         ("<a/>", &[lost], Skipped),
         ("[1]", &[lost], Skipped),
-        (&large, &[lost], Skipped),
+        (&too_large, &[lost], Skipped),
+        // A schema registry's framing, although no registry is configured.
         ("\0\0\0\0\x01a", &[lost], Skipped),
         (binary_data, &[], Skipped),
         ("<a/>", &[sent], Held),
@@ -68,7 +75,7 @@ async fn skips_an_unlisted_type_whatever_its_content() {
         (r#"{"envelopeVersion":1,"#, &[lost], Held),
         ("{}", &[sent], Delivered),
     ];
-    assert_outcomes(SENT, cases).await;
+    assert_outcomes(ONLY_SENT_TYPE, cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,7 +88,7 @@ async fn reads_a_quoted_or_wrapped_cloud_event_type() {
         ("{}", &event("2", r#"{"schema": null, "payload": "Sent"}"#), Delivered),
         ("{}", &event("3", "\"Lost\""), Skipped),
     ];
-    assert_outcomes(SENT, cases).await;
+    assert_outcomes(ONLY_SENT_TYPE, cases).await;
 }
 
 /// A record counts as a Countersign event only if its markers have Countersign's syntax, such as an
@@ -90,15 +97,15 @@ async fn reads_a_quoted_or_wrapped_cloud_event_type() {
 /// invalid, so they are held.
 #[tokio::test(flavor = "multi_thread")]
 async fn countersign_field_names_with_foreign_values_do_not_mark_an_outbox_record() {
-    let (own, other) = (("contract-id", "shop.paid"), ("contract-id", "C-7"));
+    let (valid_contract, invalid_contract) = (("contract-id", "shop.paid"), ("contract-id", "C-7"));
     let (version, sequence) = (("payload-version", "1"), ("aggregate-sequence", "3"));
 
     let cases: &[Case<'_>] = &[
         (r#"{"body":{},"envelopeVersion":"2.0"}"#, &[], Delivered),
         (r#"{"envelopeVersion":1.5,"body":{}}"#, &[], Delivered),
-        ("{}", &[other, version], Delivered),
-        ("{}", &[own, ("payload-version", "2.0")], Delivered),
-        ("{}", &[other, sequence], Delivered),
+        ("{}", &[invalid_contract, version], Delivered),
+        ("{}", &[valid_contract, ("payload-version", "2.0")], Delivered),
+        ("{}", &[invalid_contract, sequence], Delivered),
         ("{}", &[("ce_contractid", "C-7"), ("ce_payloadversion", "2")], Delivered),
         (r#"{"eventId":"e","envelopeVersion":2}"#, &[], Held),
         (
@@ -106,21 +113,23 @@ async fn countersign_field_names_with_foreign_values_do_not_mark_an_outbox_recor
             &[],
             Held,
         ),
-        ("{}", &[own, version], Held),
-        ("{}", &[own, version, ("aggregate-sequence", "x")], Held),
-        ("{}", &[other, version, sequence, ("event-index", "0")], Held),
+        ("{}", &[valid_contract, version], Held),
+        ("{}", &[valid_contract, version, ("aggregate-sequence", "x")], Held),
+        ("{}", &[invalid_contract, version, sequence, ("event-index", "0")], Held),
     ];
     assert_outcomes("", cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_notice_names_the_skipped_types_until_a_record_matches() {
-    let reader = Reader::new(&format!("id = 'offset'\n{SENT}")).await;
+    let reader = Reader::new(&format!("id = 'offset'\n{ONLY_SENT_TYPE}")).await;
     let app = &reader.app;
     let notice = || {
         let notices = crate::status::status(app)["notices"].as_array().unwrap().clone();
         notices.into_iter().find(|notice| notice["code"] == "NOTHING_MATCHED")
     };
+
+    // Send 15 unlisted types. The notice names only ten, `Shipped10` to `Shipped19`.
     for number in 10..25 {
         reader.send(b"a", Some(b"{}"), &[("type", &format!("Shipped{number}"))]).await;
     }
@@ -140,6 +149,8 @@ async fn a_notice_names_the_skipped_types_until_a_record_matches() {
     serving.stop().await;
     let serving = app.serve();
     reader.send(b"a", Some(b"{}"), &[("type", "Lost")]).await;
+
+    // The 15 records above, `Sent` and `Lost`.
     wait_for_offset(app, 17).await;
     assert_eq!(notice(), None);
     assert!(!serving.log().contains("NOTHING_MATCHED"));

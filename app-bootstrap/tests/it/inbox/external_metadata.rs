@@ -1,5 +1,10 @@
 //! A receiver always gets a record's standard CloudEvents attributes and valid trace context. It
 //! gets other headers only if `forward-headers` lists them and they fit the size limit.
+//!
+//! Those values reach a webhook as HTTP headers, here called its *metadata*. `Reader` is the
+//! subscription `billing` with a producer for its topic, and `reader.send` takes a key, a value and
+//! headers. A *held* record is one that could not be delivered. It is stored in `inbox_hold` for an
+//! operator, and the later records of its key are stored behind it.
 
 use super::external::Reader;
 use crate::app::TestApp;
@@ -13,7 +18,8 @@ use std::sync::{Arc, Mutex};
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 /// Makes the receiver accept everything.
-/// The function returns one field of each body, with the request's metadata.
+/// The returned function gives two arrays: one field of each request's body, and each request's
+/// metadata.
 pub(crate) fn record_requests(billing: &Billing) -> impl Fn(&str) -> (Value, Value) + use<> {
     let requests = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&requests);
@@ -74,10 +80,8 @@ async fn always_passes_standard_attributes_and_a_valid_trace() {
 
     let _serving = reader.app.serve();
     wait_for_offset(&reader.app, 3).await;
-    assert_eq!(
-        requests("payload").1,
-        json!([standard_metadata("1"), standard_metadata("2"), null])
-    );
+    let (_, metadata) = requests("payload");
+    assert_eq!(metadata, json!([standard_metadata("1"), standard_metadata("2"), null]));
 }
 
 /// Records keep their headers while they wait behind a held record. Values are percent-encoded, so
@@ -108,7 +112,8 @@ async fn forwards_listed_headers_of_stored_records_within_the_limit() {
     });
     let encoded = json!({"countersign-header-x-tenant": "", "countersign-header-note": "a%20b+%22%25%C3%A9%0D%0A"});
     let too_large = json!({"countersign-header-x-tenant": "", "countersign-omitted-headers": "1"});
-    assert_eq!(requests("payload").1, json!([binary, structured, encoded, too_large]));
+    let (_, metadata) = requests("payload");
+    assert_eq!(metadata, json!([binary, structured, encoded, too_large]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,13 +132,15 @@ async fn forwards_a_header_of_an_envelope_and_keeps_its_hash() {
         1,
     )
     .await;
-    assert_eq!(requests("payload").1[0]["countersign-header-region"], "eu");
+    let (_, metadata) = requests("payload");
+    assert_eq!(metadata[0]["countersign-header-region"], "eu");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rust_handler_reads_the_metadata() {
     let reader = Reader::new("").await;
-    let (app, (sender, events)) = (&reader.app, std::sync::mpsc::channel());
+    let app = &reader.app;
+    let (sender, events) = std::sync::mpsc::channel();
     send_cloud_events(&reader).await;
 
     let consumer = Consumer::with_pool("revenue", &sqlx::PgPool::connect_lazy(&app.url).unwrap())
@@ -185,11 +192,13 @@ async fn escaped_names_use_only_the_room_that_the_plain_ones_leave() {
     let _serving = reader.app.serve();
     crate::wire::consumers::wait_for_offset(&reader.app, 1).await;
 
+    // An escaped name has `-2e` for a dot and `-2d` for a hyphen.
     let expected = json!([{
         "countersign-header-big_one": long, "countersign-header-a.b": "dot",
         "countersign-header-a-b": "hyphen", "countersign-header-c-d": long,
         "countersign-escaped-header-a-2eb": "dot", "countersign-escaped-header-a-2db": "hyphen",
         "countersign-omitted-escaped-headers": "1",
     }]);
-    assert_eq!(requests("payload").1, expected);
+    let (_, metadata) = requests("payload");
+    assert_eq!(metadata, expected);
 }

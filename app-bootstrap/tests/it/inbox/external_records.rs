@@ -1,6 +1,11 @@
 //! Another team's record has no envelope, so a subscription derives its contract from its type, its
 //! aggregate from its key, and its event id from a header or the `id` rule. Two different records
 //! with one id are an `IDENTITY_COLLISION`.
+//!
+//! A contract is an event type, and the `id` rule is the setting that says where an id comes from.
+//! `Reader` is the subscription `billing` with a producer for its topic, and `reader.send` takes a
+//! key, a value and headers. A *held* record is one that could not be delivered. It is stored in
+//! `inbox_hold` for an operator, and the later records of its key are stored behind it.
 
 use super::external::Reader;
 use crate::history::erasure::{dump_contains, erase};
@@ -9,15 +14,17 @@ use crate::wire::consumers::{accept_and_record_bodies, resolve_held_record, wait
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 
-const PAID: &str = "contracts = ['payment.paid', 'payment.refunded']
+const PAYMENT_TYPES: &str = "contracts = ['payment.paid', 'payment.refunded']
 types = ['Paid=payment.paid', 'Refunded=payment.refunded']";
 
-fn cloud_event<'a>(id: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+/// The headers of a binary CloudEvent of type `Paid`.
+fn cloud_event<'a>(id: &'a str, extra_headers: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     let attributes =
         [("ce_specversion", "1.0"), ("ce_source", "/pay"), ("ce_type", "Paid"), ("ce_id", id)];
-    [&attributes, more].concat()
+    [&attributes, extra_headers].concat()
 }
 
+/// The named field of each webhook body, as an array.
 fn fields(bodies: &Mutex<Vec<Value>>, name: &str) -> Value {
     let bodies = bodies.lock().unwrap();
     bodies.iter().map(|body| body[name].clone()).collect()
@@ -29,7 +36,7 @@ fn fields(bodies: &Mutex<Vec<Value>>, name: &str) -> Value {
 /// filtered out.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
-    let reader = Reader::new(PAID).await;
+    let reader = Reader::new(PAYMENT_TYPES).await;
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     for (id, header) in [
         ("1", ("type", "json")),
@@ -81,9 +88,9 @@ async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
 async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
     let reader = Reader::new("id = 'offset'\nretry-schedule = ['10ms']").await;
     let (app, shown) = (&reader.app, Arc::new(Mutex::new(Vec::new())));
-    let noted = Arc::clone(&shown);
+    let recorded = Arc::clone(&shown);
     reader.billing.respond(move |body| {
-        noted.lock().unwrap().push(body.clone());
+        recorded.lock().unwrap().push(body.clone());
         400
     });
 
@@ -139,6 +146,8 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
 
     reader.billing.receives(5).await;
     let ids = fields(&bodies, "eventId");
+
+    // The other two are the tombstones.
     assert_eq!([&ids[0], &ids[1], &ids[3]], ["customer-7", "2", "3"]);
 
     await_row_count(app, "inbox_hold", 0).await;
@@ -180,7 +189,8 @@ async fn a_misspelled_rule_can_be_corrected_after_records_that_did_not_need_it()
     let app = &reader.app;
     reader.send(b"a", None, &[]).await;
     reader.send(b"b", Some(b"{}"), &[("id", "e-1")]).await;
-    reader.produce_numbered(0, 7).await;
+    let (partition, n) = (0, 7);
+    reader.produce_numbered(partition, n).await;
     let serving = app.serve();
     wait_for_offset(app, 3).await;
     assert_eq!(serving.stop().await, Some(0));

@@ -2,6 +2,9 @@
 //! appears late or loses records, its process dies, or its inbox is cleaned up. `start = 'latest'`
 //! skips only the records that exist when it first runs. The `id` setting takes each event id from
 //! the field `n` or from the record's offset.
+//!
+//! `produce_numbered(partition, n)` writes the record `{"n": n}`. The topic starts with six
+//! partitions.
 
 use super::external::Reader;
 use crate::inbox::topics::fixture::{await_row_count, await_subscription, run_audited};

@@ -1,5 +1,10 @@
-//! A subscription that is far behind is a ticket, unless it is paused or still reads the backlog that
-//! it found when it was created. Neither makes reconciliation expensive.
+//! `status` reports `CONSUMER_LAG`, with the severity `ticket`, for a subscription that is far
+//! behind. It does not if the subscription is paused, or still reads the backlog that it found when
+//! it was created. Lag also must not slow down reconciliation, the job that looks for lost events.
+//!
+//! The *log* is the table that replaces Kafka when PostgreSQL is the broker.
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use super::subscriptions::failing::await_findings;
 use super::topics::fixture::{await_row_count, run_audited};
@@ -9,6 +14,7 @@ use crate::status::await_status_problems;
 use std::time::Duration;
 use testkit::postgres::buffers;
 
+/// `limit` is a setting of the profile's `[backlog]` table, which the subscription will exceed.
 async fn assert_lag_is_reported(app: TestApp, limit: &str) {
     app.edit("[kafka]", &format!("[backlog]\n{limit}\n[kafka]"));
     let slow = Receiver::start(Duration::from_secs(2));
@@ -16,6 +22,7 @@ async fn assert_lag_is_reported(app: TestApp, limit: &str) {
     let serving = app.serve_fast();
     await_row_count(&app, "inbox_partition WHERE partition = 0", 1).await;
 
+    // One aggregate's events are posted one at a time, so these would take 400 seconds.
     append(&app, "order", 200, 1).await;
     let status = await_findings(&app, &["CONSUMER_LAG"]).await;
     assert_eq!(status["problems"][0]["severity"], "ticket");
@@ -55,13 +62,16 @@ async fn reconciliation_reads_little_for_a_paused_subscription() {
     run_audited(&app, "subscriptions pause billing");
     await_row_count(&app, "inbox_partition WHERE reason IS NOT NULL", 1).await;
 
+    // Wait until reconciliation expects all 2,000 events for `billing`, and none for the
+    // destination, whose `consumer_id` is empty.
     append(&app, "order", 2_000, 100).await;
     let awaited = "outbox_account WHERE consumer_id = 'billing' AND cardinality(in_transit) = 2000";
     await_row_count(&app, awaited, 1).await;
     await_row_count(&app, "outbox_account WHERE consumer_id = '' AND in_transit = '{}'", 1).await;
     serving.stop().await;
 
-    // Rechecking an event takes several blocks.
+    // Rechecking an event reads several blocks, so fewer blocks than events shows that a step of up
+    // to 5,000 events does not recheck them.
     let step = "SELECT countersign.reconcile('shop-events', false, 5000)";
     let blocks = buffers(&mut app.connect().await, step).await;
     assert!(blocks < 2_000, "{blocks} blocks");

@@ -1,6 +1,12 @@
 //! A subscription eventually delivers every event that its receiver would accept, and its status
 //! stays accurate. Five failing keys open the circuit breaker, which treats the failures as an
 //! outage and sends only probe requests.
+//!
+//! A *held* record is one that could not be delivered. It is stored in `inbox_hold` for an
+//! operator, and the later records of its key are stored behind it. `append(&app, prefix, n, k)`
+//! appends `n` events that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
+//! `receiver.answer` chooses each response from the event's aggregate and the number of earlier
+//! requests.
 
 use super::topics::fixture::{await_row_count, await_subscription, query_column, run_audited};
 use crate::app::{TestApp, eventually};
@@ -23,6 +29,7 @@ async fn subscribed(settings: &str) -> (TestApp, Arc<Receiver>) {
     (app, receiver)
 }
 
+/// The name of the first record that waits for a retry, as the `inbox` commands take it.
 fn first_retrying(app: &TestApp) -> String {
     let list = app.run(&["--json", "inbox", "list", "--retrying"]);
     let first: Value = serde_json::from_str(list.lines().next().unwrap()).unwrap();
@@ -82,13 +89,18 @@ pub(crate) async fn the_alert_for_five_poison_messages_names_the_skip_command() 
 #[tokio::test(flavor = "multi_thread")]
 pub(crate) async fn other_keys_pass_the_backlog_of_a_busy_key() {
     let receiver = Receiver::start(Duration::from_millis(200));
-    let app = backlog::app(1, &[receiver.address], "", "").await;
+    let app = {
+        let (partitions, kafka_settings, subscription_settings) = (1, "", "");
+        backlog::app(partitions, &[receiver.address], kafka_settings, subscription_settings).await
+    };
+
+    // `Backlog::new` takes a key prefix, the partitions and the number of records.
     Backlog { keys: 1, ..Backlog::new("busy", 0..1, 1_500) }.write(&app);
     Backlog::new("other", 0..1, 20).write(&app);
 
     let _serving = app.serve();
     let count = |prefix: &str| {
-        receiver.requests().iter().filter(|one| one.aggregate.starts_with(prefix)).count()
+        receiver.requests().iter().filter(|request| request.aggregate.starts_with(prefix)).count()
     };
     eventually("either kind of key has advanced", async || {
         (count("other") == 20 || count("busy") > 200).then_some(())
@@ -129,6 +141,8 @@ pub(crate) async fn widespread_rejections_page_until_the_records_are_retried() {
 
     receiver.answer(|_, _| "200 OK");
     run_audited(&app, &format!("{remedy} --no-input"));
+
+    // The 30 good events, and the 15 that were held.
     receiver.accepts(45).await;
     await_status_problems(&app, &[]).await;
 }
@@ -189,7 +203,7 @@ pub(crate) async fn delivery_resumes_beside_a_probe_that_hangs() {
     serving.logged("the circuit breaker is open").await;
     await_row_count(&app, "inbox_hold", 8).await;
 
-    let hung = {
+    let hung_index = {
         let requests = receiver.requests();
         let next = requests.len();
         receiver.answer(move |_, earlier| if earlier == next { Receiver::HANG } else { "200 OK" });
@@ -198,7 +212,7 @@ pub(crate) async fn delivery_resumes_beside_a_probe_that_hangs() {
     receiver.accepts(7).await;
 
     let requests = receiver.requests();
-    let waited = requests[hung + 1].at - requests[hung].at;
+    let waited = requests[hung_index + 1].at - requests[hung_index].at;
     assert!(waited < Duration::from_secs(30), "{waited:?}");
 }
 

@@ -1,5 +1,10 @@
 //! A subscription delivers a backlog that is much larger than its `consumer-memory` budget, in
 //! order and without false alerts. Idle subscriptions cost few transactions and Kafka clients.
+//!
+//! `app` takes the number of partitions, one receiver for each of the subscriptions `s0`, `s1` and
+//! so on, settings for `[kafka]`, and settings for each subscription.
+//! `Backlog::new(prefix, partitions, n)` describes `n` records of 2 kB for each of those
+//! partitions.
 
 use crate::app::TestApp;
 use crate::receiver::Receiver;
@@ -46,6 +51,8 @@ async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_and_retries_records_that_exceed_the_whole_budget() {
     let receiver = Receiver::start(Duration::ZERO);
+
+    // The fourth request fails. There are three records of 200 kB in each of six partitions.
     receiver.answer(|_, earlier| if earlier == 3 { "503 Unavailable" } else { "200 OK" });
     let app = app(6, &[receiver.address], "consumer-memory = 1024", "").await;
     Backlog { keys: 1, bytes: 200_000, ..Backlog::new("key", 0..6, 3) }.write(&app);
@@ -94,6 +101,8 @@ fn large_records() -> Backlog {
     Backlog { bytes: 200_000, ..Backlog::new("late", 1..3, 1) }
 }
 
+/// Asserts that `late` records in other partitions arrive within five fetches, while the first of
+/// 24 partitions has a backlog with this compression.
 async fn assert_not_starved(compression: &'static str, late: Backlog) {
     let fetches = fetches_behind_backlog(compression, &late).await;
     assert!(fetches <= 5, "{compression}, {} bytes: {fetches} fetches", late.bytes);
@@ -116,6 +125,8 @@ async fn no_codec_lets_a_backlog_starve_other_partitions() {
 async fn raises_the_soft_limit_of_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let app = TestApp::ready().await;
+
+    // The child inherits a low soft limit, and must raise it to the hard limit.
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: Some(1_000), ..limit }).unwrap();
     let serving = app.serve();
@@ -139,15 +150,16 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
     // The partitions share one heartbeat query.
     // Without it, each of the 300 would add its own transactions.
     crate::app::eventually("few transactions once the start is over", async || {
-        let [transactions, _] = database_load(&app, Duration::from_secs(10)).await;
-        (transactions < 30.0).then_some(())
+        let [transactions_per_second, _] = database_load(&app, Duration::from_secs(10)).await;
+        (transactions_per_second < 30.0).then_some(())
     })
     .await;
 
     // librdkafka runs one `rdk:main` thread per client.
     crate::app::eventually("a client for each subscription, and one for all", async || {
         let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();
-        let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
+        let names =
+            threads.filter_map(|thread| std::fs::read(thread.ok()?.path().join("comm")).ok());
         (names.filter(|name| name == b"rdk:main\n").count() == 11).then_some(())
     })
     .await;
@@ -167,25 +179,29 @@ async fn a_slow_key_borrows_unused_memory_and_returns_it() {
         Backlog { keys: 1, ..Backlog::new("slow", 0..1, records) }.write(&app);
         Backlog::new(other, 0..1, 1).write(&app);
     };
-    let on_owners = |action: &str| {
-        for owner in ["s1", "s2", "s3"] {
-            run_audited(&app, &format!("subscriptions {action} {owner}"));
+    let on_lenders = |action: &str| {
+        for lender in ["s1", "s2", "s3"] {
+            run_audited(&app, &format!("subscriptions {action} {lender}"));
         }
     };
 
     let serving = app.serve_fast();
     await_row_count(&app, "inbox_subscription", 4).await;
-    on_owners("pause");
+
+    // Pause three subscriptions, so that `s0` can borrow their memory.
+    on_lenders("pause");
     await_row_count(&app, "inbox_partition WHERE reason IS NOT NULL", 3).await;
 
+    // With it, `s0` reads past 200 stuck records, and delivers the other key's record.
     slow_then_other(200, "reached");
     await_row_count(&app, "inbox_consumption", 1).await;
 
+    // Even all the memory does not reach past 400 more.
     slow_then_other(400, "behind");
     let paused = "SUBSCRIPTION_PAUSED";
     let status = await_status_problems(&app, &["SLOW_KEY", paused, paused, paused]).await;
     assert_eq!(status["problems"][0]["subscription"], "s0", "{status}");
 
-    on_owners("unpause");
+    on_lenders("unpause");
     serving.logged("returning borrowed memory").await;
 }

@@ -1,6 +1,8 @@
-//! The inbox: consuming, delivery by key and replays.
+//! End-to-end tests of consumers: webhook and worker subscriptions, Rust consumers, and the inbox
+//! with which they discard duplicates.
 
-/// Runs each `async fn(TestApp)` on Kafka and on a log, with a database user for each role.
+/// Runs each `async fn(TestApp)` twice: with Kafka as the broker, and with PostgreSQL ("the log").
+/// Each role has its own database user.
 macro_rules! on_both_brokers {
     ($($test:ident),+ $(,)?) => {$(
         mod $test {

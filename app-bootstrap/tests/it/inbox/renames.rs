@@ -1,5 +1,9 @@
 //! A subscription keeps its consumer group when the database's name in its URL changes. A restored
 //! dump under another name takes a group of that name, and resumes at its checkpoints.
+//!
+//! A checkpoint is the offset that the database has stored for a partition. An event's sequence is
+//! here its number in the outbox, from 1. `append(&app, prefix, n, k)` appends `n` events that
+//! cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use super::copies::{logical_copy, restore_dump};
 use super::rust_consumer::{Revenue, configuration};
@@ -19,7 +23,7 @@ use testkit::postgres;
 /// Renames the database as an administrator does, and corrects the app's URL.
 async fn rename(app: &mut TestApp, name: &str) {
     let server = postgres::server();
-    let former = app.url.rsplit_once('/').unwrap().1;
+    let (_, former) = app.url.rsplit_once('/').unwrap();
     for statement in [
         format!("ALTER DATABASE {former} ALLOW_CONNECTIONS false"),
         format!(
@@ -46,7 +50,7 @@ async fn undo_rename(app: &mut TestApp) {
     rename(app, &app.topic.clone()).await;
 }
 
-/// Subscribes a receiver that rejects each order's first event, which becomes a dead letter.
+/// Subscribes a receiver that rejects the event with sequence 1, which becomes a dead letter.
 async fn subscribe(app: &TestApp) -> Arc<Receiver> {
     let dead_letters = format!("{}.dead", app.topic);
     app.create_topic(&dead_letters, 1).await;
@@ -95,7 +99,8 @@ async fn a_renamed_database_keeps_its_group() {
     assert_eq!(accepted_sequences(&receiver), [2, 3, 4]);
     assert_eq!(renamed_group, group);
 
-    // A handover would wait for ever for a group that nobody has joined.
+    // After partitions are added, a handover waits until the subscription's group has read the old
+    // ones. It would never end if it waited for a group under the new name.
     grow(&app, 7).await;
     await_row_count(&app, "outbox_handover", 0).await;
 
@@ -116,6 +121,8 @@ async fn a_reloaded_url_keeps_the_group_and_each_webhook_arrives_once_in_order()
 
     rename_in_profile(&mut app).await;
     append(&app, "during", 60, 20).await;
+
+    // Change the start of the signing secret.
     app.edit("MfKQ9r8G", "AAAA9r8G");
     serving.signal("-HUP");
     eventually("the new consumer has joined", async || {
@@ -125,6 +132,8 @@ async fn a_reloaded_url_keeps_the_group_and_each_webhook_arrives_once_in_order()
 
     append(&app, "order", 1, 1).await;
     append(&app, "during", 40, 20).await;
+
+    // All 104 events except the dead letter.
     receiver.accepts(103).await;
     let listed = await_subscription(&app, json!({"lag": 0})).await;
 
@@ -148,6 +157,7 @@ async fn a_restored_dump_takes_a_group_of_its_name_and_resumes_at_its_checkpoint
     deliver(&original, 1, 4).await;
     serving.stop().await;
 
+    // Point the copy at the original's topic. Each app's database is named like its own topic.
     copy.edit(&format!("\"{}\"", copy.topic), &format!("\"{}\"", original.topic));
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&copy, "billing", "");

@@ -1,5 +1,11 @@
-//! A subscription's replay says what it will deliver and has delivered, and treats its receiver as
-//! live delivery does.
+//! A replay reads a subscription's topic again, and delivers the events that the inbox lacks. It
+//! reports how many it will deliver and has delivered, and has the retries and the rate limit of
+//! live delivery.
+//!
+//! The *log* is the table that replaces Kafka when PostgreSQL is the broker. A *held* record is one
+//! that could not be delivered. It is stored in `inbox_hold` for an operator, and the later records
+//! of its key are stored behind it. `append(&app, prefix, n, k)` appends `n` events that cycle
+//! through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use super::topics::fixture::{await_row_count, await_subscription, query_column, run_audited};
 use crate::app::{Serving, TestApp, eventually};
@@ -31,12 +37,13 @@ async fn subscribe_late(app: &TestApp, events: usize, settings: &str) -> (Servin
 }
 
 /// Previews a replay of the whole topic, with the id `again`.
-async fn count(app: &TestApp) -> Value {
+async fn count_replay(app: &TestApp) -> Value {
     let topic = query_column(app, "SELECT topic FROM countersign.inbox_subscription").await;
     run_audited(app, &format!("replay count billing --topic {} --key again", topic[0]));
     await_replay(app, "matched IS NOT NULL").await
 }
 
+/// Waits until the replay's row meets the SQL condition, and returns the output of `replay show`.
 async fn await_replay(app: &TestApp, condition: &str) -> Value {
     await_row_count(app, &format!("inbox_replay WHERE {condition}"), 1).await;
     app.run(&["--json", "replay", "show", "again"]).parse().unwrap()
@@ -55,7 +62,8 @@ async fn counts_what_it_delivers_and_what_it_ignores(app: TestApp) {
         ["ignoredAsApplied", "ignoredAsErased"].map(|cause| replay[cause]["count"].clone())
     };
 
-    let preview = count(&app).await;
+    // Of the six old events, the two of `old-0` are erased. The five new ones are already applied.
+    let preview = count_replay(&app).await;
     assert_eq!(preview["toDeliver"], 4, "{preview}");
     assert_eq!(ignored(&preview), [json!(5), erased], "{preview}");
     assert_eq!(preview["ignoredAsApplied"]["eventIds"].as_array().unwrap().len(), 5);
@@ -72,9 +80,10 @@ async fn counts_what_it_delivers_and_what_it_ignores(app: TestApp) {
 async fn retries_and_holds_a_failing_event_while_other_keys_continue(app: TestApp) {
     let (_serving, receiver) = subscribe_late(&app, 9, "retry-schedule = ['10ms', '10ms']").await;
     receiver.answer(|aggregate, _| if aggregate == "old-1" { "500 Broken" } else { "200 OK" });
-    count(&app).await;
+    count_replay(&app).await;
     run_audited(&app, "replay begin again");
 
+    // The other two keys' six events arrive. The first of `old-1` is held after three attempts.
     receiver.accepts(6).await;
     await_subscription(&app, json!({"held": 1, "stored": 3})).await;
     assert_eq!(receiver.requests().iter().filter(|request| !request.accepted).count(), 3);
@@ -87,7 +96,7 @@ async fn retries_and_holds_a_failing_event_while_other_keys_continue(app: TestAp
 
 async fn shares_the_rate_limit_with_live_requests(app: TestApp) {
     let (_serving, receiver) = subscribe_late(&app, 20, "rate-limit = 20").await;
-    count(&app).await;
+    count_replay(&app).await;
     run_audited(&app, "replay begin again");
     receiver.accepts(1).await;
     append(&app, "new", 20, 5).await;
@@ -103,7 +112,7 @@ async fn shares_the_rate_limit_with_live_requests(app: TestApp) {
 async fn a_finished_replay_no_longer_says_that_it_is_stalled() {
     let app = super::log::app().await;
     let (_serving, receiver) = subscribe_late(&app, 3, "retry-schedule = ['10ms']").await;
-    count(&app).await;
+    count_replay(&app).await;
 
     // A report of progress would clear the stall, so this keeps it until the replay finishes.
     let stall = "CREATE FUNCTION public.stall() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
@@ -127,10 +136,12 @@ async fn retention_keeps_a_counted_selection_for_a_day_and_then_cancels_it() {
     let app = super::log::app().await;
     let (_serving, receiver) = subscribe_late(&app, 6, "").await;
     let remove_all = "SELECT countersign.remove_old('0 s', 1000)";
-    let reconciled = "outbox_account WHERE checked_below <= (SELECT max(position) FROM countersign.outbox_event)";
-    await_row_count(&app, reconciled, 0).await;
 
-    assert_eq!(count(&app).await["matched"], 6);
+    // Retention deletes only events that reconciliation has checked.
+    let unreconciled = "outbox_account WHERE checked_below <= (SELECT max(position) FROM countersign.outbox_event)";
+    await_row_count(&app, unreconciled, 0).await;
+
+    assert_eq!(count_replay(&app).await["matched"], 6);
     sql(&app, remove_all).await;
     await_row_count(&app, "outbox_event", 6).await;
 

@@ -1,6 +1,9 @@
 //! A subscription that was removed or renamed leaves its stored records behind, and is reported as
 //! unserved. `subscriptions retire` discards them, or transfers them to the new name in order.
 //! Unread events are abandoned only on request.
+//!
+//! Stored records are those in `inbox_hold`: one that failed (is held), and those behind it.
+//! `app.append(repeat_n(1, n))` appends `n` events to the aggregate `order-1`.
 
 use super::copies::{assert_rejected, await_finding};
 use super::topics::fixture::{
@@ -16,7 +19,7 @@ use std::iter::repeat_n;
 
 const RETIRE: &str = "subscriptions retire billing --approval CHG-1";
 /// Makes it seem that no process has run for a minute.
-const AGE: &str =
+const AGE_REPORTS: &str =
     "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute'";
 
 on_both_brokers!(
@@ -37,7 +40,7 @@ async fn fall_behind(app: &TestApp) -> (Billing, String) {
     app.append(repeat_n(1, 10)).await;
     wait_until_delivered(app).await;
     relay.stop().await;
-    sql(app, AGE).await;
+    sql(app, AGE_REPORTS).await;
     (billing, group)
 }
 
@@ -78,6 +81,8 @@ async fn assert_refuses_to_change_destination(app: TestApp, settings: &str) {
     app.edit("[kafka]", &format!("[destinations.other]\n{settings}\n[kafka]"));
     app.edit("destination = \"shop-events\"", "destination = \"other\"");
     app.edit("shop.order.placed", "shop.order.paid");
+
+    // Give the other destination a contract of its own, as a copy of the existing one.
     for suffix in ["toml", "schema.json"] {
         let file =
             |name| app.path().join(format!("messaging/contracts/shop.order.{name}.v1.{suffix}"));
@@ -126,7 +131,7 @@ async fn abandoned() -> (TestApp, Billing) {
     assert!(assert_rejected(&app, RETIRE).contains("within the last minute"));
 
     serving.stop().await;
-    sql(&app, AGE).await;
+    sql(&app, AGE_REPORTS).await;
     (app, billing)
 }
 
@@ -134,17 +139,19 @@ async fn abandoned() -> (TestApp, Billing) {
 pub(crate) async fn reports_a_removed_subscription_and_discards_its_records() {
     let (app, _billing) = abandoned().await;
     let _relay = app.serve_with(RELAY_ONLY, &[TestApp::SHORT_INTERVALS]);
-    let reported = || {
+    let is_reported = || {
         let described = app.output(&["--profile", RELAY_ONLY, "describe"]);
         String::from_utf8_lossy(&described.stdout).contains("SUBSCRIPTION_UNSERVED")
     };
-    eventually("the finding", async || reported().then_some(())).await;
+    eventually("the finding", async || is_reported().then_some(())).await;
     let line = await_subscription(&app, json!({"state": "INACTIVE", "stored": 3})).await;
     assert!(line["reason"].to_string().contains("subscriptions retire"));
 
     assert!(assert_rejected(&app, "subscriptions retire billing").contains("approval"));
     let misspelt = "subscriptions retire biling --approval CHG-1";
     assert!(assert_rejected(&app, misspelt).contains("No subscription named biling"));
+
+    // The receiver's response is stored with the held record.
     assert!(dump_contains(&app, "billing body"));
 
     run_audited(&app, RETIRE);
@@ -153,17 +160,17 @@ pub(crate) async fn reports_a_removed_subscription_and_discards_its_records() {
     await_row_count(&app, "inbox_consumption", 3).await;
     assert!(!dump_contains(&app, "billing body"));
     assert_eq!(app.run(&["subscriptions", "list"]), "");
-    eventually("the finding clears", async || (!reported()).then_some(())).await;
+    eventually("the finding clears", async || (!is_reported()).then_some(())).await;
 
     // Its inbox stays for the retention period.
     // A consumer that has no subscription and was never retired keeps its own.
     let other =
         "INSERT INTO countersign.inbox_consumption VALUES ('other', 0, 'system', 'e-1', '')";
     crate::wire::sql(&app, other).await;
-    for (period, left) in [("1 hour", 4), ("0 s", 1)] {
+    for (period, remaining_rows) in [("1 hour", 4), ("0 s", 1)] {
         let retention = format!("SELECT countersign.remove_old('{period}', 100)");
         crate::wire::sql(&app, &retention).await;
-        await_row_count(&app, "inbox_consumption", left).await;
+        await_row_count(&app, "inbox_consumption", remaining_rows).await;
     }
     await_row_count(&app, "inbox_forgotten WHERE consumer_id = 'billing'", 1).await;
 }

@@ -1,4 +1,5 @@
-//! An operator ends the backoff of records after their receiver was fixed.
+//! Once a webhook's receiver is fixed, an operator can end the backoff of one record or of a whole
+//! subscription. `inbox_hold` stores each failed record, and the later records of its key.
 
 use super::topics::fixture::{Billing, REASON, audit_details, await_row_count, run_audited};
 use crate::app::TestApp;
@@ -15,6 +16,8 @@ pub(crate) async fn retries_one_record_and_then_the_subscription_in_key_order() 
     use_least_privilege(&app).await;
     let billing = Billing::subscribe(&app, r#"retry-schedule = ["10h"]"#).await;
     billing.respond(|_| 503);
+
+    // Three events for each of three aggregates.
     append(&app, "order", 9, 3).await;
     let serving = app.serve();
     await_row_count(&app, "inbox_hold", 9).await;
@@ -37,6 +40,8 @@ pub(crate) async fn retries_one_record_and_then_the_subscription_in_key_order() 
     await_row_count(&app, failed_again, 3).await;
 
     billing.respond(|_| 200);
+
+    // Retrying one record delivers its key's three events.
     let retrying = app.run(&["--json", "inbox", "list", "--retrying"]);
     let first: Value = serde_json::from_str(retrying.lines().next().unwrap()).unwrap();
     let retry_one = format!("inbox retry {}", first["record"].as_str().unwrap());
@@ -56,6 +61,7 @@ pub(crate) async fn retries_one_record_and_then_the_subscription_in_key_order() 
     billing.receives(9).await;
     billing.assert_order();
 
+    // Each of these is rejected, because it selects no record that is in backoff.
     for (command, expected) in [
         (&*retry_one, "No such record"),
         ("subscriptions retry billing --record nonsense", "No such record"),
@@ -66,6 +72,7 @@ pub(crate) async fn retries_one_record_and_then_the_subscription_in_key_order() 
         assert!(printed.contains(expected), "{command}: {printed}");
     }
 
+    // The three successful retries: the premature one, the single record, and the other two keys.
     let audit = audit_details(&app, "retry_now").await;
     assert_eq!(Vec::from_iter(audit.iter().map(|row| &row["records"])), [3, 1, 2]);
     assert_eq!(audit[1]["record"], first["record"]);

@@ -31,6 +31,8 @@ pub(crate) fn configuration(app: &TestApp) -> Configuration {
     let brokers = Connection::plaintext(&[app.brokers.as_str()]);
     let mut configuration = Configuration::new(brokers, &app.topic);
     configuration.group = Some(app.topic.clone());
+
+    // A failed event is not attempted again.
     configuration.tries.most = 1;
     configuration
 }
@@ -49,13 +51,16 @@ impl Revenue {
             })
             .subscribe(configuration)
             .unwrap();
-        let (status, (stop, stopped)) = (consumer.status(), oneshot::channel());
+        let status = consumer.status();
+        let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             consumer.run(async { drop(stopped.await) }).await.unwrap();
         });
         Self { status, stop, task }
     }
 
+    /// Waits until it has applied this many events since its start, and asserts that there are no
+    /// more.
     pub(super) async fn await_applied(&self, events: u64) {
         eventually(&format!("{events} events are applied"), async || {
             (self.status.progress().applied >= events).then_some(())
@@ -72,6 +77,7 @@ impl Revenue {
         .await;
     }
 
+    /// Waits until the consumer refuses to run because its database looks like a copy of another.
     pub(super) async fn await_refusal(&self) {
         eventually("it is refused as a copy", async || {
             let incidents = self.status.topic_incidents();

@@ -1,6 +1,8 @@
 //! A new subscription resolves its `start` setting to offsets once, and stores them in
 //! `inbox_subscription`. Crashes and other replicas do not move that start. Each record's id is its
 //! number, and a row in `inbox_filter` shows that the consumer has started.
+//!
+//! `produce_numbered(partition, n)` writes the record `{"n": n}`.
 
 use super::external::Reader;
 use crate::app::{TestApp, eventually};
@@ -13,7 +15,7 @@ use sqlx::Executor as _;
 use std::time::Duration;
 use testkit::snapshot::Snapshot;
 
-/// A reader whose topic already has record 1.
+/// A subscription with this `start`, whose topic already has record 1.
 async fn reader(start: &str) -> Reader {
     let reader = Reader::new(&format!("id = 'json:/n'\nstart = '{start}'")).await;
     reader.produce_numbered(0, 1).await;
@@ -38,6 +40,8 @@ async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
     await_row_count(app, "inbox_subscription", 1).await;
     serving.kill();
     drop(blocker);
+
+    // Add partition 6. The records that arrive while no process runs must not be skipped.
     grow(app, 7).await;
     for (partition, number) in [(0, 2), (1, 3), (6, 4)] {
         reader.produce_numbered(partition, number).await;
@@ -74,9 +78,10 @@ async fn two_replicas_agree_on_one_start() {
         panic!("the subscription started more than once");
     };
 
-    let first = start["offsets"][0].as_u64().unwrap();
-    assert!(first > 0);
-    assert_eq!(applied, Vec::from_iter((first + 1..=4).map(|number| number.to_string())));
+    // Either replica's offset may win. Record N is at offset N - 1 of partition 0.
+    let start_offset = start["offsets"][0].as_u64().unwrap();
+    assert!(start_offset > 0);
+    assert_eq!(applied, Vec::from_iter((start_offset + 1..=4).map(|number| number.to_string())));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,7 @@
 //! A webhook subscription posts each event with a signature and retries after a 503. It holds an
 //! event that gets a 422, and skipping that event needs an approval.
+//!
+//! To *hold* an event is to store it for an operator, who can retry or skip it.
 
 mod brokers;
 mod certificates;
@@ -20,6 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 /// Records the accepted events.
 async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: bool) {
     let (mut request, mut part) = (Vec::new(), [0; 4096]);
+    // The body is an envelope, which ends with its payload object.
     while !request.ends_with(b"}}") {
         match stream.read(&mut part).await {
             Ok(length) if length > 0 => request.extend_from_slice(&part[..length]),
@@ -30,13 +33,13 @@ async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: 
     let request = String::from_utf8(request).unwrap();
     assert!(request.contains("webhook-signature: v1,"), "{request}");
     let (_, id) = request.split_once("webhook-id: ").unwrap();
-    let status = match () {
-        () if busy => 503,
-        () if request.contains(r#""id":"order-2""#) => 422,
-        () => {
-            accepted.lock().unwrap().push(id.lines().next().unwrap().to_owned());
-            204
-        }
+    let status = if busy {
+        503
+    } else if request.contains(r#""id":"order-2""#) {
+        422
+    } else {
+        accepted.lock().unwrap().push(id.lines().next().unwrap().to_owned());
+        204
     };
     let answer = format!("HTTP/1.1 {status} Any\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
 
@@ -58,11 +61,12 @@ pub(crate) async fn delivers_every_event_and_holds_a_rejected_one() {
 
     let address = enable_metrics(&app);
     let accepted = Arc::new(Mutex::new(Vec::new()));
-    let noted = Arc::clone(&accepted);
+    let recorded = Arc::clone(&accepted);
     tokio::spawn(async move {
+        // Only the first request gets a 503.
         let mut busy = true;
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(stream, Arc::clone(&noted), busy));
+            tokio::spawn(answer(stream, Arc::clone(&recorded), busy));
             busy = false;
         }
     });
@@ -77,17 +81,19 @@ pub(crate) async fn delivers_every_event_and_holds_a_rejected_one() {
         reasons.into_iter().find(|reason| reason["code"] == "RECORDS_HELD")
     });
     let held = held.await;
+
+    // A held record is reported, but stops none of the process's roles.
     assert_eq!(held["stops"], serde_json::json!([]), "{held}");
 
-    let counted = eventually("it is counted", async || {
+    let metrics = eventually("it is counted", async || {
         let page = get(&address, "/metrics")?;
         let held =
             page.lines().find(|line| line.starts_with("countersign_consumer_held_records"))?;
         held.ends_with(" 1.0").then_some(page)
     });
-    let counted = counted.await;
-    let applied = counted.lines().find(|line| line.contains("outcome=\"APPLIED\""));
-    assert!(applied.is_some_and(|line| line.ends_with(" 4")), "{counted}");
+    let metrics = metrics.await;
+    let applied = metrics.lines().find(|line| line.contains("outcome=\"APPLIED\""));
+    assert!(applied.is_some_and(|line| line.ends_with(" 4")), "{metrics}");
 
     let listed = app.run(&["inbox", "list"]);
     let (record, _) = listed.split_once(' ').unwrap();
@@ -97,13 +103,14 @@ pub(crate) async fn delivers_every_event_and_holds_a_rejected_one() {
         "{printed_status}"
     );
 
+    // A URL's fragment or query marker in a record's name must not be cut off silently.
     for suffix in ["#1", "?1"] {
         let mistyped = app.output(&["inbox", "show", &format!("{record}{suffix}")]);
         assert!(!mistyped.status.success(), "`{suffix}` was dropped");
     }
 
-    let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
-    let skip = [&["inbox", "skip", record][..], &why].concat();
+    let audit_flags = ["--reference", "INC-1", "--reason", "nobody needs it"];
+    let skip = [&["inbox", "skip", record][..], &audit_flags].concat();
     assert_eq!(app.output(&skip).status.code(), Some(EXIT_REJECTED), "without an approval");
 
     app.run(&[&skip[..], &["--approval", "CHG-1"]].concat());

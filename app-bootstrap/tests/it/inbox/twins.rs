@@ -1,6 +1,10 @@
 //! Two records are twins if they have the same value and get the same id from the subscription's
 //! `id` rule, but differ in type or key. The later twin is held as an `IDENTITY_COLLISION`, while a
 //! true duplicate is dropped.
+//!
+//! A held record is stored in `inbox_hold` for an operator. `Reader` is the subscription `billing`
+//! with a producer for its topic, and `reader.send` takes a key, a value and headers. Records are
+//! numbered by their offsets.
 
 use super::external::Reader;
 use crate::inbox::topics::fixture::{await_row_count, query_column};
@@ -17,6 +21,7 @@ async fn collision_offsets(reader: &Reader) -> Vec<String> {
     query_column(&reader.app, held).await
 }
 
+/// Sends `VALUE` under one key once for each type, which it puts in this header.
 async fn send_types(reader: &Reader, header: &str, types: &[&str]) {
     for kind in types {
         reader.send(b"k", VALUE, &[(header, kind)]).await;

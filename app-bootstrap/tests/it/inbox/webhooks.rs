@@ -1,6 +1,12 @@
 //! Webhook delivery keeps each key's order and respects its limits when a receiver is slow,
 //! throttles or fails. Failing keys do not block the others, and delivery resumes automatically
 //! after an outage.
+//!
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on. `receiver.answer` chooses each response from the event's
+//! aggregate and the number of earlier requests. A *held* record is one that could not be
+//! delivered. It is stored in `inbox_hold` for an operator, and the later records of its key are
+//! stored behind it.
 
 use crate::app::{TestApp, consumer, eventually, within};
 use crate::receiver::{Receiver, append};
@@ -16,14 +22,15 @@ async fn subscribed(settings: &str) -> (TestApp, Arc<Receiver>) {
     (app, receiver)
 }
 
-async fn count(app: &TestApp, from: &str) -> i64 {
-    let count = sqlx::query_scalar(AssertSqlSafe(format!("SELECT count(*) FROM {from}")));
-    count.fetch_one(&mut app.connect().await).await.unwrap()
+async fn count_rows(app: &TestApp, from: &str) -> i64 {
+    let query = sqlx::query_scalar(AssertSqlSafe(format!("SELECT count(*) FROM {from}")));
+    query.fetch_one(&mut app.connect().await).await.unwrap()
 }
 
+/// Waits until this many rows of `inbox_hold` meet the SQL condition.
 async fn wait_for_stored(app: &TestApp, condition: &str, expected: i64) {
     let rows = format!("countersign.inbox_hold WHERE {condition}");
-    eventually(&rows, async || (count(app, &rows).await == expected).then_some(())).await;
+    eventually(&rows, async || (count_rows(app, &rows).await == expected).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,23 +49,25 @@ pub(crate) async fn slow_subscriptions_run_in_parallel_within_the_connection_lim
     receiver.accepts(4 * 32).await;
     let connections =
         "pg_stat_activity WHERE datname = current_database() AND application_name = 'countersign'";
-    assert!((1..=8).contains(&count(&app, connections).await));
+    assert!((1..=8).contains(&count_rows(&app, connections).await));
     assert_eq!(receiver.requests().len(), 4 * 32);
 
     // Requests in flight at shutdown are recorded, so the next process does not repeat them.
     let release = async {
         eventually("the shutdown begins", async || {
-            (count(&app, "countersign.outbox_lane WHERE owner IS NOT NULL").await == 0)
+            (count_rows(&app, "countersign.outbox_lane WHERE owner IS NOT NULL").await == 0)
                 .then_some(())
         })
         .await;
         receiver.stalled.send_replace(false);
     };
-    assert_eq!(tokio::join!(relay.stop(), release).0, Some(0));
+    let (exit_code, ()) = tokio::join!(relay.stop(), release);
+    assert_eq!(exit_code, Some(0));
 
+    // Each of the four subscriptions gets each of the 100 events once.
     let _relay = app.serve();
     eventually("all are recorded", async || {
-        (count(&app, "countersign.inbox_consumption").await == 400).then_some(())
+        (count_rows(&app, "countersign.inbox_consumption").await == 400).then_some(())
     })
     .await;
     assert_eq!(receiver.requests().len(), 400);
@@ -87,11 +96,14 @@ pub(crate) async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
     append(&app, "bad", 500, 200).await;
 
     let relay = app.serve();
+
+    // Keep some requests succeeding, so that the rejections do not look like an outage.
     let mut healthy = 0;
     within(Duration::from_secs(180), "every poison key is held", async || {
         append(&app, &format!("good{healthy}"), 2, 1).await;
         healthy += 2;
-        (count(&app, "countersign.inbox_hold WHERE trouble IS NOT NULL").await == 200).then_some(())
+        (count_rows(&app, "countersign.inbox_hold WHERE trouble IS NOT NULL").await == 200)
+            .then_some(())
     })
     .await;
 
@@ -100,6 +112,8 @@ pub(crate) async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
     wait_for_stored(&app, "true", 500).await;
     wait_for_stored(&app, r#"failures @> '[{"status": 422, "excerpt": "private text"}]'"#, 200)
         .await;
+
+    // The receiver's response body is stored with the failures, but must not be logged.
     assert!(!relay.log().contains("private text"));
 }
 
@@ -117,9 +131,11 @@ pub(crate) async fn a_throttled_customer_does_not_starve_the_others() {
     control.subscribe(&app, "control", "");
 
     let _relay = app.serve();
-    let mut times = Vec::new();
+    let (mut throttled_times, mut control_times) = (Vec::new(), Vec::new());
     for burst in 1..=3 {
         let started = Instant::now();
+
+        // A burst has 20 events of throttled aggregates, spread among `BURST` others.
         for round in 0..10 {
             append(&app, &format!("limited{burst}.{round}"), 2, 2).await;
             append(&app, &format!("other{burst}.{round}"), BURST / 10, BURST).await;
@@ -127,19 +143,24 @@ pub(crate) async fn a_throttled_customer_does_not_starve_the_others() {
 
         receiver.accepts(burst * BURST).await;
         control.accepts(burst * (BURST + 20)).await;
-        times.push([&receiver, &control].map(|one| {
-            let requests = one.requests();
+        let time_to_last_success = |receiver: &Receiver| {
+            let requests = receiver.requests();
             requests.iter().rfind(|request| request.accepted).unwrap().at - started
-        }));
+        };
+        throttled_times.push(time_to_last_success(&receiver));
+        control_times.push(time_to_last_success(&control));
     }
 
     // The first burst includes the startup.
     // From the second on, more aggregates are throttled than requests can be in flight.
-    let [throttled, unthrottled] = [0, 1].map(|side| times[1][side] + times[2][side]);
+    let throttled: Duration = throttled_times[1..].iter().sum();
+    let unthrottled: Duration = control_times[1..].iter().sum();
     println!("{throttled:?} beside the throttled customer, and {unthrottled:?} without");
     assert!(throttled < 3 * unthrottled + Duration::from_secs(2));
 
     receiver.assert_each_once_in_order();
+
+    // The throttled events of all three bursts.
     wait_for_stored(&app, "true", 60).await;
 }
 
@@ -147,10 +168,13 @@ pub(crate) async fn a_throttled_customer_does_not_starve_the_others() {
 pub(crate) async fn flapping_and_failing_receivers_need_no_operator() {
     let (app, receiver) = subscribed("").await;
     let _relay = app.serve();
+
+    // Half of the first 60 requests fail.
     receiver.answer(|_, number| if number < 60 && number % 2 == 0 { "503 Busy" } else { "200 OK" });
     append(&app, "order", 100, 50).await;
     receiver.accepts(100).await;
 
+    // When every request is rejected, that is an outage, so no record needs an operator.
     for (status, total) in [("400 Bad Request", 200), ("410 Gone", 300)] {
         receiver.answer(move |_, _| status);
         append(&app, "order", 100, 50).await;
@@ -177,6 +201,8 @@ pub(crate) async fn applies_the_rate_limit_and_basic_authentication_of_the_profi
     let last = &receiver.requests()[20];
     // At five requests a second, the 21st is due after four seconds.
     assert!(last.at - started >= Duration::from_millis(3_990));
+
+    // That is `ada:hunter@2` in Base64.
     assert!(last.head.contains("authorization: Basic YWRhOmh1bnRlckAy"));
 }
 
@@ -241,6 +267,8 @@ async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
 #[tokio::test(flavor = "multi_thread")]
 pub(crate) async fn sends_credentials_and_headers_without_showing_them() {
     let (app, receiver) = subscribed("headers = \"X-Api-Key: hunter3\"\ntimeout = \"1s\"").await;
+
+    // Put the login `ada:hunter@2` into the URL. Its Base64 form is expected below.
     app.edit("http://127", "http://ada:hunter%402@127");
     let append = r#"SELECT countersign.append('shop.order.placed', 'a', '{"customer": "Ada", "total": "1", "lines": []}',
                     traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01', tracestate => 'shop=1')"#;
@@ -248,6 +276,8 @@ pub(crate) async fn sends_credentials_and_headers_without_showing_them() {
     receiver.stalled.send_replace(true);
 
     let relay = app.serve();
+
+    // The unanswered request times out, and is sent again.
     receiver.accepts(2).await;
     wait_for_stored(&app, "failures -> 0 ->> 'reason' LIKE '%within 1s'", 1).await;
 

@@ -1,5 +1,9 @@
 //! Commands that succeed still warn of what will go wrong later, and the console does not show an
 //! unwanted event as a lost one.
+//!
+//! A contract is a versioned event type. In shell lines, `cs` is the binary.
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use super::assert_mentions;
 use crate::app::{TestApp, eventually};
@@ -9,6 +13,7 @@ use crate::receiver::{Receiver, append};
 use crate::relay::scale::http_get;
 use std::time::Duration;
 
+/// Runs a command that must succeed, and returns its warnings.
 fn stderr(app: &TestApp, command: &str) -> String {
     let output = app.output(&Vec::from_iter(command.split(' ')));
     let text = String::from_utf8(output.stderr).unwrap();
@@ -16,6 +21,7 @@ fn stderr(app: &TestApp, command: &str) -> String {
     text
 }
 
+/// Adds a contract version whose schema is inferred from the sample payload.
 fn add_contract(app: &TestApp, flags: &str, sample: &str) {
     std::fs::write(app.path().join("sample.json"), sample).unwrap();
     stderr(app, &format!("contracts add --sample sample.json {flags}"));
@@ -43,6 +49,7 @@ async fn lock_and_publish_warn_once_of_an_incompatible_version() {
     serving.stop().await;
     app.edit("subscriptions.billing", "subscriptions.shipping");
 
+    // Version 2 of `paid` is compatible. That of `placed` is not, because `total` becomes a number.
     add_contract(&app, "--name shop.order.paid --version 2", r#"{"a": 2}"#);
     add_contract(&app, "--name shop.order.placed --version 2", r#"{"total": 19.9}"#);
     for (command, names) in
@@ -90,6 +97,8 @@ async fn serve_and_preflight_name_the_key_of_an_unmet_setting() {
     assert_mentions(&text, &["DESTINATION_CHANGED", "at least 2 (minimum-in-sync-replicas)"]);
 
     Receiver::start(Duration::ZERO).subscribe(&app, "billing", "");
+
+    // Replace the signing secret with a malformed one.
     app.edit("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", "changeme");
     app.serve()
         .logged("subscriptions.billing.secret: each line of the signing secret must be")

@@ -1,5 +1,6 @@
-//! A failed connection names its address, its step and the remedy. Unauthenticated pages have only
-//! the last two.
+//! The error for a failed connection names the address, the step that failed (such as the name
+//! lookup or the TLS handshake) and the remedy. Unauthenticated pages, such as `/readyz`, omit the
+//! address. `hunter2` stands for a secret, which no output may contain.
 
 use super::assert_mentions;
 use crate::app::{TestApp, eventually, get};
@@ -12,7 +13,8 @@ use testkit::kafka::gateway::Gateway;
 
 /// The resolver rejects an empty label without asking a name server.
 const UNKNOWN_HOST: &str = "no..such:9092";
-const HTTP: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n";
+const HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n";
+/// A TLS record with the fatal alert `internal_error`.
 const TLS_ALERT: &[u8] = &[0x15, 0x03, 0x03, 0x00, 0x02, 0x02, 0x50];
 
 fn closed_port() -> SocketAddr {
@@ -20,7 +22,7 @@ fn closed_port() -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 
-/// Starts a server that answers once on each connection.
+/// Starts a server that sends these bytes once on each connection, and returns its address.
 fn answering(answer: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -40,7 +42,12 @@ fn answering(answer: &'static [u8]) -> String {
 }
 
 /// Writes a variant of the profile, and returns the output of a command that fails with it.
-fn failure(app: &TestApp, name: &str, edit: impl Fn(String) -> String, command: &str) -> String {
+fn output_of_failure(
+    app: &TestApp,
+    name: &str,
+    edit: impl Fn(String) -> String,
+    command: &str,
+) -> String {
     let file = format!("{name}.toml");
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
     std::fs::write(app.path().join(&file), edit(profile)).unwrap();
@@ -56,11 +63,13 @@ fn failure(app: &TestApp, name: &str, edit: impl Fn(String) -> String, command: 
 async fn preflight_tells_wrong_kafka_addresses_apart() {
     let app = &TestApp::ready().await;
     app.edit("[kafka]", "[kafka]\ntimeout = '3s'");
+
+    // Each case is a broker address, with the expected step, cause and remedy.
     let cases = [
         (UNKNOWN_HOST.to_owned(), "name lookup for", "", "Check the configured host name"),
         (closed_port().to_string(), "connection to", "Connection refused", "server is running"),
         (
-            answering(HTTP),
+            answering(HTTP_RESPONSE),
             "protocol exchange with",
             "the server answered in HTTP",
             "a Kafka listener",
@@ -76,11 +85,13 @@ async fn preflight_tells_wrong_kafka_addresses_apart() {
     let (gateway, advertised) = (Gateway::to(&app.brokers).await, closed_port());
     gateway.advertise(advertised);
 
+    // Each case waits for the timeout, so they run concurrently. In the first, the configured
+    // address works, but the broker advertises a closed port.
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let edit =
                 |profile: String| profile.replace(&app.brokers, &gateway.address.to_string());
-            let text = failure(app, "advertised", edit, "preflight");
+            let text = output_of_failure(app, "advertised", edit, "preflight");
             let address = format!("(address {advertised}, advertised and not configured: ");
             assert_mentions(&text, &[&address, "`advertised.listeners`"]);
         });
@@ -88,7 +99,7 @@ async fn preflight_tells_wrong_kafka_addresses_apart() {
         for (number, (address, step, cause, remedy)) in cases.iter().enumerate() {
             scope.spawn(move || {
                 let edit = |profile: String| profile.replace(&app.brokers, address);
-                let text = failure(app, &number.to_string(), edit, "preflight");
+                let text = output_of_failure(app, &number.to_string(), edit, "preflight");
                 let diagnosis = format!("the {step} Kafka failed (address {address}: {cause}");
                 assert_mentions(&text, &["BROKER_UNAVAILABLE", &diagnosis, remedy]);
                 assert!(!text.contains("resumes automatically"), "{text}");
@@ -140,7 +151,10 @@ async fn serve_and_preflight_name_a_nats_server() {
     let closed = closed_port().to_string();
     for (address, step) in [(UNKNOWN_HOST, "name lookup for"), (&closed, "connection to")] {
         let diagnosis = format!("the {step} NATS failed (address {address}: ");
-        assert_mentions(&failure(&app, "nats", |_| on_nats(address), "preflight"), &[&diagnosis]);
+        assert_mentions(
+            &output_of_failure(&app, "nats", |_| on_nats(address), "preflight"),
+            &[&diagnosis],
+        );
         app.serve_profile("nats.toml").logged(&diagnosis).await;
     }
 }
@@ -149,6 +163,8 @@ async fn serve_and_preflight_name_a_nats_server() {
 async fn commands_name_an_http_service_without_its_path() {
     let app = TestApp::ready().await;
     let registry = "contracts add --name shop.order.paid --subject paid-value --to shop-events --aggregate order";
+
+    // Each service has its name in messages, its profile table, and a command that calls it.
     let services = [
         ("the schema registry", "[registry]\nurl = 'URL'", registry),
         (
@@ -162,13 +178,14 @@ async fn commands_name_an_http_service_without_its_path() {
     for (scheme, address, step) in [
         ("http", UNKNOWN_HOST.to_owned(), "name lookup for"),
         ("http", closed_port().to_string(), "connection to"),
-        ("https", answering(HTTP), "TLS handshake with"),
+        ("https", answering(HTTP_RESPONSE), "TLS handshake with"),
         ("http", answering(TLS_ALERT), "protocol exchange with"),
         ("http", refusing, "login to"),
     ] {
         for (service, table, command) in services {
             let table = table.replace("URL", &format!("{scheme}://{address}/hunter2"));
-            let text = failure(&app, "http", |profile| format!("{profile}\n{table}\n"), command);
+            let text =
+                output_of_failure(&app, "http", |profile| format!("{profile}\n{table}\n"), command);
             assert_mentions(
                 &text,
                 &[&format!("the {step} {service} failed (address {address}"), "). Check"],
@@ -184,6 +201,8 @@ async fn serve_logs_a_receivers_address_and_keeps_it_out_of_readiness() {
     receiver.subscribe(&app, "billing", "");
     app.edit(&format!("{}/events", receiver.address), &format!("{closed}/hunter2"));
     let metrics = enable_metrics(&app);
+
+    // Six failing aggregates are enough to count as an outage.
     append(&app, "order", 6, 6).await;
 
     let serving = app.serve_fast();

@@ -1,5 +1,8 @@
 //! `contracts add` names a user's mistake, and a corrected command updates the version until it is
 //! locked. In the shell lines, `cs` is the binary.
+//!
+//! A contract is a versioned event type. `--to` names its destination, the logical name of a topic,
+//! and `contracts lock` makes its existing versions immutable.
 
 use super::assert_mentions;
 use crate::limits::{assert_fails, project, run};
@@ -23,6 +26,8 @@ fn corrected_flags_update_a_version_until_it_is_locked() {
     let (folder, file) = (project.path(), project.path().join(SETTINGS));
     let add = |flags: &str| assert_succeeds(folder, &format!("{ADD} --sample order.json {flags}"));
     add("--to shop-event --aggregate ordr");
+
+    // An update must keep the user's comments, quoting and other settings.
     let edited = "# Owner: billing\n\"destination\" = 'shop-event' # main\naggregate = \"ordr\"\nrequeue-horizon = \"3d\"\n";
     fs::write(&file, edited).unwrap();
     assert!(!add("").contains("Updated"));
@@ -69,6 +74,8 @@ fn an_invalid_name_writes_nothing_and_an_undefined_destination_warns() {
 
     let line = format!("{ADD} --no-schema --to shop-events --aggregate 'Order Line'");
     assert_fails(folder, &line, "`aggregate` names a type of entity");
+
+    // Only the two files from `init` exist.
     assert_eq!(fs::read_dir(folder.join("messaging/contracts")).unwrap().count(), 2);
 
     let output =
@@ -117,6 +124,8 @@ fn list_shows_each_version_with_its_destination_and_lock() {
 
     // The schema of a null is incomplete, so `contracts check` rejects it.
     fs::write(folder.join("draft.json"), r#"{"note": null}"#).unwrap();
+
+    // The list must sort the versions as numbers.
     for version in [10, 2] {
         assert_succeeds(
             folder,
@@ -145,6 +154,8 @@ fn list_shows_each_version_with_its_destination_and_lock() {
 #[test]
 fn rust_types_have_a_nesting_limit() {
     let project = project();
+
+    // Writes an event struct with this field, followed by other items.
     let write = |field: &str, rest: &str| {
         let source = format!(
             "#[event(\"a.b\", to = \"shop-events\", aggregate = \"a\")] struct Deep {{ {field} }} {rest}"
@@ -156,7 +167,8 @@ fn rust_types_have_a_nesting_limit() {
         format!("a: {}u8{}", open.repeat(levels), close.repeat(levels))
     };
 
-    let chain: String = (0..5_000).map(|one| format!("struct T{one}(T{});", one + 1)).collect();
+    let chain: String =
+        (0..5_000).map(|index| format!("struct T{index}(T{});", index + 1)).collect();
     for (field, rest) in [
         (nested("Vec<", ">", 5_000), ""),
         (nested("HashMap<String, ", ">", 5_000), ""),
@@ -186,7 +198,9 @@ fn rust_types_have_a_nesting_limit() {
 fn misplaced_arguments_are_named() {
     let project = project();
     let add = |arguments: &str| {
-        run(project.path(), &format!("{ADD}{arguments} --to shop-events --aggregate order")).1
+        let (_, output) =
+            run(project.path(), &format!("{ADD}{arguments} --to shop-events --aggregate order"));
+        output
     };
     assert_mentions(&add(".v2 --no-schema"), &["--name shop.order.paid --version 2?"]);
     let schema = "messaging/contracts/shop.order.placed.v1.schema.json";
@@ -212,6 +226,8 @@ fn a_model_in_source_code_gets_the_call_that_exports_its_schema() {
 fn a_deeply_nested_schema_names_the_limit_and_a_remedy() {
     let project = project();
     let folder = project.path();
+
+    // Each of the 40 nested objects adds two levels of JSON.
     let nest = |inner, _| json!({"type": "object", "properties": {"a": inner}});
     let schema = (0..40).fold(json!({"type": "string"}), nest).to_string();
     fs::write(folder.join("deep.json"), &schema).unwrap();

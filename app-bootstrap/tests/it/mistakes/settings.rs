@@ -57,6 +57,7 @@ fn an_unusable_secret_names_its_cause() {
     for (content, expected) in [
         (utf16, "/url: line 1 has a NUL byte, as binary data and UTF-16 without a byte order"),
         (b"postgres://a:caf\xE9@127.0.0.1:1/none".into(), "not valid UTF-8; save the file as"),
+        // The start of a DER certificate.
         (vec![0x30, 0x82, 0x01, 0x0A], "openssl x509 -inform der"),
         (format!("\"{URL}\"").into(), "the URL is in quotes"),
         (format!("'{URL}'").into(), "the URL is in quotes"),

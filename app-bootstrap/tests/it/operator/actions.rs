@@ -1,6 +1,9 @@
 //! An operator can diagnose and resolve failed events through the local CLI, the remote CLI or the
 //! HTTP API, and each writes the same audit row. `developer` is the operator whose token a
 //! development relay prints.
+//!
+//! A failed event is `EXHAUSTED` if Kafka rejected it, or `HOLD` if it is invalid. Later events of
+//! its aggregate are *parked* behind it. `TROUBLE` is the code that reports failed events.
 
 use crate::EXIT_REJECTED;
 use crate::app::{PARTITIONS, Serving, TestApp, eventually};
@@ -35,6 +38,23 @@ fn run_remote(app: &TestApp, api: &[(String, String)], arguments: &[&str]) -> St
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Kafka's default `max.message.bytes`.
+const DEFAULT_SIZE_LIMIT: u32 = 1_048_588;
+
+/// Limits the topic's records to 8,192 bytes. A second destination keeps the client's own limit
+/// high, so that the rejection comes from the broker.
+async fn use_small_topic(app: &TestApp) {
+    app.create_topic(&format!("{}-large", app.topic), PARTITIONS).await;
+
+    let limited = format!("topic = \"{}\"", app.topic);
+    let large = format!(
+        "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
+        app.topic
+    );
+    app.edit(&limited, &large);
+    set_size_limit(app, 8_192).await;
+}
+
 async fn set_size_limit(app: &TestApp, bytes: u32) {
     let limit = ("max.message.bytes", &*bytes.to_string());
     app.kafka().configure(&[limit]).await;
@@ -52,28 +72,17 @@ async fn append(app: &TestApp, aggregate: &str, size: Size) -> String {
     let append = "SELECT countersign.append('shop.order.placed', $1, json_build_object('customer', \
                   (SELECT string_agg(md5(number::text), '') FROM generate_series(1, $2) number), \
                   'total', '1', 'lines', '[]'::json)::text)";
-    let row = sqlx::query(append)
-        .bind(aggregate)
-        .bind(if size == Size::TooLarge { 1_500 } else { 1 })
-        .fetch_one(&mut app.connect().await)
-        .await;
+    // The customer's name is made of hashes, each with 32 hex digits that compress poorly.
+    let hashes = if size == Size::TooLarge { 1_500 } else { 1 };
+    let row =
+        sqlx::query(append).bind(aggregate).bind(hashes).fetch_one(&mut app.connect().await).await;
     row.unwrap().get(0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn diagnoses_and_resolves_oversized_events() {
     let app = app().await;
-    // A second destination raises the client's size limit, so that the rejection comes from the
-    // broker.
-    app.create_topic(&format!("{}-large", app.topic), PARTITIONS).await;
-
-    let limited = format!("topic = \"{}\"", app.topic);
-    let large = format!(
-        "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
-        app.topic
-    );
-    app.edit(&limited, &large);
-    set_size_limit(&app, 8_192).await;
+    use_small_topic(&app).await;
 
     let relay = app.serve();
     let api = operator_api(&relay).await;
@@ -82,6 +91,7 @@ async fn diagnoses_and_resolves_oversized_events() {
         event_ids.push(append(&app, "order-1", size).await);
     }
 
+    // These are the two oversized events. Eight other aggregates get one event each.
     let (first, second) = (event_ids[1].clone(), event_ids[3].clone());
     app.append(2..10).await;
     assert_eq!(app.records(9).await.len(), 9, "other aggregates are delivered");
@@ -135,8 +145,10 @@ async fn diagnoses_and_resolves_oversized_events() {
 
     run_remote(&app, &api, &skip);
     relay.logged(&format!("event {second} failed (EXHAUSTED)")).await;
-    set_size_limit(&app, 1_048_588).await;
+    set_size_limit(&app, DEFAULT_SIZE_LIMIT).await;
     run_remote(&app, &api, &[&["events", "requeue", &second][..], &skip_flags].concat());
+
+    // The nine records so far, and the three that were blocked.
     let records = app.records(12).await;
     let sent = records.iter().filter(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = sent.map(|record| record["eventId"].as_str().unwrap()).collect();
@@ -237,6 +249,7 @@ async fn every_interface_writes_the_same_audit_row() {
     run_remote(&app, &api, &[&["events", "skip", &events[0]][..], &audit_flags].concat());
     app.run(&[&["events", "skip", &events[1]][..], &audit_flags].concat());
 
+    // The first was skipped through the remote CLI, and the second locally. The third uses HTTP.
     let body = json!({
         "disposition": "SKIP_WITH_GAP", "deliveryGeneration": 1, "rowVersion": 1,
         "reference": "INC-1", "reason": "a test", "reasonCode": "TEST", "approval": "CHG-1",
@@ -278,9 +291,8 @@ async fn every_interface_writes_the_same_audit_row() {
     let rows: Vec<String> = rows
         .iter()
         .map(|row| {
-            row.get::<String, _>(1)
-                .replace(row.get::<&str, _>(0), "EVENT")
-                .replace(row.get::<&str, _>(2), "KEY")
+            let (event_id, entry, key): (&str, &str, &str) = (row.get(0), row.get(1), row.get(2));
+            entry.replace(event_id, "EVENT").replace(key, "KEY")
         })
         .collect();
     assert_eq!(rows.len(), 4);
@@ -292,15 +304,7 @@ async fn every_interface_writes_the_same_audit_row() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let app = app().await;
-    let limited = format!("topic = \"{}\"", app.topic);
-    app.create_topic(&format!("{}-large", app.topic), PARTITIONS).await;
-
-    let large = format!(
-        "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
-        app.topic
-    );
-    app.edit(&limited, &large);
-    set_size_limit(&app, 8_192).await;
+    use_small_topic(&app).await;
 
     let relay = app.serve();
     let api = operator_api(&relay).await;
@@ -315,7 +319,7 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
         causes.starts_with("RECORD_TOO_LARGE  20 failed  20 parked").then_some(())
     })
     .await;
-    set_size_limit(&app, 1_048_588).await;
+    set_size_limit(&app, DEFAULT_SIZE_LIMIT).await;
 
     let audit_flags = ["--reference", "INC-1", "--reason", "the topic takes them now"];
     let all = ["events", "requeue", "--all", "--failure", "RECORD_TOO_LARGE"];
@@ -364,6 +368,7 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let first = app.output(&["audit", "list", "--limit", "1"]);
     assert!(String::from_utf8_lossy(&first.stderr).contains("there may be more"));
 
+    // Tamper with the audit log by deleting an arbitrary row.
     let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                   DELETE FROM countersign.outbox_audit WHERE number = 7";
     sqlx::raw_sql(delete).execute(&mut app.connect().await).await.unwrap();
@@ -417,10 +422,11 @@ async fn status_lists_outages_first() {
     assert!(end.contains("stopped") && !end.contains("cleared after"), "{log}");
 }
 
-/// Posts a disposition as raw HTTP, and returns the response.
+/// Posts an operator action (a disposition) on an event as raw HTTP, and returns the response.
 fn post(api: &[(String, String)], event: &str, body: &Value) -> String {
-    let address = api[0].1.strip_prefix("http://").unwrap();
-    let (token, body) = (&api[1].1, body.to_string());
+    let ((_, url), (_, token)) = (&api[0], &api[1]);
+    let address = url.strip_prefix("http://").unwrap();
+    let body = body.to_string();
     let mut stream = TcpStream::connect(address).unwrap();
     write!(
         stream,

@@ -9,6 +9,8 @@ use serde_json::json;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_and_its_skip_name_the_event_but_not_its_aggregate() {
     let app = TestApp::ready().await;
+
+    // The empty payload violates the schema, so the event fails with the state `HOLD`.
     append(&app, "shop.order.placed", "e-1", "customer-ada", "{}").await;
     let serving = app.serve();
     await_row_count(&app, "outbox_delivery WHERE state = 'HOLD'", 1).await;
@@ -18,6 +20,7 @@ async fn a_failure_and_its_skip_name_the_event_but_not_its_aggregate() {
     let hashes = "SELECT unnest(ARRAY[schema_sha256, partition_key_text]) \
                     FROM countersign.outbox_contract, countersign.outbox_event";
     let hashes = query_column(&app, hashes).await;
+    let (schema_hash, key_hash) = (&hashes[0], &hashes[1]);
 
     let action =
         query_column(&app, "SELECT act FROM countersign.outbox_audit WHERE subject = 'e-1'").await;
@@ -25,7 +28,7 @@ async fn a_failure_and_its_skip_name_the_event_but_not_its_aggregate() {
     let fields = ["contract", "version", "destination", "schemaSha256", "recordKey"];
     assert_eq!(
         json!(fields.map(|field| &details[field])),
-        json!(["shop.order.placed", 1, "shop-events", hashes[0], hashes[1]])
+        json!(["shop.order.placed", 1, "shop-events", schema_hash, key_hash])
     );
     assert!(!app.run(&["audit", "export"]).contains("customer-ada"));
 }

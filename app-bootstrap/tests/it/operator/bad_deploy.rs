@@ -1,6 +1,9 @@
 //! An operator can resolve a deploy that appended invalid payloads with only `countersign status`
 //! and its runbook. The tests run the runbook's own commands, which compensate or skip the failed
 //! events in bulk.
+//!
+//! To *compensate* an event is to replace it with a corrected one, which takes its place in the
+//! aggregate's order. An event's id is `e-SEQUENCE-N`, where its aggregate is `order-N`.
 
 use super::actions::operator_api;
 use crate::EXIT_REJECTED;
@@ -14,6 +17,7 @@ use testkit::service::billing::Billing;
 
 const RUNBOOK: &str = include_str!("../../../../runbooks/failed-events.md");
 const VALID: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
+/// The schema does not declare `coupon`. Its value must not appear in any diagnostic.
 const INVALID: &str = r#"{"customer": "Ada", "total": "1", "lines": [], "coupon": "SECRET"}"#;
 
 /// A terminal with the runbook's variables.
@@ -50,6 +54,8 @@ impl Shell<'_> {
             let output = self.output(line);
             let text = String::from_utf8(output.stdout.clone()).unwrap();
             println!("$ {line}\n{text}");
+
+            // A bulk skip only saves its preview, because it needs a second operator's approval.
             let expected = if line.contains("skip --all") { EXIT_REJECTED } else { 0 };
             assert_eq!(output.status.code(), Some(expected), "{line}: {output:?}");
             if let Some((id, _)) = text.split_once("  PREVIEWED") {
@@ -68,6 +74,7 @@ impl Shell<'_> {
     }
 }
 
+/// The `countersign` command lines in a section of the runbook.
 fn commands(heading: &str) -> Vec<&'static str> {
     let (_, section) = RUNBOOK.split_once(&format!("\n## {heading}\n")).unwrap();
     let lines = section.lines().take_while(|line| !line.starts_with("## "));
@@ -114,6 +121,8 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     for (sequence, payload) in (1..).zip([VALID, INVALID, VALID, INVALID, VALID]) {
         append(&app, sequence, payload).await;
     }
+
+    // Only each aggregate's first event arrives, because its second one blocks the rest.
     billing.receives(25).await;
 
     let problem = await_contract_failing(&app, 50).await;
@@ -153,6 +162,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     let republish = "countersign events republish --aggregate order-1 --no-input --reference INC-1 --reason check";
     assert!(shell.output(republish).status.success());
 
+    // The 125 events, and the five of `order-1` again.
     let mut records = app.records(130).await;
     records.retain(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = records.iter().map(summary).collect();
@@ -190,7 +200,8 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     app.records(1).await;
     relay.stop().await;
 
-    // The relay died before it recorded the acknowledgement, and none ran for nine days.
+    // The relay died before it recorded the acknowledgement, and none ran for nine days. Remove
+    // the batch's result from `outbox_window`, and put the event back in the queue.
     let unacknowledged = "
         DELETE FROM countersign.outbox_window WHERE phase <> 'OPENED';
         DELETE FROM countersign.outbox_waiting;
@@ -227,18 +238,22 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     assert!(printed.contains("50 compensated, 0 changed since the preview, 0 rejected"));
     assert_eq!(app.run(&["events", "list", "--json"]).lines().count(), 1);
 
+    // `sent`, and three events for each of the 25 aggregates.
     let mut records = app.records(76).await;
     records.retain(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = records.iter().map(summary).collect();
     assert_eq!(sent, ["1.1 v1 e-1-1", "2.1 v1 e-2-1", "3.0 v1"]);
 }
 
-/// A record's sequence, event index, version, cause and coupon.
+/// Formats a record as `SEQUENCE.INDEX vVERSION`, followed by its causation id and its coupon if it
+/// has them. A replacement has index 1, and the id of the replaced event as its cause.
 fn summary(record: &Value) -> String {
-    let (place, version) = (&record["aggregate"], &record["payloadVersion"]);
-    let mut text = format!("{}.{} v{version}", place["sequence"], place["eventIndex"]);
-    for more in [&record["causationId"], &record["payload"]["coupon"]] {
-        text.extend(more.as_str().map(|more| format!(" {more}")));
+    let (aggregate, version) = (&record["aggregate"], &record["payloadVersion"]);
+    let mut text = format!("{}.{} v{version}", aggregate["sequence"], aggregate["eventIndex"]);
+    for field in [&record["causationId"], &record["payload"]["coupon"]] {
+        if let Some(value) = field.as_str() {
+            text += &format!(" {value}");
+        }
     }
     text
 }

@@ -26,14 +26,18 @@ fn without_comment(line: &str) -> &str {
 /// The arguments of a line's first command.
 fn words(line: &str) -> Vec<String> {
     let line = without_comment(line).split(['&', '>', '|']).next().unwrap();
+    let quote = line.chars().find(|character| "\"'".contains(*character)).unwrap_or('"');
+
     // Every second part is quoted, and so is one argument.
-    let quote = line.chars().find(|one| "\"'".contains(*one)).unwrap_or('"');
-    let parts = line.split(quote).enumerate().flat_map(|(index, part)| {
-        let one = (index % 2 == 1).then(|| part.to_owned());
-        let many = part.split_whitespace().map(str::to_owned);
-        one.map_or_else(|| many.collect(), |one| vec![one])
-    });
-    parts.collect()
+    let mut arguments = Vec::new();
+    for (index, part) in line.split(quote).enumerate() {
+        if index % 2 == 1 {
+            arguments.push(part.to_owned());
+        } else {
+            arguments.extend(part.split_whitespace().map(str::to_owned));
+        }
+    }
+    arguments
 }
 
 /// The commands in the code blocks of a folder's pages.
@@ -58,6 +62,8 @@ fn parse(command: &[String]) -> Result<Cli, clap::Error> {
 #[test]
 fn every_documented_command_parses() {
     let all = FOLDERS.map(commands).concat();
+
+    // The lower bound shows that the search still finds the commands.
     assert!(all.len() > 75, "{all:?}");
     for command in all {
         if let Err(error) = parse(&command) {
@@ -75,19 +81,21 @@ fn commands_in_sentences_are_complete() {
         let prose: String = page.split("```").step_by(2).collect();
         let parts: Vec<_> = prose.split('`').collect();
 
-        for [before, code] in parts.as_chunks().0 {
+        // Each pair is some prose and the inline code that follows it.
+        let (pairs, _) = parts.as_chunks::<2>();
+        for [before, code] in pairs {
             if !code.starts_with("countersign ") {
                 continue;
             }
 
             checked += 1;
-            let is_name =
+            let only_names_command =
                 !code.contains(" --") && !before.trim_end().to_lowercase().ends_with("run");
             let error = parse(&words(code)).err().filter(|error| match error.kind() {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => false,
                 ErrorKind::MissingRequiredArgument
                 | ErrorKind::MissingSubcommand
-                | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => !is_name,
+                | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => !only_names_command,
                 _ => true,
             });
             errors.extend(error.map(|error| format!("{code}: {error}")));
@@ -100,6 +108,8 @@ fn commands_in_sentences_are_complete() {
 /// the answer.
 #[test]
 fn no_block_continues_after_a_failed_change() {
+    // A line that contains one of these changes something. Unless it is the last of its block, it
+    // must end with `&&`.
     let changes = [
         "--reference",
         " migrate",
@@ -114,10 +124,10 @@ fn no_block_continues_after_a_failed_change() {
     ];
 
     let text = pages("../runbooks").concat();
-    let blocks = text.split("```").filter_map(|it| it.strip_prefix("sh\n"));
+    let blocks = text.split("```").filter_map(|block| block.strip_prefix("sh\n"));
     let unguarded: Vec<_> = blocks
         .flat_map(|block| block.lines().rev().skip(1).map(without_comment))
-        .filter(|line| changes.iter().any(|it| line.contains(it)) && !line.ends_with("&&"))
+        .filter(|line| changes.iter().any(|change| line.contains(change)) && !line.ends_with("&&"))
         .collect();
     assert!(unguarded.is_empty(), "{unguarded:#?}");
 }
@@ -143,6 +153,8 @@ async fn read_only_runbook_commands_succeed() {
 
     read_only.sort();
     read_only.dedup();
+
+    // One command for each pattern above.
     assert_eq!(read_only.len(), 5, "{read_only:?}");
 
     for arguments in read_only {

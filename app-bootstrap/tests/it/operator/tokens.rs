@@ -63,6 +63,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
 
+    // Each of these tokens has one defect. The log must name the reasons, which are listed below.
     let rejected = [
         ("expired", token_with(json!({ "exp": now - 1 }))),
         ("not yet valid", token_with(json!({ "nbf": now + 1_800 }))),
@@ -79,6 +80,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         assert!(!succeeded && error.contains("NO_TOKEN"), "{case}: {error}");
     }
 
+    // A valid token whose role lacks the permission for operator actions, `outbox:disposition`.
     let viewer =
         token_with(json!({ "sub": "grace@example.com", "realm_access": { "roles": ["viewer"] } }));
     let (succeeded, error) = requeue(&viewer);

@@ -3,6 +3,9 @@
 //! declares that it validated the payload. `request-ids = "normalize"` rewrites an invalid
 //! correlation or causation id instead of rejecting it with SQLSTATE `CS001`. `aggregate-lock = "off"`
 //! lets an aggregate's writers append at the same time.
+//!
+//! A sequence is the aggregate's version, which the writer supplies. A setting is *published* when
+//! `contracts publish` stores it in the database.
 
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::audit_details;
@@ -12,13 +15,20 @@ use sqlx::postgres::PgDatabaseError;
 
 const PLACED: &str = "shop.order.placed";
 
-/// The arguments that an append is rejected for. Nothing is kept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SchemaHash {
+    Passed,
+    Omitted,
+}
+
+/// Tries an append and rolls it back. Returns the arguments that its rejection names as missing.
 async fn missing_arguments(
     app: &TestApp,
     contract: &str,
     sequence: Option<i64>,
-    is_validated: bool,
+    schema_hash: SchemaHash,
 ) -> Vec<String> {
+    let is_validated = schema_hash == SchemaHash::Passed;
     let append = "SELECT countersign.append($1, 'a', $2, $3, schema_sha256 => \
                   (SELECT schema_sha256 FROM countersign.outbox_contract WHERE contract_id = $1 AND $4))";
     let append = sqlx::query(append).bind(contract).bind(PAYLOAD).bind(sequence).bind(is_validated);
@@ -34,7 +44,7 @@ async fn missing_arguments(
     findings.map(|line| line.split_once(": missing;").unwrap().0.to_owned()).collect()
 }
 
-/// Runs a command with only the privileges of a role.
+/// Runs a command with only the privileges of a role. Returns whether it succeeded, and its output.
 pub(crate) fn run_as(app: &TestApp, role: &str, arguments: &[&str]) -> (bool, String) {
     let url = format!("{}?options=-c%20role%3Dcountersign_{role}", app.url);
     let output = app.command(arguments).env("DATABASE_URL", url).output().unwrap();
@@ -62,10 +72,11 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     let (_, output) = run_as(&app, "relay", &["preflight"]);
     let expected = "! append rules: not published: `sequence` of shop.order.placed.v1, destinations.shop-events.unvalidated-payloads;";
     assert!(output.contains(expected), "{output}");
-    assert_eq!(missing_arguments(&app, PLACED, None, false).await, [""; 0]);
+    assert_eq!(missing_arguments(&app, PLACED, None, SchemaHash::Omitted).await, [""; 0]);
 
     publish();
-    // A freeze derives the routes again, and a new contract inherits its destination's rule.
+    // A new contract inherits its destination's rule. The rules must also survive a freeze of the
+    // outbox, which rebuilds the routing rows that an append reads.
     add_contract(&app, "clinic.booked", "");
     publish();
     for admission in ["FROZEN", "OPEN"] {
@@ -74,16 +85,16 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
 
     let (succeeded, output) = run_as(&app, "relay", &["preflight"]);
     assert!(succeeded, "{output}");
-    for (contract, sequence, is_validated, expected) in [
-        (PLACED, None, false, &["sequence", "schema_sha256"][..]),
-        (PLACED, None, true, &["sequence"]),
-        (PLACED, Some(0), false, &["schema_sha256"]),
-        (PLACED, Some(0), true, &[]),
-        ("clinic.booked", None, false, &["schema_sha256"]),
-        ("clinic.booked", None, true, &[]),
+    for (contract, sequence, schema_hash, expected) in [
+        (PLACED, None, SchemaHash::Omitted, &["sequence", "schema_sha256"][..]),
+        (PLACED, None, SchemaHash::Passed, &["sequence"]),
+        (PLACED, Some(0), SchemaHash::Omitted, &["schema_sha256"]),
+        (PLACED, Some(0), SchemaHash::Passed, &[]),
+        ("clinic.booked", None, SchemaHash::Omitted, &["schema_sha256"]),
+        ("clinic.booked", None, SchemaHash::Passed, &[]),
     ] {
         assert_eq!(
-            missing_arguments(&app, contract, sequence, is_validated).await,
+            missing_arguments(&app, contract, sequence, schema_hash).await,
             expected,
             "{contract}"
         );
@@ -97,8 +108,9 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     set_sequence("optional");
     app.edit("\"refuse\"", "\"allow\"");
     publish();
-    assert_eq!(missing_arguments(&app, PLACED, None, false).await, [""; 0]);
+    assert_eq!(missing_arguments(&app, PLACED, None, SchemaHash::Omitted).await, [""; 0]);
 
+    // Each rule is audited twice: when it is turned on, and when it is turned off.
     let audited = "SELECT string_agg(act, ' ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'require%'";
     let audited =
         sqlx::query_scalar::<_, String>(audited).fetch_one(&mut app.connect().await).await;
@@ -113,7 +125,10 @@ async fn a_published_setting_turns_the_aggregates_lock_off_and_on() {
     let set_lock = |value: &str| {
         std::fs::write(&file, format!("{terms}\naggregate-lock = \"{value}\"\n")).unwrap();
     };
-    let publish = || run_as(&app, "operator", &["contracts", "publish"]).1;
+    let publish = || {
+        let (_, output) = run_as(&app, "operator", &["contracts", "publish"]);
+        output
+    };
     let second_writer_waits = async || {
         let (mut first, mut second) = (app.connect().await, app.connect().await);
         let append =
@@ -139,7 +154,7 @@ async fn a_published_setting_turns_the_aggregates_lock_off_and_on() {
     assert!(second_writer_waits().await);
 
     publish();
-    // A freeze derives the routes again.
+    // The setting must survive a freeze, which rebuilds the routing rows that an append reads.
     for admission in ["FROZEN", "OPEN"] {
         sql(&app, &format!("UPDATE countersign.outbox_gate SET admission = '{admission}'")).await;
     }
@@ -169,6 +184,7 @@ async fn a_new_project_accepts_any_request_id() {
         sqlx::query(append).bind(PLACED).bind(PAYLOAD).bind(id)
     };
 
+    // An id may have 128 bytes. The replacement of a longer one keeps the first 64.
     let (long, cut) = ("x".repeat(129), "x".repeat(64) + "-");
     let cases = [
         ("Root=1-6a1b-00aa", "Root_1-6a1b-00aa-"),

@@ -14,9 +14,9 @@ const DER_PREFIX: [u8; 12] = [48, 42, 48, 5, 6, 3, 43, 101, 112, 3, 33, 0];
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
     let app = TestApp::ready().await;
-    let owner = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
-    let owner = Ed25519KeyPair::from_pkcs8(owner.as_ref()).unwrap();
-    let key = STANDARD.encode([&DER_PREFIX, owner.public_key().as_ref()].concat());
+    let signing_key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
+    let signing_key = Ed25519KeyPair::from_pkcs8(signing_key.as_ref()).unwrap();
+    let key = STANDARD.encode([&DER_PREFIX, signing_key.public_key().as_ref()].concat());
 
     let cluster = tokio::task::block_in_place(|| app.admin().inner().fetch_cluster_id(LIMIT));
     let sign = |partitions: i32| {
@@ -32,19 +32,21 @@ async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
         let evidence = evidence.to_string();
         // The signature covers the file's bytes, including a Windows editor's byte order mark.
         let evidence = format!("\u{feff}{evidence}");
-        let signature = owner.sign(evidence.as_bytes());
+        let signature = signing_key.sign(evidence.as_bytes());
         testkit::replace_file(app.path().join("kafka.json.sig"), signature);
         testkit::replace_file(app.path().join("kafka.json"), evidence);
     };
 
-    let named = format!("[kafka]\nevidence = \"kafka.json\"\nevidence-keys = [\"{key}\"]");
-    app.edit("[kafka]", &named);
+    let settings = format!("[kafka]\nevidence = \"kafka.json\"\nevidence-keys = [\"{key}\"]");
+    app.edit("[kafka]", &settings);
     let preflight_reports = |expected: &str| {
         let output = app.output(&["preflight"]);
         let printed = String::from_utf8(output.stdout).unwrap();
         assert!(printed.contains(expected), "{expected}\n{printed}");
     };
     preflight_reports("! brokers: kafka.evidence: ");
+
+    // The file was missing at first. Now it states a wrong partition count.
     sign(PARTITIONS + 1);
     preflight_reports("partitions is 7 in the evidence, but 6 in the cluster");
 
@@ -58,7 +60,7 @@ async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
 
     eventually("the relay is ready", async || {
         let described = app.described();
-        described.iter().any(|one| one["ready"] == true).then_some(())
+        described.iter().any(|process| process["ready"] == true).then_some(())
     })
     .await;
     assert_eq!(relay.stop().await, Some(0));

@@ -1,4 +1,7 @@
 //! Payloads that are expensive to validate do not stop the relay.
+//!
+//! An invalid event is *held*: it fails with the state `HOLD`. A relay sends events under a lease,
+//! and must still make progress if validating them takes longer than that lease.
 
 use crate::app::TestApp;
 use serde_json::{Value, json};
@@ -14,6 +17,8 @@ fn schema() -> Value {
         "$defs": {"node": {"anyOf": [branch("and"), branch("or"), branch("not"), {"type": "string"}]}}})
 }
 
+/// Appends a filter of 30 nested `not`s around `leaf`, which is valid only if it is a string.
+/// Trying every branch at every level would take exponential time.
 async fn append(app: &TestApp, aggregate: &str, leaf: Value) -> String {
     let filter = (0..30).fold(leaf, |inner, _| json!({"op": "not", "args": [inner]}));
     sqlx::query_scalar("SELECT countersign.append('shop.search.saved', $1, $2)")
@@ -62,6 +67,7 @@ async fn deliver_slow_events(events: usize) {
     app.edit("[kafka]", "[relay]\nlease = \"1s\"\n\n[kafka]");
     app.prepare();
 
+    // Each of the 250 items is compared with all 900 alternatives.
     let payload = json!({"codes": vec!["c899"; 250]});
     let append = format!(
         "SELECT countersign.append('shop.item.coded', 'item-' || n % 9, '{payload}', sequence => n) FROM generate_series(1, {events}) AS n"

@@ -1,5 +1,7 @@
 //! Brokers that disappear, move or respond like Kafka-compatible services. A relay and a
 //! subscription recover automatically.
+//!
+//! `gateway.edit(|_, _| {})` ends a fault, by leaving the broker's responses unchanged again.
 
 use crate::app::{PARTITIONS, Serving, TestApp, eventually, seen_by};
 use crate::receiver::Receiver;
@@ -20,10 +22,14 @@ use tokio::net::TcpListener;
 /// A profile that lists one broker, whose metadata names another address as the leader.
 struct Cluster {
     app: TestApp,
+    /// Forwards to the real broker, and can edit its responses.
     gateway: Arc<Gateway>,
+    /// The route to the gateway that the profile lists.
     listed: TcpProxy,
+    /// The route to the gateway that the metadata advertises.
     leader: TcpProxy,
     receiver: Arc<Receiver>,
+    /// The number of events so far, all of which the receiver must get.
     delivered: u32,
 }
 
@@ -50,6 +56,7 @@ impl Cluster {
         self.gateway.advertise(self.leader.address);
     }
 
+    /// Appends one more event, and waits until the receiver has every event.
     async fn assert_delivers(&mut self) {
         self.app.append(self.delivered..=self.delivered).await;
         self.delivered += 1;
@@ -119,6 +126,8 @@ async fn ignores_another_cluster_at_the_advertised_address() {
     cluster.leader.restore_to(impostor.address).await;
     cluster.app.append(100..120).await;
     cluster.delivered += 20;
+
+    // Give the clients time to reconnect, and to meet the other cluster.
     pass(Duration::from_secs(13)).await;
     assert_eq!(audit_details(&cluster.app, "change_cluster").await.len(), 0);
 
@@ -166,7 +175,7 @@ async fn backs_off_from_brokers_that_close_every_connection() {
 
     // librdkafka names each client's main thread.
     let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();
-    let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
+    let names = threads.filter_map(|thread| std::fs::read(thread.ok()?.path().join("comm")).ok());
     let clients = names.filter(|name| name == b"rdk:main\n").count();
     println!("{rate:.1} connections a second from {clients} clients");
 
@@ -203,7 +212,7 @@ async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
     let topic = cluster.app.topic.clone();
     cluster.gateway.edit(move |key, response| {
         if key == PRODUCE {
-            // The number of partitions and the first one's index follow the name.
+            // The error code follows the name, the partition count (1 byte) and an index (4).
             let error = find(response, topic.as_bytes()).unwrap() + topic.len() + 5;
             response[error..][..2].copy_from_slice(&POLICY_VIOLATION.to_be_bytes());
         }

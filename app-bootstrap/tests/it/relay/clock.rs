@@ -1,5 +1,9 @@
 //! When the database's clock is set back, leases and other deadlines must not last longer by that
 //! step. The tests move the stored times forward, which has the same effect.
+//!
+//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
+//! The topic has six partitions. `Worker::new(&app, 1, "a")` simulates relay worker 1 on the Kafka
+//! cluster `a`.
 
 use super::workers::{Worker, execute, use_documented_roles};
 use crate::app::TestApp;
@@ -31,6 +35,9 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
     let worker = Worker::new(&app, 1, "a");
     worker.renew().await;
 
+    // These deadlines were set while the clock was ten minutes fast. `a` is a command with a
+    // 30-second lease, `b` is due in an hour, `c` is never due, and `report` has a lease of a
+    // minute.
     let set_before_the_step = "SET search_path = countersign;
         INSERT INTO command_pending (session, sequence, command_id, owned_until, due_at)
         VALUES ('claimed', 1, 'a', now() + interval '10 minutes 30 seconds', now() + interval '10 minutes'),
@@ -42,7 +49,7 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
     execute(&app, LEASES_FROM_A_FAST_CLOCK).await;
 
     // The first renewal corrects the deadlines, and the second must leave them alone.
-    // The worker keeps its six lanes.
+    // The worker keeps its six lanes, and reports no problem.
     for _ in 0..2 {
         assert_eq!(worker.renew().await, (6, vec![]));
     }

@@ -1,6 +1,9 @@
 //! A destination is served on one Kafka cluster at a time. A relay on another cluster is refused
 //! while the first is in use, until an operator accepts it. `Worker::renew` returns how many of the
 //! six lanes the worker owns, and its problems.
+//!
+//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
+//! `Worker::new(&app, 1, "a")` simulates `worker-1` on the cluster `a`.
 
 use super::workers::{Worker, await_readiness, copy_with, execute, use_documented_roles};
 use crate::app::{TestApp, eventually};
@@ -12,8 +15,11 @@ use testkit::service::billing::{
 
 const MAIN: &str = "countersign.toml";
 const OTHER: &str = "other.toml";
+const READY: bool = true;
+const NOT_READY: bool = false;
 const OTHER_CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
 
+/// The result of a renewal on the cluster `own`, while the destination is served on `active`.
 fn refused(active: &str, own: &str) -> (usize, Vec<RouteProblemKind>) {
     let (active, own) = (active.to_owned(), own.to_owned());
     (0, vec![RouteProblemKind::ClusterRefused { active, own }])
@@ -38,14 +44,17 @@ async fn next_renewal(app: &TestApp) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
+    // The arguments are a topic to create (none), the node id, the controller's port (the default)
+    // and the cluster id.
     let mut second = Server::start("kafka", &["", "1", "", OTHER_CLUSTER]);
     let mut app = TestApp::ready().await;
     use_documented_roles(&app).await;
     let serve = |app: &TestApp, profile| app.serve_with(profile, &[TestApp::SHORT_INTERVALS]);
     let relay = serve(&app, MAIN);
-    await_readiness(&app, MAIN, true, &[]).await;
+    await_readiness(&app, MAIN, READY, &[]).await;
     await_row_count(&app, "outbox_cluster", 1).await;
 
+    // Write a profile for the second cluster, and create the topic there.
     let mut brokers = second.url().await;
     copy_with(&app, MAIN, OTHER, &[(&app.brokers, &brokers)]);
     std::mem::swap(&mut app.brokers, &mut brokers);
@@ -57,11 +66,11 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     app.append(0..120).await;
     assert_eq!(app.records(120).await.len(), 120);
 
-    let reasons = await_readiness(&app, OTHER, false, &["CLUSTER_CHANGED"]).await;
+    let reasons = await_readiness(&app, OTHER, NOT_READY, &["CLUSTER_CHANGED"]).await;
     let accept = format!("outbox accept-cluster shop-events --cluster-id={OTHER_CLUSTER}");
     assert!(reasons[0]["text"].as_str().unwrap().contains(&accept), "{reasons:?}");
 
-    await_readiness(&app, MAIN, true, &[]).await;
+    await_readiness(&app, MAIN, READY, &[]).await;
     let preflight = app.output(&["--profile", OTHER, "preflight"]);
     let report = String::from_utf8(preflight.stdout).unwrap();
     assert!(!preflight.status.success() && report.contains("! cluster of shop-events"), "{report}");
@@ -83,7 +92,7 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     app.brokers = brokers;
     assert_eq!(app.records(10).await.len(), 10);
 
-    await_readiness(&app, OTHER, true, &[]).await;
+    await_readiness(&app, OTHER, READY, &[]).await;
     assert_eq!(audit_details(&app, "accept_cluster").await[0]["clusterId"], OTHER_CLUSTER);
     assert_eq!(audit_details(&app, "refuse_cluster").await.len(), 1);
 }

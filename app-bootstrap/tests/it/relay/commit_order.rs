@@ -1,5 +1,7 @@
 //! A subscription receives an aggregate's events in commit order, also if their writers lock
 //! nothing before they append.
+//!
+//! In the tests "on the log", PostgreSQL is the broker instead of Kafka.
 
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::{Billing, query_column};
@@ -80,14 +82,17 @@ async fn assert_commit_order(app: TestApp, writer: Writer) {
     billing.receives(WRITERS * TRANSACTIONS).await;
 
     let commits = query_column(&app, "SELECT event_id FROM commits ORDER BY number").await;
-    let mut unseen: HashMap<_, _> = commits.iter().map(String::as_str).zip(0..).collect();
+    let mut commit_number_by_id: HashMap<_, _> =
+        commits.iter().map(String::as_str).zip(0..).collect();
     let mut latest = HashMap::new();
     let mut overtaken = 0;
     for event in received.lock().unwrap().iter() {
         // Only an event's first delivery counts.
-        if let Some(commit) = unseen.remove(event["eventId"].as_str().unwrap()) {
+        if let Some(commit) = commit_number_by_id.remove(event["eventId"].as_str().unwrap()) {
             let latest = latest.entry(event["aggregate"]["id"].to_string()).or_insert(commit);
-            overtaken += usize::from(commit < *latest);
+            if commit < *latest {
+                overtaken += 1;
+            }
             *latest = commit.max(*latest);
         }
     }

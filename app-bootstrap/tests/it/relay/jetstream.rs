@@ -1,5 +1,8 @@
 //! The relay delivers to a NATS JetStream stream in key order, without Kafka. Verification,
 //! republishing and failed events work as they do for a topic.
+//!
+//! `JetStreamApp::ready(n)` has a NATS cluster of `n` servers. `shop.append(1..=9, k)` appends the
+//! events `e-1` to `e-9`, spread over `k` aggregates. `shop.query` returns a command's JSON output.
 
 use crate::EXIT_UNHEALTHY;
 use crate::app::eventually;
@@ -75,12 +78,14 @@ async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
 async fn an_oversized_event_fails_alone_and_can_be_requeued() {
     let shop = JetStreamApp::ready(1).await;
     shop.append(1..=4, 2).await;
+
+    // The odd events belong to `order-1`, so the oversized e-5 blocks e-7 and e-9.
     let large = "SELECT countersign.append('shop.order.placed', 'order-1', \
                  '{\"customer\": \"Ada\", ' || repeat(' ', 20000) || '\"total\": \"1\", \"lines\": []}', event_id => 'e-5')";
     execute(&shop.app.url, large).await;
     shop.append(6..=9, 2).await;
     shop.stream().update(json!({"max_msg_size": 10_000}));
-    (shop.app).edit("stream = ", "record-bytes = 10000\nstream = ");
+    shop.app.edit("stream = ", "record-bytes = 10000\nstream = ");
 
     let _relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
@@ -154,13 +159,13 @@ async fn names_a_missing_publish_permission_and_logs_it_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_events_are_not_missing_after_the_creation_time_changes() {
     let mut shop = JetStreamApp::new(1).await;
-    let nats = Nats::start(
-        ("2.14.5", "56bc40754c3f0c8ff2cde75d0742ee2a2fc765ec19242993b8f6166b9e47b1fa"),
-        1,
-    );
+    let version_and_checksum =
+        ("2.14.5", "56bc40754c3f0c8ff2cde75d0742ee2a2fc765ec19242993b8f6166b9e47b1fa");
+    let nats = Nats::start(version_and_checksum, 1);
     shop.app.edit(&shop.nats.url(), &nats.url());
     shop.nats = nats;
-    shop.stream().create("shop.events", json!({"max_age": 1_000_000_000}));
+    let second_in_nanos = 1_000_000_000;
+    shop.stream().create("shop.events", json!({"max_age": second_in_nanos}));
     shop.app.run(&["contracts", "publish"]);
 
     let relay = shop.app.serve_fast();

@@ -6,10 +6,12 @@ use std::process::{Command, Output};
 
 const GUIDE: &str = include_str!("../../../../docs/guides/sharding.md");
 
+/// The guide's code blocks that start with this language line.
 fn blocks(language: &str) -> Vec<&'static str> {
     Vec::from_iter(GUIDE.split("```").filter_map(|block| block.strip_prefix(language)))
 }
 
+/// Runs a script in the app's folder, with the binary on its `PATH`.
 fn shell(app: &TestApp, script: &str) -> Output {
     let binary = testkit::built("countersign");
     let path = std::env::var("PATH").unwrap();
@@ -38,6 +40,7 @@ async fn one_profile_prepares_relays_and_monitors_every_database() {
         panic!("the guide has three loops");
     };
 
+    // Each line has a tenant and its URL. The invalid `cyd` must not stop the other two.
     let databases = format!("ada {}\nbob {}\n", ada.url, bob.url);
     write("databases.txt", &format!("cyd not-a-url\n{databases}"));
     let prepared = shell(&ada, prepare);
@@ -46,6 +49,8 @@ async fn one_profile_prepares_relays_and_monitors_every_database() {
     write("databases.txt", &databases);
     ada.append(0..2).await;
     bob.append(2..5).await;
+
+    // No relay runs yet.
     assert_eq!(shell(&ada, monitor).stdout, b"unhealthy: ada bob\n");
 
     let _relays = Relays(&ada);

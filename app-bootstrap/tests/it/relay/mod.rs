@@ -1,4 +1,4 @@
-//! The relay.
+//! End-to-end tests of the relay, which sends the outbox's events to the broker.
 
 pub(crate) mod append_rules;
 mod attested;

@@ -1,4 +1,9 @@
 //! The relay reports database, broker and topic outages promptly, and recovers automatically.
+//!
+//! `STORE_AWAY` is the code for an unavailable database. A relay's descriptor is its entry in
+//! `countersign describe`. A lane is the part of the outbox that goes to one partition, and a relay
+//! owns it under a lease. `app.append(0..5)` appends one event to each of the aggregates `order-0`
+//! to `order-4`.
 
 use crate::EXIT_UNHEALTHY;
 use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, eventually};
@@ -23,7 +28,7 @@ async fn app_with_database_proxy() -> (TestApp, TcpProxy) {
 async fn await_state(app: &TestApp, state: &str) -> serde_json::Value {
     eventually(state, async || {
         let first = app.described().first().cloned();
-        first.filter(|one| one["runtimeState"] == state)
+        first.filter(|entry| entry["runtimeState"] == state)
     })
     .await
 }
@@ -63,7 +68,7 @@ async fn reports_an_unavailable_database_and_recovers() {
 
     proxy.restore().await;
     await_state(&app, "ACTIVE_READY").await;
-    let logged = relay.warnings().lines().count();
+    let first_outage_warnings = relay.warnings().lines().count();
 
     proxy.cut().await;
     let described = await_state(&app, "ACTIVE_NOT_READY").await;
@@ -71,7 +76,7 @@ async fn reports_an_unavailable_database_and_recovers() {
     assert_eq!(app.output(&["describe"]).status.code(), Some(EXIT_UNHEALTHY));
 
     eventually("the second outage is logged", async || {
-        (relay.warnings().lines().count() > logged).then_some(())
+        (relay.warnings().lines().count() > first_outage_warnings).then_some(())
     })
     .await;
     app.append(0..10).await;
@@ -85,7 +90,7 @@ async fn reports_an_unavailable_database_and_recovers() {
     let causes: Vec<_> = (warnings.lines())
         .map(|line| line.split_once("WARN").map_or(line, |(_time, text)| text))
         .collect();
-    for outage in [&causes[..logged], &causes[logged..]] {
+    for outage in [&causes[..first_outage_warnings], &causes[first_outage_warnings..]] {
         let distinct: std::collections::BTreeSet<_> = outage.iter().collect();
         assert_eq!(distinct.len(), outage.len(), "{warnings}");
     }
@@ -104,11 +109,11 @@ struct Broker {
 
 impl Broker {
     async fn start() -> Self {
-        let [port, behind, controller] = testkit::ports::reserve();
-        let far = TcpProxy::to((Ipv4Addr::LOCALHOST, behind).into()).await;
+        let [port, far_port, controller] = testkit::ports::reserve();
+        let far = TcpProxy::to((Ipv4Addr::LOCALHOST, far_port).into()).await;
         let settings = format!(
             "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
-             listeners=CLIENT://127.0.0.1:{port},FAR://127.0.0.1:{behind},CONTROLLER://127.0.0.1:{controller}\n\
+             listeners=CLIENT://127.0.0.1:{port},FAR://127.0.0.1:{far_port},CONTROLLER://127.0.0.1:{controller}\n\
              advertised.listeners=CLIENT://127.0.0.1:{port},FAR://{}\n\
              controller.listener.names=CONTROLLER\ninter.broker.listener.name=CLIENT\n\
              listener.security.protocol.map=CLIENT:PLAINTEXT,FAR:PLAINTEXT,CONTROLLER:PLAINTEXT\nlog.dirs=data\n\
@@ -194,6 +199,7 @@ async fn reports_a_changed_or_deleted_topic_and_recovers() {
     let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_CHANGED");
 
+    // Restore the default settings.
     topic.configure(&[]).await;
     let fixed_at = Instant::now();
     assert!(app.records(60).await.len() >= 60);
@@ -243,6 +249,7 @@ async fn delivers_old_and_future_events_despite_timestamp_limits() {
     ];
     app.kafka().configure(&rules).await;
 
+    // A third of the events are dated 20 years ago, a third now, and a third in 20 years.
     let dated = r#"SELECT countersign.append('shop.order.placed', 'order-' || n,
                           '{"customer": "Ada", "total": "1", "lines": []}',
                           occurred_at => now() + (n % 3 - 1) * interval '20 years')
@@ -251,7 +258,7 @@ async fn delivers_old_and_future_events_despite_timestamp_limits() {
 
     let relay = app.serve();
     let records = app.records(60).await;
-    let dates: HashSet<_> = records.iter().map(|one| &one["occurredAt"]).collect();
+    let dates: HashSet<_> = records.iter().map(|entry| &entry["occurredAt"]).collect();
     assert_eq!(dates.len(), 3, "each document keeps its date");
 
     await_state(&app, "ACTIVE_READY").await;
@@ -269,27 +276,30 @@ async fn a_relay_cut_off_from_the_brokers_releases_its_lanes() {
     std::fs::write(app.path().join("far.toml"), far).unwrap();
 
     let (near, far) = (app.serve(), app.serve_profile("far.toml"));
-    let held = async |expected: [i64; 2]| {
+
+    // Waits until the near and the far relay own these numbers of the six lanes.
+    let await_lanes = async |expected: [i64; 2]| {
         eventually("the lanes have the expected owners", async || {
             let held = [lanes_of(&app, &near).await, lanes_of(&app, &far).await];
             (held == expected).then_some(())
         })
         .await;
     };
-    held([3, 3]).await;
+    await_lanes([3, 3]).await;
 
     broker.far.cut().await;
     app.append(0..60).await;
     app.records(60).await;
-    held([6, 0]).await;
+    await_lanes([6, 0]).await;
     far.logged("BROKER_UNAVAILABLE").await;
     assert_eq!(near.warnings(), "");
 
     broker.far.restore().await;
-    held([3, 3]).await;
+    await_lanes([3, 3]).await;
     far.logged("brokers: warning cleared after").await;
 }
 
+/// The number of lanes that a relay owns. A worker's name ends with its process id.
 async fn lanes_of(app: &TestApp, relay: &Serving) -> i64 {
     let held = "SELECT count(*) FROM countersign.outbox_lane l
                   JOIN countersign.outbox_worker w ON w.token = l.owner WHERE w.worker LIKE '%:' || $1";

@@ -1,12 +1,15 @@
 //! A relay keeps working on the schema of a later release, which rolling upgrades and downgrades
 //! need.
+//!
+//! `app.append(0..5)` appends one event to each of the aggregates `order-0` to `order-4`.
+//! `app.records(n)` waits until the topic has `n` records.
 
 use crate::EXIT_UNHEALTHY;
 use crate::app::TestApp;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 /// Schema changes that a later release might make. Each runs in its own transaction.
-const LATER: [&str; 4] = [
+const LATER_CHANGES: [&str; 4] = [
     "DO $$ DECLARE one regclass; BEGIN
         FOR one IN SELECT oid FROM pg_class \
         WHERE relnamespace = 'countersign'::regnamespace AND relkind IN ('r', 'p')
@@ -23,7 +26,7 @@ const LATER: [&str; 4] = [
 ];
 
 /// A fingerprint that changes with any DDL on tables, functions or their privileges.
-async fn schema(owner: &mut PgConnection) -> String {
+async fn schema_fingerprint(owner: &mut PgConnection) -> String {
     let all = "SELECT string_agg(format('%s %s', name, version), ', ' ORDER BY name, version) FROM (
                    SELECT relname AS name, xmin::text AS version FROM pg_class
                     WHERE relnamespace = 'countersign'::regnamespace
@@ -42,11 +45,11 @@ async fn a_relay_keeps_working_on_a_newer_schema() {
     let mut owner = app.connect().await;
 
     // Migrating again changes nothing.
-    let before = schema(&mut owner).await;
+    let before = schema_fingerprint(&mut owner).await;
     app.run(&["migrate"]);
-    assert_eq!(schema(&mut owner).await, before);
+    assert_eq!(schema_fingerprint(&mut owner).await, before);
 
-    for change in LATER {
+    for change in LATER_CHANGES {
         let change = sqlx::raw_sql(AssertSqlSafe(change));
         change.execute(&mut owner).await.unwrap();
     }
@@ -57,9 +60,9 @@ async fn a_relay_keeps_working_on_a_newer_schema() {
     assert_eq!(relay.stop().await, Some(0));
 
     // A downgrade runs the earlier release's `migrate` and `contracts publish`.
-    let migrated = schema(&mut owner).await;
+    let migrated = schema_fingerprint(&mut owner).await;
     app.run(&["migrate"]);
-    assert_eq!(schema(&mut owner).await, migrated);
+    assert_eq!(schema_fingerprint(&mut owner).await, migrated);
 
     app.run(&["contracts", "publish"]);
     // A relay does not need the contract files.

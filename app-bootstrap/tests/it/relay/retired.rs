@@ -1,5 +1,7 @@
 //! A contract version can be retired once it is unused, and then rejects appends. A destination
 //! whose contracts are all retired leaves `status` once its subscribers have finished.
+//!
+//! A contract is a versioned event type, and a destination is the logical name of a topic.
 
 use super::append_rules::run_as;
 use super::scheduled::assert_rejected;
@@ -13,6 +15,7 @@ const RETIRE: &str = "contracts retire shop.order.placed.v1";
 const APPEND: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'late')";
 
+/// Runs an audited command as an operator, and asserts on its output, whether or not it succeeds.
 fn assert_prints(app: &TestApp, command: &str, expected: &str) {
     let arguments: Vec<_> =
         command.split(' ').chain(["--reference", "CHG-1", "--reason", "use v2"]).collect();
@@ -34,6 +37,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     .await;
     assert_prints(&app, RETIRE, "Scheduled events use");
 
+    // The use is still too recent. The `2` below is the first digit of its year.
     sql(&app, "SELECT countersign.cancel_scheduled('s')").await;
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
     sql(&app, "UPDATE countersign.outbox_contract_use SET used_at = '2019-01-01Z'").await;
@@ -47,6 +51,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
         .await
         .unwrap();
 
+    // Commit as soon as another session waits for this transaction.
     let commit = tokio::spawn(async move {
         let wait = "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))) LOOP
                         PERFORM pg_sleep(0.02); END LOOP; END $$; COMMIT";
@@ -67,11 +72,8 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     );
     assert_eq!(audit_details(&app, "retire_contract").await.len(), 1);
 
-    assert!(
-        run_as(&app, "operator", &["contracts", "publish"])
-            .1
-            .contains("are retired, so appends fail")
-    );
+    let (_, published) = run_as(&app, "operator", &["contracts", "publish"]);
+    assert!(published.contains("are retired, so appends fail"));
 
     run_audited(&app, "outbox freeze");
     run_audited(&app, "outbox unfreeze");
@@ -92,6 +94,8 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
 #[tokio::test(flavor = "multi_thread")]
 async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can_be_deleted() {
     let app = TestApp::ready().await;
+
+    // The profile needs a destination that remains.
     let kept = format!("{}.kept", app.topic);
     app.create_topic(&kept, 1).await;
     app.edit("[kafka]", &format!("[destinations.kept]\ntopic = '{kept}'\n[kafka]"));
@@ -102,6 +106,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     await_row_count(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
     assert_eq!(serving.stop().await, Some(0));
 
+    // `relay.toml` is the profile without the subscription.
     let relay_only = || app.serve_with("relay.toml", &[TestApp::SHORT_INTERVALS]);
     let serving = relay_only();
     append(&app, "shop.order.placed", "e-1", "a", PAYLOAD).await;
@@ -123,6 +128,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     eventually("the destination has left", async || (!is_listed()).then_some(())).await;
     assert_eq!(serving.stop().await, Some(0));
 
+    // Remove the destination, its contract and its subscription from the project.
     std::fs::rename(app.path().join("relay.toml"), app.path().join("countersign.toml")).unwrap();
     app.edit("[destinations.shop-events]", "");
     app.edit(&format!("topic = \"{}\"", app.topic), "");
@@ -162,12 +168,10 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     );
     app.run(&["preflight"]);
 
+    // A pending event brings the destination back.
     sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;
     assert!(is_listed());
     run_audited(&app, "contracts unretire shop.order.placed.v1");
-    assert!(
-        run_as(&app, "operator", &["contracts", "publish"])
-            .1
-            .contains("contracts retire`: shop.order.placed.v1")
-    );
+    let (_, published) = run_as(&app, "operator", &["contracts", "publish"]);
+    assert!(published.contains("contracts retire`: shop.order.placed.v1"));
 }

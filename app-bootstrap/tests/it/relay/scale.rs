@@ -1,5 +1,9 @@
 //! The relay keeps delivering in order with a busy aggregate, many or added partitions, and
 //! thousands of failed events. The operator's pages stay fast too.
+//!
+//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
+//! `outbox_window` has a row for each batch when it is opened, and one when it is settled. Events
+//! behind a failed event of their aggregate are *parked*.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually, within};
 use crate::operator::actions::{app, operator_api};
@@ -67,9 +71,12 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
         })
         .await
     };
-    let (many, busy) = (deliver(0, EVENTS).await, deliver(EVENTS, OTHERS).await);
+    let many = deliver(0, EVENTS).await;
+    let busy = deliver(EVENTS, OTHERS).await;
 
     println!("{many} batches for many aggregates, {busy} for a busy one");
+
+    // The busy aggregate may need three times as many batches, of at least 100 events on average.
     assert!((1..=3 * many).contains(&busy), "{busy} batches against {many}");
     assert!(busy <= i64::from(EVENTS / 100), "{busy} batches");
 
@@ -115,12 +122,22 @@ async fn one_relay_carries_six_hundred_partitions() {
             WHERE state = 'DELIVERY_RECORDED'";
         let recorded = connection.fetch_one(recorded).await.unwrap();
         let (events, lanes): (i64, i64) = (recorded.get(0), recorded.get(1));
+
+        // By chance, a few partitions get none of the 3,000 keys.
         (events == 3_000 && lanes > 550).then_some(())
     })
     .await;
 
     let held = app.described()[0]["lanes"].as_array().map(Vec::len);
     assert_eq!(held, usize::try_from(PARTITIONS).ok());
+}
+
+/// When and where a record was written.
+#[derive(Debug)]
+struct Location {
+    timestamp: i64,
+    partition: i32,
+    offset: i64,
 }
 
 /// Adding partitions stops neither writers nor the relay.
@@ -158,20 +175,29 @@ async fn a_topic_grows_under_load() {
             serde_json::from_slice(record.payload().unwrap()).unwrap();
         let aggregate = document["aggregate"]["id"].as_str().unwrap().to_owned();
         let sequence = document["aggregate"]["sequence"].as_u64().unwrap();
-        let location =
-            (record.timestamp().to_millis().unwrap(), record.partition(), record.offset());
+        let location = Location {
+            timestamp: record.timestamp().to_millis().unwrap(),
+            partition: record.partition(),
+            offset: record.offset(),
+        };
         sent.insert((aggregate, sequence), location);
     }
 
+    // Compare each event with the next one of its aggregate.
     let mut moved = 0;
-    for (((before, _), earlier), ((after, _), later)) in sent.iter().zip(sent.iter().skip(1)) {
-        if before == after {
-            assert!(earlier.0 <= later.0, "{after}: {earlier:?}, then {later:?}");
+    for (((aggregate, _), earlier), ((next_aggregate, _), later)) in
+        sent.iter().zip(sent.iter().skip(1))
+    {
+        if aggregate == next_aggregate {
             assert!(
-                earlier.1 != later.1 || earlier.2 < later.2,
-                "{after}: {earlier:?}, then {later:?}"
+                earlier.timestamp <= later.timestamp,
+                "{aggregate}: {earlier:?}, then {later:?}"
             );
-            moved += i32::from(earlier.1 != later.1);
+            if earlier.partition == later.partition {
+                assert!(earlier.offset < later.offset, "{aggregate}: {earlier:?}, then {later:?}");
+            } else {
+                moved += 1;
+            }
         }
     }
     assert!((1..=30).contains(&moved), "{moved} aggregates went to another partition, once each");
@@ -215,6 +241,7 @@ async fn thousands_of_failed_events_do_not_block_other_aggregates() {
     assert!(records.iter().all(|record| is_valid(record["aggregate"]["id"].as_str().unwrap())));
 
     eventually("the descriptor counts the failed events", async || {
+        // The count stops at 10,000.
         let reported = app.described()[0]["inTrouble"].as_i64()?;
         (reported == i64::from(aggregates.min(10_000))).then_some(())
     })
@@ -301,7 +328,8 @@ async fn operator_pages_stay_fast_with_many_failed_events() {
         });
         times.sort();
         println!("{path}: {times:?}");
-        if times[2] > limit {
+        let median = times[times.len() / 2];
+        if median > limit {
             slow.push(path);
         }
     }
@@ -326,8 +354,10 @@ async fn operator_pages_stay_fast_with_many_failed_events() {
 }
 
 /// Sends an authenticated GET to the API or the console, and returns the raw response.
+/// `api` has the variables for the server's URL and the token, as `operator_api` returns them.
 pub(crate) fn http_get(api: &[(String, String)], path: &str) -> String {
-    let (address, token) = (api[0].1.strip_prefix("http://").unwrap(), &api[1].1);
+    let ((_, url), (_, token)) = (&api[0], &api[1]);
+    let address = url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(address).unwrap();
     write!(
         stream,

@@ -1,5 +1,8 @@
 //! A scheduled event waits in `outbox_scheduled` until it is due, and a background job then moves
 //! it to the outbox. It is either cancelled or sent, and never early.
+//!
+//! `schedule` takes a SQL expression for the due time, and event ids whose first letter is their
+//! aggregate.
 
 use super::append_rules::run_as;
 use crate::app::TestApp;
@@ -43,6 +46,8 @@ async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_k
     let app = TestApp::ready().await;
     let (mut killed, _survivor) = (app.serve(), app.serve());
     await_row_count(&app, "outbox_worker", 2).await;
+
+    // Schedule 600 events of seven aggregates, 5 ms apart. `plan` records which were cancelled.
     sql(&app, &format!(
         "CREATE TABLE plan AS SELECT n, 'e-' || n AS event_id, now() + interval '1 s' + n * interval '5 ms' AS due, false AS cancelled
            FROM generate_series(1, 600) AS n;
@@ -71,6 +76,8 @@ async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_k
     assert_eq!(query_column(&app, wrong).await, [""; 0]);
 
     wait_until_delivered(&app).await;
+
+    // No event has failed.
     await_row_count(&app, "outbox_delivery", 0).await;
 }
 
@@ -96,6 +103,7 @@ async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
         assert_rejected(&app, &schedule_sql("now()", id), expected).await;
     }
 
+    // A `jsonb` payload is accepted too.
     sql(&app, &schedule_sql("now()", "a3").replace("}'", "}'::jsonb")).await;
     sql(&app, "SELECT countersign.require_sequence('shop.order.placed', 1, true)").await;
     assert_rejected(&app, &schedule_sql("now()", "a4"), "cannot be scheduled").await;
@@ -129,8 +137,11 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
     );
     assert_eq!(app.run(&["scheduled", "count", "--event", "a2"]), "1\n");
 
-    let cancel =
-        || run_as(&app, "operator", &[&["scheduled", "cancel", "a1"][..], &REASON].concat()).1;
+    let cancel = || {
+        let (_, output) =
+            run_as(&app, "operator", &[&["scheduled", "cancel", "a1"][..], &REASON].concat());
+        output
+    };
     assert!(cancel().contains("a1: cancelled"));
     assert!(cancel().contains("No scheduled event"));
     assert_eq!(
@@ -199,6 +210,9 @@ async fn a_restore_sends_the_same_record_again() {
 async fn an_erasure_deletes_scheduled_events() {
     let app = TestApp::ready().await;
     schedule(&app, "'2100-01-01 00:00Z'", &["a1", "a2"]).await;
+
+    // Schedule an event of the tenant `b1` under a key that has a person's name. `PAYLOAD` has
+    // another, `Adä`.
     let keyed =
         schedule_sql("'remind Grace', now()", "b1").replace("schedule(", "schedule_by_key(");
     sql(&app, &keyed.replace("event_id", "tenant_id")).await;
@@ -219,6 +233,8 @@ async fn an_erasure_deletes_scheduled_events() {
 async fn publishing_names_the_scheduled_event_that_a_new_rule_would_reject() {
     let app = TestApp::ready().await;
     schedule(&app, "now()", &["a1"]).await;
+
+    // Each case is some text of the profile, that text with the new rule, and the expected error.
     for (place, rule, expected) in [
         ("environment =", "tenants = 'required'\nenvironment =", "have no tenant"),
         (

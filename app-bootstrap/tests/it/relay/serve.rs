@@ -1,5 +1,8 @@
 //! `countersign serve` delivers appended events with only the relay's role, takes over a killed
 //! relay's lanes, and reports its state in its descriptor, the output of `describe`.
+//!
+//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
+//! The topic has six. `app.described()` returns the descriptor of each running process.
 
 use crate::app::{PARTITIONS, TestApp, eventually};
 use sqlx::{AssertSqlSafe, PgConnection, Row as _};
@@ -73,6 +76,7 @@ async fn a_disabled_profile_opens_nothing() {
     let relay = app.serve();
     relay.logged("idles without connecting").await;
 
+    // None of the process's open files may be a network socket.
     let files = std::fs::read_dir(format!("/proc/{}/fd", relay.id())).unwrap();
     let open = files.filter_map(|file| std::fs::read_link(file.unwrap().path()).ok());
 
@@ -107,6 +111,8 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate() {
     let invalid =
         "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}')";
     let id: String = sqlx::query(invalid).fetch_one(&mut connection).await.unwrap().get(0);
+
+    // One event for each of `order-1` to `order-20`. That of `order-1` is blocked.
     app.append(1..21).await;
     let records = app.records(19).await;
     assert!(records.iter().all(|record| record["aggregate"]["id"] != "order-1"));
@@ -204,6 +210,8 @@ async fn a_topic_that_was_not_published_is_refused_before_anything_is_sent() {
     app.run(&["contracts", "publish"]);
 }
 
+/// The epoch counts the changes of the system that publishes, and the producer generation rises
+/// when a reload replaces the Kafka client.
 #[tokio::test(flavor = "multi_thread")]
 async fn descriptor_reports_the_build_and_follows_the_database() {
     let app = TestApp::ready().await;

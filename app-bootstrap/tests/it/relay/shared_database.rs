@@ -1,5 +1,8 @@
 //! Two services can share a database, each with its own profile, contracts and destination. A relay
 //! delivers and verifies only its own profile's destinations.
+//!
+//! A destination is the logical name of a topic. A lane is the part of the outbox that goes to one
+//! partition, and a relay owns it under a lease. Each topic has six partitions.
 
 use super::workers::{await_readiness, copy_with, execute, use_documented_roles};
 use crate::app::TestApp;
@@ -7,11 +10,14 @@ use testkit::service::billing::await_row_count;
 
 const SHOP: &str = "countersign.toml";
 const BILLING: &str = "billing.toml";
+const READY: bool = true;
 
 /// Adds a billing service beside the shop service, and returns its topic.
 async fn add_billing_service(app: &TestApp) -> String {
     let topic = format!("{}.billing", app.topic);
     app.create_topic(&topic, 6).await;
+
+    // Copy the shop's profile and contract, with another destination, folder and topic.
     let destination = ("shop-events", "billing-events");
     let topics = [&app.topic, &topic].map(|topic| format!("topic = \"{topic}\""));
     let profile = [destination, ("messaging/contracts", "billing"), (&topics[0], &topics[1])];
@@ -50,14 +56,14 @@ async fn each_service_delivers_all_events_of_its_own_destination() {
     for profile in [SHOP, BILLING] {
         app.run(&["--profile", profile, "contracts", "publish"]);
         app.run(&["--profile", profile, "preflight"]);
-        await_readiness(&app, profile, true, &[]).await;
+        await_readiness(&app, profile, READY, &[]).await;
     }
 
     let orders = app.records(120).await;
-    assert!(orders.iter().all(|one| one["contractId"] == "shop.order.placed"));
+    assert!(orders.iter().all(|record| record["contractId"] == "shop.order.placed"));
     app.topic.clone_from(&billing_topic);
     let invoices = app.records(120).await;
-    assert!(invoices.iter().all(|one| one["contractId"] == "billing.invoice.issued"));
+    assert!(invoices.iter().all(|record| record["contractId"] == "billing.invoice.issued"));
     await_row_count(&app, "outbox_waiting", 0).await;
 
     // Only its own relay has to stop for a service to move to another topic.
@@ -79,7 +85,8 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     let billing_topic = add_billing_service(&app).await;
     append_invoices(&app, 5).await;
 
-    // The older request would be claimed first.
+    // Request a verification of each topic. Billing's is older, so the shop's relay would take it
+    // first if it did not leave it alone.
     for (destination, topic) in [("billing-events", &billing_topic), ("shop-events", &app.topic)] {
         let request = format!(
             "INSERT INTO countersign.outbox_verification (report_id, destination, topic, last_position, requested_by)
@@ -89,7 +96,7 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     }
 
     let _shop = app.serve_fast();
-    let reasons = await_readiness(&app, SHOP, true, &["DESTINATION_MISSING"]).await;
+    let reasons = await_readiness(&app, SHOP, READY, &["DESTINATION_MISSING"]).await;
     assert_eq!(reasons[0]["about"], "billing-events");
 
     await_row_count(
@@ -103,7 +110,7 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     let _billing = app.serve_with(BILLING, &[TestApp::SHORT_INTERVALS]);
     await_row_count(&app, "outbox_waiting", 0).await;
     await_row_count(&app, "outbox_verification WHERE state = 'DONE'", 2).await;
-    await_readiness(&app, SHOP, true, &[]).await;
+    await_readiness(&app, SHOP, READY, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

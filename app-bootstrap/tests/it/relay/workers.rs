@@ -1,4 +1,7 @@
 //! Helpers for tests with several relays on one database.
+//!
+//! A worker is the part of a relay that owns lanes under a lease, and a lane is the part of the
+//! outbox that goes to one partition.
 
 use crate::app::{TestApp, eventually};
 use application_core::relay::ports::Leased;
@@ -17,7 +20,8 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// A worker for `shop-events` on a cluster.
+    /// The worker `worker-NUMBER`, which serves the destination `shop-events` on this Kafka
+    /// cluster.
     pub(super) fn new(app: &TestApp, number: u8, cluster: &str) -> Self {
         let mut routes = Routes::default();
         routes.destinations.push("shop-events".parse().unwrap());
@@ -41,7 +45,7 @@ impl Worker {
     pub(super) async fn renew(&self) -> (usize, Vec<RouteProblemKind>) {
         let Leased { lanes, problems } =
             self.store.lease(&self.lease, Some(&self.routes)).await.unwrap();
-        (lanes.len(), problems.into_iter().map(|one| one.kind).collect())
+        (lanes.len(), problems.into_iter().map(|entry| entry.kind).collect())
     }
 }
 
@@ -88,7 +92,7 @@ pub(super) async fn await_readiness(
         let description: Value = serde_json::from_slice(&output.stdout).ok()?;
         let reasons = description["reasons"].as_array()?;
         let has_codes =
-            reasons.iter().map(|one| one["code"].as_str().unwrap()).eq(codes.iter().copied());
+            reasons.iter().map(|entry| entry["code"].as_str().unwrap()).eq(codes.iter().copied());
         (has_codes && output.status.success() == ready).then(|| reasons.clone())
     })
     .await

@@ -1,4 +1,9 @@
-//! `serve` follows a changed address or credential in its profile although the old one is dead.
+//! A running `serve` follows a changed address or credential in its profile (`countersign.toml`),
+//! even if the old one no longer works.
+//!
+//! `app.append(0..5)` appends one event to each of the aggregates `order-0` to `order-4`.
+//! `receiver.accepts(n)` waits for `n` events in total. `seen_by` makes a change, and waits until
+//! the relay logs the text once more.
 
 use super::reload::write_secret;
 use crate::app::{PARTITIONS, TestApp, environment, eventually, seen_by};
@@ -35,7 +40,8 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
          group.initial.rebalance.delay.ms=0\nlog.cleaner.enable=false\n",
         old.address, new.address
     );
-    let mut server = Server::kafka_cluster(port, &settings, "b3RoZXItY2x1c3Rlci1pZA");
+    let cluster_id = "b3RoZXItY2x1c3Rlci1pZA";
+    let mut server = Server::kafka_cluster(port, &settings, cluster_id);
 
     let (mut app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     let other_cluster = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
@@ -91,7 +97,8 @@ async fn starts_relaying_once_a_wrong_broker_address_is_corrected() {
     let app = TestApp::ready().await;
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
-    let wrong = loopback(testkit::ports::reserve::<1>()[0]).to_string();
+    let [unused_port] = testkit::ports::reserve();
+    let wrong = loopback(unused_port).to_string();
     app.edit(&app.brokers, &wrong);
     let relay = app.serve_fast();
     app.append(0..5).await;
@@ -104,11 +111,11 @@ async fn starts_relaying_once_a_wrong_broker_address_is_corrected() {
 async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broken() {
     let app = TestApp::ready().await;
     let [old, replacement, moved, other] = [(); 4].map(|()| Receiver::start(Duration::ZERO));
-    let mut address = TcpProxy::to(old.address).await;
+    let mut proxy = TcpProxy::to(old.address).await;
     let headers = write_secret(&app, "headers", "X-Team: archive");
     other.subscribe(&app, "archive", &format!("headers = '{headers}'"));
     old.subscribe(&app, "billing", "");
-    app.edit(&old.address.to_string(), &address.address.to_string());
+    app.edit(&old.address.to_string(), &proxy.address.to_string());
     app.edit(SIGNING_SECRET, &write_secret(&app, "signing", SIGNING_SECRET));
 
     let relay = app.serve_fast();
@@ -117,16 +124,19 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
 
     // A new server has the address, and the old one keeps its connections open.
     old.answer(|_, _| "503 Service Unavailable");
-    address.redirect(replacement.address);
+    proxy.redirect(replacement.address);
     app.append(10..20).await;
     replacement.accepts(10).await;
+
+    // Twenty events for each of the two subscriptions.
     await_row_count(&app, "inbox_consumption", 40).await;
 
+    // Break a secret of `archive`, and then move `billing` to a new URL.
     std::fs::remove_file(app.path().join("headers")).unwrap();
     relay.logged("subscriptions.archive.headers").await;
-    address.cut().await;
+    proxy.cut().await;
     app.append(20..30).await;
-    app.edit(&address.address.to_string(), &moved.address.to_string());
+    app.edit(&proxy.address.to_string(), &moved.address.to_string());
     moved.accepts(10).await;
     other.accepts(30).await;
 
@@ -168,6 +178,8 @@ async fn follows_kafka_connect_and_the_operators_database() {
     app.edit("[kafka]", &tables);
 
     let _relay = app.serve_fast();
+
+    // The relay polls Kafka Connect as `ada:first`, and later as `ada:second`, both in Base64.
     assert_eq!(authorization(&old).await, "Basic YWRhOmZpcnN0");
     await_row_count(&app, "outbox_audit WHERE act = 'use_profile'", 1).await;
 
@@ -191,7 +203,8 @@ async fn follows_kafka_connect_and_the_operators_database() {
 /// The `Authorization` header of the next request.
 async fn authorization(listener: &TcpListener) -> String {
     let read = async {
-        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut lines = BufReader::new(stream).lines();
         loop {
             let line = lines.next_line().await.unwrap().unwrap();
             if let Some(value) = line.strip_prefix("authorization: ") {

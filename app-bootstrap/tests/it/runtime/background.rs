@@ -7,6 +7,8 @@ use crate::app::{TestApp, eventually};
 async fn finishes_a_bulk_action_without_an_operator_endpoint() {
     let app = TestApp::ready().await;
     let mut database = app.connect().await;
+
+    // The empty payloads violate the schema, so all 60 events fail.
     let invalid = "SELECT countersign.append('shop.order.placed', 'order-' || n, '{}') FROM generate_series(1, 60) n";
     sqlx::query(invalid).execute(&mut database).await.unwrap();
 
@@ -16,6 +18,7 @@ async fn finishes_a_bulk_action_without_an_operator_endpoint() {
     })
     .await;
 
+    // A bulk skip needs a second operator, so this only saves its preview.
     let select =
         "events skip --all --key many --no-input --reference INC-1 --reason test --approval CHG-1";
     let preview = app.output(&select.split(' ').collect::<Vec<_>>());

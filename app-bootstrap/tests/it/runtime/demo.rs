@@ -2,15 +2,39 @@
 //! relay and a consumer in one process, by default on SQLite with a journal file as the broker.
 
 use crate::app::{LIMIT, TestApp};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// The [`counts`] of the built-in input: twelve events are delivered and applied, one is sent
-/// again, and none fails.
-const DEFAULT_COUNTS: [u32; 7] = [12, 12, 1, 0, 0, 12, 0];
+/// The counts in the demo's summary.
+#[derive(Debug, PartialEq, Eq, serde::Deserialize)]
+struct Counts {
+    committed: u32,
+    /// Events that were recorded as delivered.
+    recorded: u32,
+    /// Events that were sent more than once.
+    retried: u32,
+    /// Events that failed with the state `EXHAUSTED`.
+    exhausted: u32,
+    /// Events that failed with the state `HOLD`.
+    held: u32,
+    applied: u32,
+    /// Rejected input lines.
+    refused: u32,
+}
+
+/// The counts of the built-in input.
+const DEFAULT_COUNTS: Counts = Counts {
+    committed: 12,
+    recorded: 12,
+    retried: 1,
+    exhausted: 0,
+    held: 0,
+    applied: 12,
+    refused: 0,
+};
 
 fn demo(folder: &Path, input: Option<&Path>) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
@@ -27,22 +51,32 @@ fn run_for_summary(command: &mut Command) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// The events that were committed, recorded as delivered, sent more than once, exhausted, held and
-/// applied, and then the rejected input lines.
-fn counts(summary: &Value) -> Value {
-    let names = ["committed", "recorded", "retried", "exhausted", "held", "applied", "refused"];
-    json!(names.map(|name| &summary[name]))
+fn counts(summary: &Value) -> Counts {
+    serde_json::from_value(summary.clone()).unwrap()
 }
 
 #[test]
 fn delivers_twelve_events_and_stores_no_rejected_input() {
     let folder = tempfile::tempdir().unwrap();
-    assert_eq!(counts(&run_for_summary(&mut demo(folder.path(), None))), json!(DEFAULT_COUNTS));
+    assert_eq!(counts(&run_for_summary(&mut demo(folder.path(), None))), DEFAULT_COUNTS);
     let refusals = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../examples/portfolio/data/portfolio-with-refusals.ndjson");
     let summary = run_for_summary(&mut demo(folder.path(), Some(&refusals)));
     // The file adds three events to the first run's twelve, and 15 of its lines are rejected.
-    assert_eq!(counts(&summary), json!([15, 15, 2, 0, 0, 15, 15]));
+    assert_eq!(
+        counts(&summary),
+        Counts {
+            committed: 15,
+            recorded: 15,
+            retried: 2,
+            exhausted: 0,
+            held: 0,
+            applied: 15,
+            refused: 15
+        }
+    );
+
+    // The second line's title exceeds the limit of 80 characters.
     let refusal = summary["refusals"][0].as_str().unwrap();
     assert!(refusal.starts_with("line 2: /title: ") && refusal.contains("80"), "{refusal}");
 }
@@ -100,7 +134,7 @@ fn recovers_from_a_torn_last_record() {
         bytes.extend_from_within(..100);
         std::fs::write(&journal, &bytes).unwrap();
         let after = counts(&run_for_summary(&mut demo(folder.path(), None)));
-        assert_eq!(after, json!(DEFAULT_COUNTS));
+        assert_eq!(after, DEFAULT_COUNTS);
         assert_eq!(std::fs::read(folder.path().join(copy)).unwrap(), bytes);
     }
 }
@@ -141,7 +175,7 @@ async fn runs_on_postgresql_and_kafka() {
     let output = app.output(&["demo", "--json", "--profile", "countersign.toml"]);
     assert!(output.status.success(), "{output:?}");
     let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(counts(&summary), json!(DEFAULT_COUNTS));
+    assert_eq!(counts(&summary), DEFAULT_COUNTS);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use testkit::replace_file;
 
 async fn await_descriptor(app: &TestApp) -> Value {
     eventually("the relay starts", async || {
-        app.described().pop().filter(|it| it["runtimeState"] != "STARTING")
+        app.described().pop().filter(|descriptor| descriptor["runtimeState"] != "STARTING")
     })
     .await
 }
@@ -51,6 +51,8 @@ async fn counts_rebalances() {
 #[tokio::test(flavor = "multi_thread")]
 async fn shows_the_expiry_of_the_client_certificate_in_use() {
     let (app, key) = (TestApp::ready().await, KeyPair::generate().unwrap());
+
+    // Writes a certificate for the key, which expires at the start of the year.
     let issue = |year, key: &KeyPair| {
         let mut parameters = CertificateParams::default();
         parameters.not_after = date_time_ymd(year, 1, 1);
@@ -65,25 +67,31 @@ async fn shows_the_expiry_of_the_client_certificate_in_use() {
 
     let serving = app.serve_fast();
     let expiry = async || await_descriptor(&app).await["clientCertificates"].take();
-    let until = |year| json!({ "subscriptions.billing.certificate": { "expiresAt": format!("{year}-01-01T00:00:00Z") } });
-    eventually("the certificate is listed", async || (expiry().await == until(2100)).then_some(()))
-        .await;
+    let expiring_in = |year| json!({ "subscriptions.billing.certificate": { "expiresAt": format!("{year}-01-01T00:00:00Z") } });
+    eventually("the certificate is listed", async || {
+        (expiry().await == expiring_in(2100)).then_some(())
+    })
+    .await;
+
+    // That is 2100-01-01 in Unix seconds.
     let gauge = r#"certificate_expiry_timestamp_seconds{name="subscriptions.billing.certificate"} 4102444800"#;
     assert!(get(&metrics, "/metrics").unwrap().contains(gauge));
 
     // This certificate does not match the key file, so the previous one stays in use.
     issue(2101, &KeyPair::generate().unwrap());
     serving.logged("SECRETS_REFUSED").await;
-    assert_eq!(expiry().await, until(2100));
+    assert_eq!(expiry().await, expiring_in(2100));
 
     issue(2102, &key);
     serving.logged("secrets reloaded").await;
-    assert_eq!(expiry().await, until(2102));
+    assert_eq!(expiry().await, expiring_in(2102));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_the_expiry_and_reports_an_sslcert_that_is_renewed_without_its_key() {
     let app = TestApp::ready().await;
+
+    // Writes a certificate that expires at the start of the year, and returns its new key.
     let issue = |year| {
         let key = KeyPair::generate().unwrap();
         let mut parameters = CertificateParams::default();

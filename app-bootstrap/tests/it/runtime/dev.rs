@@ -1,6 +1,10 @@
 //! A developer can work without Kafka. `countersign dev` publishes to the database and reloads
 //! edited contracts, and `contracts publish --offline` and `migrate --sql` need no broker. `dev`
 //! marks its database with a row in `outbox_development`, which production refuses.
+//!
+//! A contract is a versioned event type with a JSON Schema. Events behind a failed event of their
+//! aggregate are *parked*. `receiver::append(&app, prefix, n, k)` appends `n` events that cycle
+//! through `k` aggregates.
 
 use crate::app::{PARTITIONS, TestApp, eventually, signal};
 use crate::receiver::{self, Receiver};
@@ -38,11 +42,13 @@ impl Dev {
         fs::read_to_string(self.directory.join(file)).unwrap()
     }
 
+    /// Waits until standard error has the text this many times.
     async fn await_log(&self, text: &str, times: usize) {
         let found = || self.read("dev.err").matches(text).count() >= times;
         eventually(text, async || found().then_some(())).await;
     }
 
+    /// Waits until standard output has the text and ends with a whole line, and returns all of it.
     pub(crate) async fn await_output(&self, text: &str) -> String {
         let output =
             || Some(self.read("dev.out")).filter(|out| out.contains(text) && out.ends_with('\n'));
@@ -57,7 +63,8 @@ impl Dev {
         let (address, page) = link.unwrap().split_once('/').unwrap();
         assert!(address.starts_with("127.0.0.1:"), "{address}");
 
-        let token = log.split_once("sign-in?token=").unwrap().1.lines().next().unwrap();
+        let (_, after_marker) = log.split_once("sign-in?token=").unwrap();
+        let token = after_marker.lines().next().unwrap();
         let get = |page: &str, cookie: &str| {
             let mut stream = TcpStream::connect(address).unwrap();
             write!(stream, "GET /{page} HTTP/1.0\r\nHost: {address}\r\nCookie: {cookie}\r\n\r\n")
@@ -69,7 +76,8 @@ impl Dev {
         assert!(!get(page, "").contains("shop.order.placed"));
 
         let signed_in = get(&format!("console/sign-in?token={token}"), "");
-        let cookie = signed_in.split_once("set-cookie: ").unwrap().1.split(';').next().unwrap();
+        let (_, set_cookie) = signed_in.split_once("set-cookie: ").unwrap();
+        let cookie = set_cookie.split(';').next().unwrap();
         let delivered =
             || Some(get(page, cookie)).filter(|page| page.contains("DELIVERY_RECORDED"));
         eventually("the console shows the delivery", async || delivered()).await
@@ -177,6 +185,8 @@ async fn reloads_an_edited_version_and_locks_nothing() {
     let kafka = replace_kafka(&app);
     let dev = Dev::start(&app).await;
     let log = dev.read("dev.err");
+
+    // The migrations are summarized in one line.
     assert_eq!(log.matches("migrat").count(), 1, "{log}");
 
     append(&app, "before", &order("Ada")).await;
@@ -189,11 +199,15 @@ async fn reloads_an_edited_version_and_locks_nothing() {
 
     dev.await_log("loaded contracts", 2).await;
     append(&app, "outdated", &order("Ada")).await;
+
+    // `dev` prints a payload on one line, with its terminal control characters escaped.
     append(&app, "edited", "{\n\"note\": \"a\u{9b}2J\u{202e}\\u001b\"}").await;
     dev.await_output(r#"v1 edited { "note": "a\u009b2J\u202e\u001b"}"#).await;
     dev.await_log("/note", 1).await;
     assert!(!dev.read("dev.out").contains("outdated"));
 
+    // A client that has validated against the edited schema passes its hash, which must be
+    // accepted.
     let schema = fs::read_to_string(app.path().join(SCHEMA)).unwrap();
     let prevalidated = "SELECT countersign.append('shop.order.placed', 'client', '{\"note\": \"\"}', \
                         schema_sha256 => countersign.json_sha256($1::jsonb))";
@@ -204,6 +218,8 @@ async fn reloads_an_edited_version_and_locks_nothing() {
     append(&app, "meanwhile", r#"{"note": ""}"#).await;
     dev.await_output("v1 meanwhile").await;
     testkit::replace_file(app.path().join(SCHEMA), schema);
+
+    // A new destination and contract are picked up too.
     app.edit("[kafka]", "[destinations.billing]\ntopic = \"billing\"\n[kafka]");
 
     let add =
@@ -225,27 +241,31 @@ async fn reloads_an_edited_version_and_locks_nothing() {
 async fn prints_parked_events_with_commands_that_free_them() {
     let app = TestApp::migrated().await;
     let dev = Dev::start(&app).await;
-    let block = async |aggregate: &str| {
+
+    // Appends an invalid event, and a valid one that is parked behind it.
+    let block_aggregate = async |aggregate: &str| {
         append(&app, aggregate, r#"{"customer": "Wrong", "total": 19.90, "lines": []}"#).await;
         dev.await_log(&format!("order {aggregate} is blocked"), 1).await;
         append(&app, aggregate, &order("Ada")).await;
         dev.await_log(&format!("shop.order.placed {aggregate} (event"), 1).await;
     };
 
-    let printed = |verb: &str| -> Vec<String> {
+    // The arguments of the last command with this verb that `dev` has suggested.
+    let suggested_command = |verb: &str| -> Vec<String> {
         let (log, start) = (dev.read("dev.err"), format!("  countersign events {verb}"));
         let line = log.lines().rfind(|line| line.starts_with(&start)).unwrap();
         line.split_whitespace().skip(1).map(str::to_owned).collect()
     };
     let run = |words: &[String]| app.output(&Vec::from_iter(words.iter().map(String::as_str)));
 
-    block("skipped").await;
-    assert!(run(&printed("skip")).status.success());
+    block_aggregate("skipped").await;
+    assert!(run(&suggested_command("skip")).status.success());
     assert!(!dev.await_output("v1 skipped").await.contains("Wrong"));
 
-    block("requeued").await;
-    let requeue = printed("requeue");
-    let shown = app.run(&["events", "show", &requeue[2]]);
+    block_aggregate("requeued").await;
+    let requeue = suggested_command("requeue");
+    let event_id = &requeue[2];
+    let shown = app.run(&["events", "show", event_id]);
     assert!(shown.contains("events requeue") && !shown.contains("compensate"), "{shown}");
 
     dev.await_log("edit the schema while", 2).await;
@@ -277,12 +297,12 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     append(&app, "large", &order(&large)).await;
     dev.await_output(&large).await;
 
-    let recorded = async |expected| {
+    let await_recorded = async |expected| {
         let all =
             async || (count(&app, "countersign.inbox_consumption").await == expected).then_some(());
         eventually("the deliveries are recorded", all).await;
     };
-    recorded(31).await;
+    await_recorded(31).await;
 
     let ids = sqlx::query_scalar::<_, String>("SELECT event_id FROM countersign.inbox_consumption");
     for id in ids.fetch_all(&mut app.connect().await).await.unwrap() {
@@ -296,7 +316,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
 
     receiver.answer(|_, _| "200 OK");
     let _dev = Dev::start(&app).await;
-    recorded(32).await;
+    await_recorded(32).await;
     receiver.assert_each_once_in_order();
 }
 
@@ -432,6 +452,7 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
     assert!(execute(&app, &script).await.unwrap_err().to_string().contains("different content"));
     assert!(failure(&app, &["migrate", "--sql", "django", "--after", "0001"]).contains("APP.NAME"));
 
+    // `--after` names the application's last migration, from which the new one's name is derived.
     let java = ["migrate", "--sql", "flyway-java", "--after"];
     assert!(failure(&app, &[&java[..], &["7 {"]].concat()).contains("a Flyway version"));
     let class = app.run(&[&java[..], &["2.1"]].concat());

@@ -1,5 +1,5 @@
-//! Runs the output of `migrate --sql` in the real tools, and docs/guides/development.md in real
-//! projects.
+//! Django, Alembic and Flyway can install the schema with the output of `migrate --sql`, and the
+//! commands in `docs/guides/development.md` work in new Django and Node.js projects.
 
 use crate::app::TestApp;
 use crate::runtime::dev::{Dev, assert_migrate_changes_nothing, count};
@@ -22,6 +22,13 @@ static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
     run(Command::new("sh").args(["-ec", install]).arg(&environment).current_dir(TOOLS));
     environment.join("bin")
 });
+
+/// The text between the first `start` and the next `end`.
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(start).unwrap();
+    let (inside, _) = rest.split_once(end).unwrap();
+    inside
+}
 
 fn run(command: &mut Command) {
     let output = command.output().unwrap();
@@ -54,6 +61,7 @@ fn shell(app: &TestApp, script: &str) -> Command {
     command
 }
 
+/// `tool` has the arguments of `migrate.sh`, which runs that migration tool on a new database.
 async fn assert_migrates(tool: &str) {
     let app = TestApp::new().await;
     run(&mut shell(&app, &format!("'{TOOLS}/migrate.sh' {tool}")));
@@ -85,9 +93,8 @@ async fn flyway_runs_the_migration_script() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_django_test_appends_to_its_test_database_and_locks_nothing() {
     let guide = fs::read_to_string(checkout().join("docs/guides/development.md")).unwrap();
-    let section = guide.split_once("\n## Test databases\n").unwrap().1;
-    let block = section.split_once("```python\n").unwrap().1;
-    let setup = block.split_once("```").unwrap().0;
+    let (_, section) = guide.split_once("\n## Test databases\n").unwrap();
+    let setup = between(section, "```python\n", "```");
     let script = format!(
         r#"'{TOOLS}/migrate.sh' django
 countersign init
@@ -108,14 +115,18 @@ python manage.py test shop.tests.Orders.test_appends"#
 
     let lock = "project/messaging/contracts/contracts.lock";
     assert!(!app.path().join(lock).exists());
+
+    // The contracts went to Django's test database, and not to this one.
     assert_eq!(count(&app, "countersign.outbox_contract").await, 0);
 }
 
-/// Creates a project with `existing`, and runs the commands of the guide's section in it.
-async fn assert_guide_shows_an_event(section: &str, existing: &str) {
+/// Creates a project with `setup_script`, and runs the commands of the guide's section in it.
+async fn assert_guide_shows_an_event(section: &str, setup_script: &str) {
     let guide = fs::read_to_string(checkout().join("docs/guides/development.md")).unwrap();
-    let section = guide.split_once(&format!("\n### {section}\n")).unwrap().1;
-    let block = section.split_once("```sh\n").unwrap().1.split_once("\n```").unwrap().0;
+    let (_, section) = guide.split_once(&format!("\n### {section}\n")).unwrap();
+    let block = between(section, "```sh\n", "\n```");
+
+    // A command continues on the next line while it has an open single quote.
     let mut commands: Vec<String> = Vec::new();
     for line in block.lines() {
         match commands.last_mut().filter(|last| last.matches('\'').count() % 2 == 1) {
@@ -126,7 +137,7 @@ async fn assert_guide_shows_an_event(section: &str, existing: &str) {
     assert!(commands.len() <= 5, "{commands:?}");
 
     let app = TestApp::new().await;
-    run(&mut shell(&app, existing));
+    run(&mut shell(&app, setup_script));
 
     let mut dev = None;
     for command in commands {
@@ -149,12 +160,12 @@ async fn assert_guide_shows_an_event(section: &str, existing: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_django_project_shows_its_first_event_after_five_commands() {
-    let existing = format!(
+    let setup_script = format!(
         r#"python -m venv .venv && .venv/bin/pip install --quiet -c '{TOOLS}/requirements.txt' Django
            .venv/bin/django-admin startproject config .
            echo "DATABASES = {{'default': {{'ENGINE': 'django.db.backends.postgresql', 'NAME': '$PGDATABASE'}}}}" >>config/settings.py"#
     );
-    assert_guide_shows_an_event("Django", &existing).await;
+    assert_guide_shows_an_event("Django", &setup_script).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

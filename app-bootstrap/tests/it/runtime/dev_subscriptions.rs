@@ -1,4 +1,9 @@
 //! `countersign dev` runs subscriptions as `serve` does, and hands their stored records over to it.
+//!
+//! `dev` uses a table, `outbox_log`, as its broker instead of Kafka. A *held* record is one that
+//! could not be delivered. It is stored in `inbox_hold` for an operator, and the later records of
+//! its key are stored behind it. `append(&app, prefix, n, k)` appends `n` events that cycle through
+//! `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use crate::app::{Serving, TestApp};
 use crate::inbox::topics::fixture::{
@@ -78,6 +83,8 @@ async fn retries_holds_pauses_and_reports(start: impl AsyncFn(&TestApp) -> Servi
     await_status_problems(&app, &["SUBSCRIPTION_PAUSED"]).await;
 
     run_audited(&app, "subscriptions unpause billing");
+
+    // The six earlier events, and the two from during the pause.
     receiver.accepts(8).await;
     receiver.assert_each_once_in_order();
     await_status_problems(&app, &[]).await;
@@ -129,6 +136,8 @@ async fn a_subscription_waits_for_its_unknown_contracts() {
 async fn held_records_stay_first_through_a_switch_to_serve_and_back() {
     let (app, receiver) = subscribed("").await;
     receiver.answer(|aggregate, _| if aggregate.starts_with("bad") { "422 No" } else { "200 OK" });
+
+    // Each round adds an event to each of three rejected aggregates, and one that is delivered.
     let round = async |number: usize| {
         append(&app, "bad", 3, 3).await;
         append(&app, &format!("good{number}"), 1, 1).await;
@@ -154,6 +163,7 @@ async fn held_records_stay_first_through_a_switch_to_serve_and_back() {
     run_audited(&app, "inbox retry --all --no-input");
     await_row_count(&app, "inbox_hold", 0).await;
 
+    // Three rounds of four events.
     assert_eq!(receiver.requests().iter().filter(|request| request.accepted).count(), 12);
     receiver.assert_each_once_in_order();
     await_status_problems(&app, &[]).await;
@@ -176,6 +186,7 @@ async fn continues_on_a_development_database_of_0_1_8() {
     await_row_count(&app, "outbox_log", 6).await;
     process.stop().await;
 
+    // Make the database look like one of that release. Migration 67 adds the log.
     let downgrade = format!(
         "SET search_path = countersign;
          DROP TABLE outbox_log CASCADE;
@@ -188,6 +199,8 @@ async fn continues_on_a_development_database_of_0_1_8() {
     sql(&app, &downgrade).await;
 
     let _process = dev(&app).await;
+
+    // The four good events, of which two were unread. The three bad ones follow after the retry.
     receiver.accepts(4).await;
     append(&app, "bad", 1, 1).await;
     await_subscription(&app, json!({"held": 1, "unread": 0})).await;

@@ -9,9 +9,10 @@ use crate::wire::sql;
 use serde_json::Value;
 use std::process::Output;
 
-fn prepare(app: &TestApp, owner: &str) -> Output {
+/// Runs `prepare` with this URL for the schema's owner.
+fn prepare(app: &TestApp, owner_url: &str) -> Output {
     let mut prepare = app.command(&["--json", "prepare", "--database", "secret://env/OWNER_URL"]);
-    prepare.env("OWNER_URL", owner).output().unwrap()
+    prepare.env("OWNER_URL", owner_url).output().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,6 +38,7 @@ async fn summarizes_a_first_installation_and_lists_the_steps_of_an_upgrade() {
     assert!(printed.contains("created the tables of schema version"), "{printed}");
     assert!(!printed.contains("applied migration"), "{printed}");
 
+    // Make one migration pending again, as before an upgrade.
     sql(&app, "DELETE FROM countersign.migration WHERE version = 68").await;
     let printed = progress();
     assert!(printed.contains("applied migration 0068_command_routes"), "{printed}");
@@ -46,10 +48,11 @@ async fn summarizes_a_first_installation_and_lists_the_steps_of_an_upgrade() {
 #[tokio::test(flavor = "multi_thread")]
 async fn grants_to_a_noinherit_user_and_prints_only_json() {
     let mut app = TestApp::migrated().await;
-    let (owner, user) = (app.url.clone(), &app.topic);
+    let (owner_url, user) = (app.url.clone(), &app.topic);
     sql(&app, &format!("CREATE ROLE {user} LOGIN NOINHERIT PASSWORD 'test'")).await;
-    app.url = format!("postgres://{user}:test@{}", owner.split_once('@').unwrap().1);
-    let output = prepare(&app, &owner);
+    let (_, server) = owner_url.split_once('@').unwrap();
+    app.url = format!("postgres://{user}:test@{server}");
+    let output = prepare(&app, &owner_url);
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8(output.stdout).unwrap();
     let is_json = |line| serde_json::from_str::<Value>(line).is_ok();
@@ -76,6 +79,8 @@ async fn config_check_rejects_token_keys_at_a_plain_http_url() {
 async fn reports_when_it_starts_using_added_partitions() {
     let app = TestApp::ready().await;
     app.kafka().grow(8).await;
+
+    // Only the first run changes the partition count.
     for is_change in [true, false] {
         let output = prepare(&app, &app.url);
         assert!(output.status.success(), "{output:?}");

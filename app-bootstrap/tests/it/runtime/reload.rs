@@ -1,4 +1,7 @@
-//! `serve` reloads a secret although its old value is dead, and although other secrets are broken.
+//! A running `serve` picks up a changed database password or address, even if the old one no longer
+//! works or other secrets are invalid.
+//!
+//! `app.append(0..5)` appends one event to each of the aggregates `order-0` to `order-4`.
 
 use crate::app::TestApp;
 use crate::receiver::Receiver;
@@ -29,7 +32,8 @@ async fn create_user(app: &TestApp) -> Url {
     url
 }
 
-/// Follows runbooks/revoke.md up to the replacement of the secret file, and returns the new URL.
+/// Changes the user's password and ends its sessions, as `runbooks/revoke.md` says. Returns the new
+/// URL, which the caller must write to the secret file.
 async fn revoke(app: &TestApp, mut url: Url) -> Url {
     let user = url.username();
     execute(app, &format!("ALTER ROLE {user} PASSWORD 'second'")).await.unwrap();
@@ -111,6 +115,8 @@ async fn reloads_the_database_password_while_other_secrets_are_broken() {
     write_secret(&app, "url", revoke(&app, url).await.as_str());
     app.append(5..10).await;
     receiver.accepts(10).await;
+
+    // The new password is in use, but success is logged only once every secret is valid.
     assert!(!relay.log().contains("secrets reloaded"), "{}", relay.log());
 
     write_secret(&app, "headers", "X-Team: billing");

@@ -1,6 +1,8 @@
 //! If a supervised task panics, returns early or hangs, `serve` and `dev` release their lanes, log
 //! the cause and exit with 1. A panic in an HTTP request ends only that request. A test injects a
 //! fault by writing `FAULT:TASK` to a file that `src/runtime/fault.rs` watches.
+//!
+//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
 
 use crate::app::{TestApp, eventually, get, signal};
 use crate::health::enable_metrics;
@@ -163,17 +165,19 @@ async fn serve_exits_when_the_relay_is_stuck() {
 /// Each disturbance lasts longer than the relay's limit, and together they exceed that of any job.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_watchdog_ignores_an_outage_a_lock_wait_a_pause_and_a_suspension() {
-    const LIMIT: Duration = Duration::from_secs(40);
+    const WATCHDOG_LIMIT: Duration = Duration::from_secs(40);
     const DISTURBANCE: Duration = Duration::from_secs(55);
 
     let app = TestApp::ready().await;
     let mut url = url::Url::parse(&app.url).unwrap();
     let proxy = TcpProxy::to(url.socket_addrs(|| None).unwrap()[0]).await;
     url.set_port(Some(proxy.address.port())).unwrap();
-    let mut process = Process::watched(&app, url.as_str(), LIMIT).await;
+    let mut process = Process::watched(&app, url.as_str(), WATCHDOG_LIMIT).await;
 
     let set_pause =
         |verb| app.run(&["outbox", verb, "--all", "--reason", "a test", "--reference", "t-1"]);
+
+    // In turn: an operator's pause, a lock wait, a database outage and a suspended process.
     set_pause("pause");
     app.append(0..3).await;
     pass(DISTURBANCE).await;

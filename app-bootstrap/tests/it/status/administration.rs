@@ -9,7 +9,8 @@ use sqlx::Executor as _;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_starting_relay_is_a_notice() {
     let app = TestApp::ready().await;
-    // Holds up the check for database copies.
+    // A relay starts by checking that its database is not a copy. Hold that check up, by wrapping
+    // its function in one that waits for this session's advisory lock.
     let mut blocker = app.connect().await;
     let block = "BEGIN; ALTER FUNCTION countersign.unchecked_groups RENAME TO original; \
                  CREATE FUNCTION countersign.unchecked_groups(text[]) RETURNS SETOF text LANGUAGE sql \
@@ -40,6 +41,9 @@ mod release_tier {
     async fn lists_many_failed_events_after_an_analyze_that_saw_none() {
         let app = TestApp::ready().await;
         let _serving = app.serve_fast();
+
+        // Fail and skip one event, so that `ANALYZE` sees a row in `outbox_delivery` but no failed
+        // one.
         append(&app, "shop.order.placed", "bad", "a", "{}").await;
         await_row_count(&app, "outbox_delivery", 1).await;
         run_audited(&app, "events skip bad --approval CHG-1");
@@ -53,6 +57,7 @@ mod release_tier {
             sql(&app, statement).await;
         }
 
+        // The 8,000 invalid events, and the skipped one.
         await_row_count(&app, "outbox_delivery", 8_001).await;
         let status = status(&app);
         assert_eq!(status["destinations"][0]["failed"], 8_000, "{status}");

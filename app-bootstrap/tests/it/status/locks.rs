@@ -1,5 +1,8 @@
 //! An exclusive lock on one table, as `VACUUM FULL` takes, stops only the work that needs that table,
 //! and is reported as a lock.
+//!
+//! `inbox_receipt` is the client libraries' deduplication table, which `status` does not need. It
+//! does need `outbox_parked`, which has the blocked events.
 
 use super::await_status_problems;
 use crate::app::TestApp;

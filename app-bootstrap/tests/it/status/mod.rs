@@ -1,6 +1,8 @@
 //! `countersign status` and the console name each problem of a deployment with its next step, and
 //! `status` succeeds only if there is none. `DOWN` means that no relay runs. The last test checks
 //! the top-level help.
+//!
+//! `TROUBLE` means that an event has failed, and `FROZEN` that appends are rejected.
 
 mod administration;
 mod progress;
@@ -32,7 +34,7 @@ pub(crate) fn status(app: &TestApp) -> Value {
 
 fn codes(status: &Value) -> Vec<&str> {
     let problems = status["problems"].as_array().unwrap().iter();
-    problems.map(|one| one["code"].as_str().unwrap()).collect()
+    problems.map(|problem| problem["code"].as_str().unwrap()).collect()
 }
 
 /// Waits until the status has exactly these problems, and no relay is starting.
@@ -73,7 +75,8 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     }
     assert!(watch.wait().unwrap().success());
 
-    // A row's `xmin` changes whenever it is written.
+    // Repeating the relay's last report must not write its row. A row's `xmin` changes whenever it
+    // is written.
     let version = "SELECT xmin::text FROM countersign.outbox_process";
     let repeat = "SELECT countersign.report_process(token, name, version, blocked, findings, '{9}') FROM countersign.outbox_process";
     eventually("an unchanged report writes nothing", async || {
@@ -83,25 +86,29 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     })
     .await;
 
+    // The empty payload violates the schema, so the event fails.
     append(&app, "shop.order.placed", "bad", "a", "{}").await;
     let failed = await_status_problems(&app, &["TROUBLE"]).await;
     assert_eq!(failed["destinations"][0]["failed"], 1);
 
-    let mut remote = app.command(&["status", "--server", &api[0].1]);
-    let remote = remote.env(&api[1].0, &api[1].1).output().unwrap();
+    // Through the operator API, the suggested commands name the server too.
+    let [(_, server_url), (token_variable, token)] = &api;
+    let mut remote = app.command(&["status", "--server", server_url]);
+    let remote = remote.env(token_variable, token).output().unwrap();
     let text = String::from_utf8(remote.stdout).unwrap();
     println!("{text}");
     assert_eq!(remote.status.code(), Some(EXIT_UNHEALTHY), "{text}");
 
     for part in [
         "! Failed events need an operator. (TROUBLE",
-        &format!("next: countersign events causes --server {}", api[0].1),
+        &format!("next: countersign events causes --server {server_url}"),
         "runbook: runbooks/TROUBLE.md",
         name,
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
 
+    // The console offers a link instead of a command.
     for path in ["/console", "/console/deployment"] {
         let page = http_get(&api, path);
         assert!(page.contains("<strong>Failed events need an operator.</strong>"), "{page}");
@@ -114,6 +121,7 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         assert!(page.contains(part), "{part}: {page}");
     }
 
+    // A reference and an approval may be an issue number or a URL.
     let url = "https://tickets.example.com/browse/CHG-12?focus=7#comment";
     app.run(&[
         "events",

@@ -1,5 +1,9 @@
 //! The status names any job, lane or subscription that has work but makes no progress, even without
 //! an outage.
+//!
+//! A lane is the part of the outbox that goes to one partition, and a relay owns it under a lease.
+//! The *stall limit* is how long work may make no progress before it is reported.
+//! `serve_with_stall_limit` takes the longest interval of a job and that limit, in milliseconds.
 
 use super::{await_status_problems, status};
 use crate::app::{LIMIT, Serving, TestApp, environment, eventually, get};
@@ -33,10 +37,9 @@ const PRIVILEGES: [(&str, &str); 15] = [
 ];
 
 fn serve_with_stall_limit(app: &TestApp, interval_ms: &str, stall_limit_ms: &str) -> Serving {
-    let variables = [
-        (TestApp::SHORT_INTERVALS.0, interval_ms),
-        ("COUNTERSIGN_TEST_STALL_LIMIT_MS", stall_limit_ms),
-    ];
+    let (max_interval_variable, _) = TestApp::SHORT_INTERVALS;
+    let variables =
+        [(max_interval_variable, interval_ms), ("COUNTERSIGN_TEST_STALL_LIMIT_MS", stall_limit_ms)];
     app.serve_with("countersign.toml", &variables)
 }
 
@@ -46,7 +49,7 @@ async fn await_problem(app: &TestApp, code: &str, parts: &[&str]) {
         let status = status(app);
         let mut problems = status["problems"].as_array()?.iter();
         let has_parts = |text: String| parts.iter().all(|part| text.contains(part));
-        problems.find(|one| one["code"] == code && has_parts(one.to_string())).map(drop)
+        problems.find(|problem| problem["code"] == code && has_parts(problem.to_string())).map(drop)
     })
     .await;
 }
@@ -69,6 +72,8 @@ async fn grant(app: &TestApp, privilege: &str) {
 async fn assert_stall_is_reported(app: &TestApp, job: &str, privilege: &str) {
     revoke(app, privilege).await;
     let summary = format!("stalled: {job}.");
+
+    // 42501 is `insufficient_privilege`.
     await_problem(app, "JOB_STALLED", &[&summary, "SQLSTATE 42501"]).await;
     grant(app, privilege).await;
 }
@@ -190,6 +195,8 @@ async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
     let _serving = serve_with_stall_limit(&app, "200", "1500");
     await_problem(&app, "DELIVERY_STALLED", &["shop-events"]).await;
     run_audited(&app, "outbox pause --all");
+
+    // `FENCED` reports the pause, which replaces the stall.
     await_status_problems(&app, &["FENCED"]).await;
     run_audited(&app, "outbox unpause --all");
     sql(&app, "UPDATE countersign.outbox_worker SET lease_until = now() WHERE worker = 'stuck'")
@@ -294,6 +301,7 @@ async fn names_the_open_or_prepared_transaction_that_reconciliation_waits_for() 
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')").await;
     await_status_problems(&app, &[]).await;
 
+    // After two hours, the wait is reported.
     let later = "UPDATE countersign.outbox_event SET created_at = created_at - interval '2 hours'; \
                  UPDATE countersign.outbox_account SET advanced_at = advanced_at - interval '2 hours'";
     sql(&app, later).await;

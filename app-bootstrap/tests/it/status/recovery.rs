@@ -1,11 +1,13 @@
-//! Incidents that an operator resolves with nothing but the commands that `countersign status`
-//! prints.
+//! An operator can recover from a deleted topic or a restored database with only the commands that
+//! `countersign status` prints. Reconciliation is the job that finds lost events, and reports a
+//! record without an event as `UNEXPLAINED`.
 
 use super::await_status_problems;
 use crate::app::{Serving, TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, await_row_count, await_subscription, recreate};
 use crate::wire::append;
+use crate::{EXIT_REJECTED, EXIT_UNHEALTHY};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -29,7 +31,7 @@ impl<'a> OnCall<'a> {
     /// Runs the steps of the first problem that `status` prints, until it exits with 0. Keeps
     /// polling instead if the steps only display progress, or are the ones that it has just run.
     async fn resolve(&mut self) {
-        let (app, mut done) = (self.app, Vec::<String>::new());
+        let (app, mut previous_steps) = (self.app, Vec::<String>::new());
         loop {
             let steps = eventually("a step or a healthy status", async || {
                 let output = app.output(&["status"]);
@@ -39,14 +41,18 @@ impl<'a> OnCall<'a> {
                     return Some(Vec::new());
                 }
 
+                // The first problem is the second paragraph.
                 let problem = text.split("\n\n").nth(1).unwrap();
                 assert!(problem.contains("\n  runbook: runbooks/"), "{text}");
-                let steps: Vec<_> = problem.lines().filter_map(command).collect();
-                let acts = |step: &String| step.contains("INCIDENT") || step.ends_with(" serve");
+                let steps: Vec<_> = problem.lines().filter_map(suggested_command).collect();
+
+                // An audited command has the placeholder `INCIDENT` for its reference.
+                let changes_state =
+                    |step: &String| step.contains("INCIDENT") || step.ends_with(" serve");
 
                 // A repair covers only the events that were listed when it ran.
-                let is_new = steps != done || problem.contains("EVENTS_MISSING");
-                (steps.iter().any(acts) && is_new).then_some(steps)
+                let is_new = steps != previous_steps || problem.contains("EVENTS_MISSING");
+                (steps.iter().any(changes_state) && is_new).then_some(steps)
             })
             .await;
 
@@ -57,11 +63,12 @@ impl<'a> OnCall<'a> {
             for step in &steps {
                 self.run(step).await;
             }
-            done = steps;
+            previous_steps = steps;
         }
     }
 
     async fn run(&mut self, step: &str) {
+        // `REPORT` stands for the id of the last verification report in the output.
         let report = self.output.rsplit_once("--report ").map(|(_, rest)| rest);
         let report = report.and_then(|rest| rest.split(' ').next());
         let step = step
@@ -76,11 +83,11 @@ impl<'a> OnCall<'a> {
             ["countersign", "serve"] => self.relay = Some(self.app.serve_fast()),
             ["countersign", ref arguments @ ..] => {
                 let output = self.app.output(arguments);
-                // A verification exits with 7 for a loss, and a repair with 10 if its events have
-                // arrived meanwhile.
+                // A verification fails if it finds a loss, and a repair is rejected if its events
+                // have arrived meanwhile.
                 let allowed = match arguments {
-                    ["outbox", "verify", ..] => 7,
-                    ["reconciliation", "repair", ..] => 10,
+                    ["outbox", "verify", ..] => EXIT_UNHEALTHY,
+                    ["reconciliation", "repair", ..] => EXIT_REJECTED,
                     _ => 0,
                 };
                 assert!(
@@ -95,9 +102,11 @@ impl<'a> OnCall<'a> {
     }
 }
 
-fn command(line: &str) -> Option<String> {
+/// The command that a line of `status` suggests, if any.
+fn suggested_command(line: &str) -> Option<String> {
     let step = line.strip_prefix("  next: ").or(line.strip_prefix("  then: "))?;
-    Some(step.split_once("  # ")?.0.to_owned())
+    let (command, _comment) = step.split_once("  # ")?;
+    Some(command.to_owned())
 }
 
 /// A destination with one partition and a webhook subscription.
@@ -184,6 +193,8 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     assert_eq!(serving.stop().await, Some(0));
 
     billing.respond(|_| 200);
+
+    // Restore the backup, by switching to its database.
     app.edit(&format!("/{}\"", app.topic), &format!("/{backup}\""));
     app.url = testkit::postgres::url(&server, &backup);
 

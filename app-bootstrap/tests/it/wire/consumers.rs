@@ -1,6 +1,10 @@
 //! A webhook gets the same envelope whatever the topic's wire format, so deduplication, holds, dead
 //! letters and replays work in all of them. A record without a contract gets one from the
 //! subscription's mapping.
+//!
+//! The envelope is the JSON document with an event's payload and metadata, and a contract is its
+//! event type. A *held* record is one that could not be delivered. It is stored in `inbox_hold` for
+//! an operator, and the later records of its key are stored behind it.
 
 use crate::app::{LIMIT, TestApp};
 use crate::inbox::topics::fixture::{Billing, await_row_count, query_column, run_audited};
@@ -13,6 +17,7 @@ use rdkafka::producer::{FutureProducer, FutureRecord};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 
+/// Each of the four formats, followed by the one to switch to next.
 const FORMATS: [&str; 5] =
     ["envelope", "payload", "cloudevents", "cloudevents-structured", "envelope"];
 
@@ -21,14 +26,16 @@ const SUBSCRIBED: &str = r#"contracts = ["shop.order.placed"]"#;
 /// Makes the receiver accept everything, and returns the bodies that it gets from now on.
 pub(crate) fn accept_and_record_bodies(billing: &Billing) -> Arc<Mutex<Vec<Value>>> {
     let bodies = Arc::new(Mutex::new(Vec::new()));
-    let noted = Arc::clone(&bodies);
+    let recorded = Arc::clone(&bodies);
     billing.respond(move |body| {
-        noted.lock().unwrap().push(body.clone());
+        recorded.lock().unwrap().push(body.clone());
         200
     });
     bodies
 }
 
+/// An application with a subscription to `clinic.booked` and its tombstone `clinic.erased`.
+/// `settings` can name the dead-letter topic as `DEAD`.
 async fn subscribed_app(settings: &str) -> (TestApp, Billing) {
     let app = TestApp::migrated().await;
     configure(&app, "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"");
@@ -42,6 +49,7 @@ async fn subscribed_app(settings: &str) -> (TestApp, Billing) {
     (app, billing)
 }
 
+/// Sends `e-1` to `e-4`, one in each format. They have one aggregate, and the tenant `acme`.
 async fn append_in_each_format(app: &TestApp) {
     for (pair, number) in FORMATS.windows(2).zip(1..) {
         append_full(app, &format!("e-{number}"), number).await;
@@ -70,9 +78,11 @@ pub(crate) async fn resolve_held_record(app: &TestApp, action: &str, class: &str
     await_row_count(app, &format!("inbox_hold WHERE trouble = '{class}' AND NOT released"), 1)
         .await;
     let listed = app.run(&["inbox", "list"]);
-    app.run(&[&["inbox", action, listed.split_once(' ').unwrap().0][..], &REASON].concat());
+    let (record, _) = listed.split_once(' ').unwrap();
+    app.run(&[&["inbox", action, record][..], &REASON].concat());
 }
 
+/// Replays a topic to the subscription `billing`. The replay must select this many events.
 pub(crate) async fn replay(app: &TestApp, topic: &str, events: usize) {
     run_audited(app, &format!("replay count billing --topic {topic} --key again"));
     await_row_count(app, &format!("inbox_replay WHERE matched = {events}"), 1).await;
@@ -138,6 +148,8 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
     append_in_each_format(&app).await;
     let dead_letters = format!("{}_dead", app.topic);
     read(&app, &dead_letters, 4);
+
+    // The fifth dead letter is another producer's tombstone.
     produce(&app, "k", None, &[("id", "foreign"), ("region", "eu")]).await;
 
     let mut letters = read(&app, &dead_letters, 5);
@@ -145,8 +157,9 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
     for letter in &mut letters {
         assert!(letter.header("dead-letter-trouble").unwrap().starts_with("HANDLER_FAILED"));
         letter.headers.retain(|(name, _)| !name.starts_with("dead-letter-"));
-        let same = |one: &Sent| {
-            (&one.key, &one.value, &one.headers) == (&letter.key, &letter.value, &letter.headers)
+        let same = |original: &Sent| {
+            (&original.key, &original.value, &original.headers)
+                == (&letter.key, &letter.value, &letter.headers)
         };
         assert!(originals.iter().any(same), "{letter:?}");
     }
@@ -249,6 +262,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
         );
     }
 
+    // The event's `occurredAt` is the record's timestamp.
     let timestamp = read(&app, &app.topic, 1)[0].timestamp;
     let occurred = bodies.lock().unwrap()[0]["occurredAt"].as_str().unwrap().to_owned();
     wait_for(&app, &format!("extract(epoch FROM timestamptz '{occurred}') * 1000 = {timestamp}"))
@@ -257,6 +271,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
+    // The first record below lacks an event id, and the second one's value is not JSON.
     let (app, _billing) = subscribed_app("").await;
     produce(
         &app,

@@ -1,6 +1,8 @@
 //! A destination can declare extra record headers, as constants or as templates such as
 //! `{/to/region}` for a payload field. An event keeps the headers that were declared at its append.
 //! Releases that do not know them cannot serve the destination.
+//!
+//! A destination is the logical name of a topic. Its settings take effect with `contracts publish`.
 
 use super::{
     add_contract, append, assert_fails, configure, read, resend, sql, wait_for_state,
@@ -110,6 +112,8 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
         )
     };
 
+    // Add a destination `other` without headers: topic `other`, one partition, payloads of 1,000
+    // bytes.
     sql(&app, "SELECT countersign.publish_destination('other', 'other', 1, 1000)").await;
     sql(&app, &renew("NULL")).await;
     configure(&app, "headers.source = \"shop\"");
@@ -136,6 +140,7 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
     let (healthy, status) = run_as(&app, "operator", &["status"]);
     assert!(!healthy && status.contains("No relay serves destination shop-events"), "{status}");
 
+    // An earlier release tries to change the payload size limit, to an arbitrary 9 bytes.
     let publish = "SELECT countersign.publish_binding(destination, topic, partitions, 9, tenants, \
                    format, key_source) FROM countersign.outbox_destination";
     let error = format!("{:?}", connection.execute(publish).await.unwrap_err());

@@ -1,5 +1,7 @@
 //! With `key = "aggregate-id"`, the record key decides an event's partition and order, even across
 //! aggregate types. That still holds when `rebind` reassigns pending events to added partitions.
+//!
+//! An event is *parked* while it is blocked behind a failed event with the same key.
 
 use super::{REASON, add_contract, configure, read, sql, wait_for, wait_until_delivered};
 use crate::app::{PARTITIONS, TestApp};
@@ -45,13 +47,16 @@ async fn rebind_and_resend_follow_the_sent_key_to_added_partitions() {
     let appends = "SELECT countersign.append('clinic.booked', repeat('é', n / 2) || repeat('k', n % 2), '{}', event_id => 'e-' || n) \
                      FROM generate_series(1, 40) AS n";
     sql(&app, appends).await;
-    grow(&app, 11).await;
+    let partitions = 11;
+    grow(&app, partitions).await;
     sql(&app, "SELECT countersign.rebind('shop-events', 100)").await;
 
     let _relay = app.serve();
     wait_until_delivered(&app).await;
     sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;
+
+    // Each of the 40 events was sent twice.
     for record in read(&app, &app.topic, 80) {
-        record.assert_placed_by(record.key.as_ref().unwrap(), 11);
+        record.assert_placed_by(record.key.as_ref().unwrap(), partitions.try_into().unwrap());
     }
 }

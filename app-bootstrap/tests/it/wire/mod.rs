@@ -1,4 +1,7 @@
-//! Wire formats, and the fixtures that their tests share.
+//! Tests of the wire formats, which decide how an event becomes a Kafka record's key, value and
+//! headers. This file has the helpers that they and other tests share.
+//!
+//! A contract is a versioned event type, and the profile is the app's `countersign.toml`.
 
 pub(crate) mod consumers;
 mod headers;
@@ -18,6 +21,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) const PAYLOAD: &str = r#"{"customer": "Adä", "total": "1.50", "lines": []}"#;
 pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+/// The flags that an audited command needs. The first four suffice if it needs no approval.
 pub(crate) const REASON: [&str; 6] =
     ["--reference", "INC-1", "--reason", "a test", "--approval", "CHG-1"];
 const DESTINATION: &str = "[destinations.shop-events]";
@@ -36,9 +40,11 @@ pub(crate) struct Sent {
 impl Sent {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
-        headers.find(|(other, _)| other == name)?.1.as_deref()
+        let (_, value) = headers.find(|(other, _)| other == name)?;
+        value.as_deref()
     }
 
+    /// The headers as `name=value`, separated by spaces.
     fn header_lines(&self) -> String {
         let headers = self.headers.iter();
         let lines =
@@ -46,6 +52,7 @@ impl Sent {
         lines.collect::<Vec<_>>().join(" ")
     }
 
+    /// Asserts that the record is in the partition that the default partitioner gives this key.
     fn assert_placed_by(&self, key: &str, partitions: i32) {
         assert_eq!(self.partition, partition_of(key.as_bytes(), partitions), "{self:?}");
     }
@@ -83,7 +90,8 @@ pub(crate) fn configure(app: &TestApp, settings: &str) {
     app.edit(DESTINATION, &format!("{DESTINATION}\n{settings}"));
 }
 
-/// Adds and locks version 1 of a contract that accepts any object.
+/// Adds and locks version 1 of a contract that accepts any object. `terms` are further lines for
+/// its TOML file.
 pub(crate) fn add_contract(app: &TestApp, name: &str, terms: &str) {
     let file = |ending| app.path().join(format!("messaging/contracts/{name}.v1.{ending}"));
     let terms = format!("destination = \"shop-events\"\naggregate = \"appointment\"\n{terms}");
@@ -113,6 +121,7 @@ pub(crate) async fn wait_for(app: &TestApp, condition: &str) {
     .await;
 }
 
+/// Waits until the relay's queue is empty. Failed events are not in it.
 pub(crate) async fn wait_until_delivered(app: &TestApp) {
     wait_for(app, "NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
 }
@@ -136,7 +145,7 @@ pub(crate) async fn append(
     append.execute(&mut app.connect().await).await.unwrap();
 }
 
-/// Appends an event of `clinic.booked` with every optional field.
+/// Appends an event of `clinic.booked` with every optional field. Its event index is 2.
 pub(crate) async fn append_full(app: &TestApp, id: &str, sequence: u32) {
     let append = format!(
         "SELECT countersign.append('clinic.booked', 'a \"ö\"', '{PAYLOAD}', {sequence}, 2, event_id => '{id}', \
@@ -159,6 +168,7 @@ pub(crate) fn assert_fails(app: &TestApp, arguments: &[&str], expected: &str) {
     assert!(!output.status.success() && message.contains(expected), "{message}");
 }
 
+/// Queues a delivered event for the relay again.
 async fn resend(app: &TestApp, id: &str) {
     let resend = format!(
         "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event WHERE event_id = '{id}'"

@@ -12,7 +12,8 @@ use futures_util::future::join_all;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use std::collections::BTreeMap;
 
-/// Writes each key with one of librdkafka's partitioners, and returns its partition.
+/// Writes one record for each of `keys` keys, with one of librdkafka's partitioners. Returns each
+/// key's partition. The keys have characters of every UTF-8 length.
 async fn fill(app: &TestApp, topic: &str, partitioner: &str, keys: u32) -> BTreeMap<String, i32> {
     let mut config = rdkafka::ClientConfig::new();
     let producer: FutureProducer = config
@@ -30,6 +31,8 @@ async fn fill(app: &TestApp, topic: &str, partitioner: &str, keys: u32) -> BTree
     join_all((0..keys).map(send)).await.into_iter().collect()
 }
 
+/// Fills a topic with librdkafka's partitioner `theirs`, follows the advice until the relay uses
+/// `ours`, and asserts that no key changes its partition.
 async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
     let app = TestApp::migrated().await;
     let topic = format!("{}.seven", app.topic);
@@ -45,6 +48,8 @@ async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
 
     add_contract(&app, "clinic.booked", "");
     let publish = || run_as(&app, "operator", &["contracts", "publish"]);
+
+    // Each attempt to publish fails with the next missing setting.
     for (advice, remedy) in [
         ("shop-events.format", "format = \"payload\""),
         ("key = \"aggregate-id\"", "key = \"aggregate-id\""),
@@ -63,6 +68,7 @@ async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
         .await
         .unwrap();
 
+    // Requeued events must keep their partitions too.
     for action in ["hold", "requeue"] {
         app.run(
             &[&["events", action, "e-1", "e-2", "e-3", "e-4", "e-5", "e-6"][..], &REASON[..4]]
@@ -134,6 +140,7 @@ async fn an_adopted_table_keeps_its_partitioner() {
         .await
         .unwrap();
 
+    // Each of the 40 keys has the other producer's record and the relay's.
     for record in read(&app, &topic, 80) {
         assert_eq!(record.partition, partitions[&record.key.unwrap()]);
     }

@@ -1,5 +1,8 @@
 //! The relay sends exactly these keys, values and headers in each wire format, and resends an event
 //! in its original format. In the `record` format, the payload itself describes the Kafka record.
+//!
+//! `append_full` appends an event of the aggregate `a "ö"` with every optional field, whose fixed
+//! values the assertions repeat. It takes the event's id and sequence.
 
 use super::{
     PAYLOAD, REASON, Sent, TRACEPARENT, add_contract, append, append_full, assert_fails, configure,
@@ -17,6 +20,8 @@ async fn writes_each_format_and_resends_in_the_original_one() {
     app.prepare();
 
     let _relay = app.serve();
+
+    // Send one event in each of four formats, switching to the next format after each.
     let formats = ["envelope", "payload", "cloudevents", "cloudevents-structured", "envelope"];
     for (pair, number) in formats.windows(2).zip(1..) {
         append_full(&app, &format!("e-{number}"), number).await;
@@ -37,6 +42,7 @@ async fn writes_each_format_and_resends_in_the_original_one() {
     let trace = format!("traceparent={TRACEPARENT} tracestate=a=b");
     let envelope: Value = serde_json::from_str(records[0].value.as_ref().unwrap()).unwrap();
 
+    // Records 0 to 3 are in the order of `formats`.
     assert_eq!(envelope["aggregate"]["sequence"], 1);
     assert_eq!(
         records[0].header_lines(),
@@ -92,12 +98,12 @@ async fn record_format_sends_exactly_the_payloads_record() {
 
     let long_key = "ключ\n".repeat(500);
     let headers = json!([["id", "1"], ["none", null], ["empty", ""], ["id", "2"]]);
-    let recent =
+    let an_hour_ago =
         i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap() - 3_600_000;
     for (id, payload) in [
         (
             "full",
-            json!({"key": long_key, "value": "[1, 2]", "headers": headers, "timestamp": recent}),
+            json!({"key": long_key, "value": "[1, 2]", "headers": headers, "timestamp": an_hour_ago}),
         ),
         ("nulls", json!({"key": null, "value": null, "headers": []})),
         ("empty", json!({"key": "", "value": "", "headers": []})),
@@ -109,6 +115,8 @@ async fn record_format_sends_exactly_the_payloads_record() {
 
     let bad_key = r#"SELECT countersign.append('legacy.row', 'a', '{"key": 7}')"#;
     let error = app.connect().await.execute(bad_key).await.unwrap_err();
+
+    // CS001 is the SQLSTATE of an invalid argument.
     assert_eq!(error.as_database_error().unwrap().code().unwrap(), "CS001");
 
     let _relay = app.serve();
@@ -121,7 +129,7 @@ async fn record_format_sends_exactly_the_payloads_record() {
     assert_eq!((empty.key.as_deref(), empty.value.as_deref()), (Some(""), Some("")));
     empty.assert_placed_by("", PARTITIONS);
     assert_eq!(full.key.as_ref(), Some(&long_key));
-    assert_eq!((full.value.as_deref(), full.timestamp), (Some("[1, 2]"), recent));
+    assert_eq!((full.value.as_deref(), full.timestamp), (Some("[1, 2]"), an_hour_ago));
     assert_eq!(full.header_lines(), "id=1 none=NULL empty= id=2");
     full.assert_placed_by(&long_key, PARTITIONS);
 
@@ -158,6 +166,8 @@ async fn compacted_topics_and_tombstones_need_the_opt_in() {
     app.run(&publish);
 
     let _relay = app.serve();
+
+    // Send one tombstone in each of the first three formats, with the format as its event id.
     for pair in ["envelope", "payload", "cloudevents-structured", "cloudevents"].windows(2) {
         append(&app, "clinic.erased", pair[0], "a-1", "{}").await;
         switch_format(&app, pair[0], pair[1]).await;

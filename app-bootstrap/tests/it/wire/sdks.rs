@@ -18,13 +18,16 @@ async fn assert_sdk_reads_both_modes(language: &str) {
     app.prepare();
 
     let _relay = app.serve();
+    // Send one event in binary mode, one in structured mode, and a tombstone. `append_full` takes
+    // an event id and a sequence, and sets every optional field to the values expected below.
     append_full(&app, "e-1", 1).await;
     switch_format(&app, "cloudevents", "cloudevents-structured").await;
     append_full(&app, "e-2", 2).await;
     append(&app, "clinic.erased", "e-3", "a \"ö\"", "{}").await;
 
+    let record_count = "3";
     let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cloudevents/read.sh"))
-        .args([language, &app.brokers, &app.topic, "3"])
+        .args([language, &app.brokers, &app.topic, record_count])
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -42,7 +45,9 @@ async fn assert_sdk_reads_both_modes(language: &str) {
         });
         assert_eq!(*event, expected);
     }
-    assert_eq!((&events[2]["type"], &events[2]["data"]), (&json!("clinic.erased"), &Value::Null));
+
+    let tombstone = &events[2];
+    assert_eq!((&tombstone["type"], &tombstone["data"]), (&json!("clinic.erased"), &Value::Null));
 }
 
 #[tokio::test(flavor = "multi_thread")]

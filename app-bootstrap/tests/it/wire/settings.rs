@@ -1,5 +1,9 @@
 //! A destination's format can change only while it has no unresolved events, and its key only with
 //! a new topic. A locked contract's event type and tombstone setting cannot change.
+//!
+//! A destination is the logical name of a topic. Its settings in the profile (`countersign.toml`)
+//! take effect when `contracts publish` stores them in the database. A contract is a versioned
+//! event type, and is locked once `contracts.lock` lists it.
 
 use super::{
     PAYLOAD, REASON, Sent, add_contract, append, assert_fails, configure, read, resend, sql,
@@ -17,11 +21,15 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     let app = TestApp::ready().await;
     append(&app, "shop.order.placed", "good", "o-1", PAYLOAD).await;
     append(&app, "shop.order.placed", "bad", "o-2", "{}").await;
+
+    // Two pending events prevent the change from the default format, `envelope`.
     configure(&app, "format = \"payload\"");
     assert_fails(&app, &publish, "pending, parked or failed");
 
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(preflight.contains("but is published with envelope and hash"), "{preflight}");
+
+    // So does `bad`, which fails validation, until it is skipped.
     let relay = app.serve();
     wait_for_state(&app, "bad", "HOLD").await;
     wait_until_delivered(&app).await;
@@ -31,6 +39,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     app.run(&publish);
     assert_eq!(relay.stop().await, Some(0));
 
+    // The change from the default key, `hash`, succeeds only together with a new topic.
     configure(&app, "key = \"aggregate-id\"");
     assert_fails(&app, &publish, "needs a new topic");
     let topic = format!("{}_keyed", app.topic);
@@ -41,7 +50,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     app.run(&publish);
 
     // Earlier releases publish with `publish_destination`, which must leave the format and key
-    // unchanged.
+    // unchanged. Its last argument is the payload size limit.
     sql(
         &app,
         &format!(
@@ -55,7 +64,9 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     let _relay = app.serve();
     let records = read(&app, &topic, 2).into_iter();
     let records: BTreeMap<_, _> =
-        records.map(|one| (one.header("id").unwrap().to_owned(), one)).collect();
+        records.map(|record| (record.header("id").unwrap().to_owned(), record)).collect();
+
+    // The resent event keeps its original format and key. Only the new event has the new ones.
     let original = read(&app, &app.topic, 1).remove(0);
     assert_eq!(original, Sent { timestamp: original.timestamp, ..records["good"].clone() });
     assert_eq!(records["new"].key.as_deref(), Some("o-1"));
@@ -68,6 +79,7 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
     app.run(&["contracts", "lock"]);
     let lock =
         std::fs::read_to_string(app.path().join("messaging/contracts/contracts.lock")).unwrap();
+    // Settings that are not used do not appear in the lock file.
     assert!(!lock.contains("event-type") && !lock.contains("tombstone"), "{lock}");
 
     add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
@@ -87,6 +99,7 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
         assert_fails(&app, &["contracts", "check"], expected);
     }
 
+    // A tombstone's payload is `{}`, which the order's schema rejects.
     let order = app.path().join("messaging/contracts/shop.order.placed.v1.toml");
     std::fs::write(&order, std::fs::read_to_string(&order).unwrap() + "tombstone = true").unwrap();
     assert_fails(&app, &["contracts", "check"], "must accept `{}`");

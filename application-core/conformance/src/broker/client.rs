@@ -1,5 +1,8 @@
 //! The fake broker's client: producers that send each lane's batches in order, and retry until
-//! acknowledged or timed out.
+//! acknowledged or timed out. A lane is the part of the outbox that goes to one partition.
+//!
+//! A producer splits each of the relay's batches into chunks of random size, one per request.
+//! Every random choice comes from `Cluster::draw`, which returns a seeded number below its bound.
 
 use super::cluster::{Cluster, RecordBatch, Rejection};
 use application_core::relay::ports::Routes;
@@ -22,6 +25,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 const BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum network latency of a request, in microseconds.
 const MAX_LATENCY_MICROS: u64 = 10_000;
+/// A late request arrives after `DEADLINE` plus this many times its normal latency.
+const LATE_LATENCY_FACTOR: u32 = 100;
+const MAX_RECORDS_PER_REQUEST: u64 = 40;
+/// The offset of a record that was acknowledged without one.
+const UNKNOWN_OFFSET: i64 = -1;
 
 /// One process's client of the fake cluster.
 pub struct FakeBroker {
@@ -42,8 +50,15 @@ pub enum BrokerBug {
 struct Producers {
     /// The producer that lanes share.
     shared: Option<Arc<Producer>>,
+    /// By lane: the producer for batches that the relay isolates from other lanes (`Batch::alone`).
     dedicated: BTreeMap<i32, Arc<Producer>>,
-    last: BTreeMap<i32, ([u8; 16], SharedResult)>,
+    /// By lane.
+    last_batches: BTreeMap<i32, LastBatch>,
+}
+
+struct LastBatch {
+    id: [u8; 16],
+    result: SharedResult,
 }
 
 type SharedResult = Shared<BoxFuture<'static, PublishResult>>;
@@ -60,9 +75,9 @@ struct Producer {
 struct Generation {
     ended: bool,
     /// By lane: the sequence of the next record.
-    next: BTreeMap<i32, u64>,
+    next_sequence: BTreeMap<i32, u64>,
     /// Lanes with an acknowledged record.
-    known: BTreeSet<i32>,
+    acknowledged_lanes: BTreeSet<i32>,
 }
 
 impl FakeBroker {
@@ -76,25 +91,24 @@ impl FakeBroker {
 impl RelayBroker for FakeBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let mut producers = lock(&self.producers);
-        let previous = producers.last.remove(&batch.lane.number);
-        let previous = match batch.follows.filter(|_| self.bug.is_none()) {
-            None => None,
-            Some(follows) => match previous {
-                Some((batch_id, ended)) if batch_id == follows => Some(ended),
-                _ => {
-                    return futures_util::future::ready(PublishResult::nothing(
-                        BatchOutcome::Short,
-                    ))
-                    .boxed();
-                }
-            },
+        let last_batch = producers.last_batches.remove(&batch.lane.number);
+
+        // A batch that follows another is sent only after that one is acknowledged completely.
+        let follows = match self.bug {
+            Some(BrokerBug::IgnoresFollows) => None,
+            None => batch.follows,
+        };
+        let previous = match (follows, last_batch) {
+            (None, _) => None,
+            (Some(follows), Some(last)) if last.id == follows => Some(last.result),
+            (Some(_), _) => return futures_util::future::ready(not_sent()).boxed(),
         };
 
         let (lane, batch_id) = (batch.lane.number, batch.batch_id);
         let cluster = Arc::clone(&self.cluster);
 
         // The producers own this future, so a strong reference would be a cycle.
-        let all = Arc::downgrade(&self.producers);
+        let weak_producers = Arc::downgrade(&self.producers);
 
         let sent = async move {
             if let Some(previous) = previous
@@ -102,28 +116,30 @@ impl RelayBroker for FakeBroker {
             {
                 let latency = Duration::from_micros(cluster.draw(MAX_LATENCY_MICROS));
                 cluster.time.sleep(latency).await;
-                return PublishResult::nothing(BatchOutcome::Short);
+                return not_sent();
             }
 
-            if cluster.happens(cluster.faults().full_one_in) {
-                return PublishResult::nothing(BatchOutcome::Short);
+            let is_queue_full = cluster.happens(cluster.faults().full_one_in);
+            if is_queue_full {
+                return not_sent();
             }
 
-            let producer = match all.upgrade() {
-                Some(all) => lock(&all).producer(&cluster, &batch),
-                None => return PublishResult::nothing(BatchOutcome::Short),
+            let producer = match weak_producers.upgrade() {
+                Some(producers) => lock(&producers).producer(&cluster, &batch),
+                None => return not_sent(),
             };
             producer.send(&cluster, batch).await
         };
         let sent = sent.boxed().shared();
 
-        producers.last.insert(lane, (batch_id, sent.clone()));
+        producers.last_batches.insert(lane, LastBatch { id: batch_id, result: sent.clone() });
         sent.boxed()
     }
 
     fn reachable(&self) -> Result<(), Failure> {
         let faults = self.cluster.faults();
-        // A client detects an outage only after a delay.
+        // A real client detects an outage (`away`) only after a delay, so half of the calls miss
+        // it.
         if faults.away && self.cluster.draw(2) == 0 {
             return Err(unavailable());
         }
@@ -194,8 +210,8 @@ impl Producer {
 
         // Send a producer's first record alone, because the broker learns its sequence numbers from
         // it.
-        let first = !lock(&self.state).known.contains(&lane);
-        if first {
+        let is_first_send = !lock(&self.state).acknowledged_lanes.contains(&lane);
+        if is_first_send {
             remaining = &remaining[..1.min(remaining.len())];
         }
 
@@ -208,13 +224,14 @@ impl Producer {
                 };
             }
 
-            let size = 1 + usize::try_from(cluster.draw(40)).unwrap_or(0);
+            let size = 1 + usize::try_from(cluster.draw(MAX_RECORDS_PER_REQUEST)).unwrap_or(0);
             let (chunk, rest) = remaining.split_at(size.min(remaining.len()));
-            match self.send_batch(cluster, lane, chunk, deadline).await {
-                Ok(offset) => {
-                    let known = |index| if offset < 0 { -1 } else { offset + index };
-                    offsets.extend((0..).take(chunk.len()).map(known));
-                    lock(&self.state).known.insert(lane);
+            match self.send_chunk(cluster, lane, chunk, deadline).await {
+                Ok(base_offset) => {
+                    let offset_of =
+                        |index| if base_offset < 0 { UNKNOWN_OFFSET } else { base_offset + index };
+                    offsets.extend((0..).take(chunk.len()).map(offset_of));
+                    lock(&self.state).acknowledged_lanes.insert(lane);
                     remaining = rest;
                 }
                 Err(end) => {
@@ -233,20 +250,22 @@ impl Producer {
         }
     }
 
-    /// Sends one batch until it is answered, its deadline passes or the generation ends.
-    async fn send_batch(
+    /// Sends one chunk until it is answered, its deadline passes or the generation ends.
+    /// Returns the offset of its first record.
+    async fn send_chunk(
         &self,
         cluster: &Cluster,
         lane: i32,
         records: &[OutboxEvent],
         deadline: MonotonicInstant,
     ) -> Result<i64, BatchOutcome> {
-        let first = lock(&self.state).next.get(&lane).copied().unwrap_or(0);
+        let first = lock(&self.state).next_sequence.get(&lane).copied().unwrap_or(0);
         let chunk = RecordBatch { lane, producer: self.number, first, records: records.to_vec() };
 
         loop {
             if lock(&self.state).ended {
-                return Err(failed(FailureClass::ClientClosed, "the producer ended", false));
+                let lane_only = false;
+                return Err(failed(FailureClass::ClientClosed, "the producer ended", lane_only));
             }
             if cluster.time.now() >= deadline {
                 let lane_only = !cluster.faults().away;
@@ -256,7 +275,7 @@ impl Producer {
             match request(cluster, &chunk).await {
                 Some(Ok(offset)) => {
                     let next = first + u64::try_from(records.len()).unwrap_or(0);
-                    lock(&self.state).next.insert(lane, next);
+                    lock(&self.state).next_sequence.insert(lane, next);
                     return Ok(offset);
                 }
                 Some(Err(Rejection::Refused)) => {
@@ -273,6 +292,7 @@ impl Producer {
 }
 
 /// Sends one request. The request or its response can be lost, and the request can be delayed.
+/// Returns `None` if no response arrives in time.
 async fn request(cluster: &Cluster, chunk: &RecordBatch) -> Option<Result<i64, Rejection>> {
     let faults = cluster.faults();
     let latency = Duration::from_micros(cluster.draw(MAX_LATENCY_MICROS));
@@ -281,10 +301,14 @@ async fn request(cluster: &Cluster, chunk: &RecordBatch) -> Option<Result<i64, R
         return None;
     }
 
-    let latency =
-        if cluster.happens(faults.late_one_in) { DEADLINE + latency * 100 } else { latency };
+    let latency = if cluster.happens(faults.late_one_in) {
+        DEADLINE + latency * LATE_LATENCY_FACTOR
+    } else {
+        latency
+    };
     let request = cluster.send(chunk.clone(), latency);
-    cluster.time.sleep((latency * 2).min(REQUEST_TIMEOUT)).await;
+    let round_trip = latency * 2;
+    cluster.time.sleep(round_trip.min(REQUEST_TIMEOUT)).await;
 
     let answer = cluster.answer(request);
     if cluster.happens(faults.lost_one_in) {
@@ -294,11 +318,17 @@ async fn request(cluster: &Cluster, chunk: &RecordBatch) -> Option<Result<i64, R
     answer
 }
 
+/// No record was sent, and there was no error. The relay sends a `Short` batch's rest again.
+fn not_sent() -> PublishResult {
+    PublishResult::nothing(BatchOutcome::Short)
+}
+
 fn unavailable() -> Failure {
     let class = FailureClass::BrokerUnavailable;
     Failure::new(Certainty::NotAccepted, class, "no broker answers")
 }
 
+/// A send whose records may have been written. `lane_only` means that other lanes are unaffected.
 fn failed(class: FailureClass, reason: &str, lane_only: bool) -> BatchOutcome {
     BatchOutcome::Failed(SendFailure {
         failure: Failure::new(Certainty::Indeterminate, class, reason),

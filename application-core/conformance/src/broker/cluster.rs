@@ -1,5 +1,6 @@
 //! The fake Kafka cluster: partitions that deduplicate by producer sequence number, and a network
-//! with seeded faults.
+//! with seeded faults. A partition is identified by the number of its lane, the part of the outbox
+//! that goes to it.
 
 use crate::suite::Arrived;
 use crate::time::Time;
@@ -56,20 +57,32 @@ pub struct Cluster {
 #[derive(Default)]
 struct State {
     faults: Faults,
-    draws: u64,
-    producers: u64,
+    /// The state of the random number generator. Request ids are taken from it too.
+    random_state: u64,
+    last_producer_id: u64,
     partitions: BTreeMap<i32, Partition>,
     /// The requests in transit, by (arrival time, request id).
-    wire: BTreeMap<(MonotonicInstant, u64), RecordBatch>,
+    in_transit: BTreeMap<(MonotonicInstant, u64), RecordBatch>,
+    /// By request id: the offset of the batch's first record, or its rejection.
     answers: BTreeMap<u64, Result<i64, Rejection>>,
 }
 
 #[derive(Default)]
 struct Partition {
     log: Vec<Arrived>,
-    /// By producer: the next sequence number, and the offset of each batch.
-    producers: BTreeMap<u64, (u64, BTreeMap<u64, i64>)>,
+    /// By producer id.
+    producers: BTreeMap<u64, ProducerHistory>,
 }
+
+/// What a partition remembers of a producer, in order to detect duplicates and gaps.
+struct ProducerHistory {
+    next_sequence: u64,
+    /// The offset of each batch, by the sequence number of its first record.
+    batch_offsets: BTreeMap<u64, i64>,
+}
+
+/// Acknowledges a duplicate whose original offset is not known.
+const UNKNOWN_OFFSET: i64 = -1;
 
 /// An event whose envelope contains this text is rejected, along with its batch.
 pub const UNACCEPTABLE: &str = "unacceptable";
@@ -77,7 +90,7 @@ pub const UNACCEPTABLE: &str = "unacceptable";
 impl Cluster {
     /// Creates empty partitions. The seed determines losses and latencies.
     pub fn new(time: Arc<dyn Time>, seed: u64) -> Arc<Self> {
-        let state = Mutex::new(State { draws: seed, ..State::default() });
+        let state = Mutex::new(State { random_state: seed, ..State::default() });
         Arc::new(Self { time, state })
     }
 
@@ -100,8 +113,8 @@ impl Cluster {
     /// Allocates a new producer id.
     pub(super) fn new_producer(&self) -> u64 {
         let mut state = self.state();
-        state.producers += 1;
-        state.producers
+        state.last_producer_id += 1;
+        state.last_producer_id
     }
 
     /// A number below `bound`, from the seed.
@@ -114,13 +127,13 @@ impl Cluster {
         one_in > 0 && self.draw(one_in) == 0
     }
 
-    /// Sends a batch, which arrives even if its sender dies.
+    /// Sends a batch, which arrives even if its sender dies. Returns the request's id.
     pub(super) fn send(&self, batch: RecordBatch, after: Duration) -> u64 {
         let at = self.time.now().plus(after);
         let mut state = self.state();
-        state.draws += 1;
-        let request = state.draws;
-        state.wire.insert((at, request), batch);
+        state.random_state += 1;
+        let request = state.random_state;
+        state.in_transit.insert((at, request), batch);
         request
     }
 
@@ -133,7 +146,8 @@ impl Cluster {
     fn state(&self) -> MutexGuard<'_, State> {
         let now = self.time.now();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(first) = state.wire.first_entry().filter(|first| first.key().0 <= now) {
+        while let Some(first) = state.in_transit.first_entry().filter(|first| first.key().0 <= now)
+        {
             let ((_, request), batch) = first.remove_entry();
             let answer = state.append(batch);
             state.answers.insert(request, answer);
@@ -146,8 +160,8 @@ impl State {
     /// A pseudo-random number below `bound`.
     /// SplitMix64 gives a seed the same sequence on every platform.
     fn draw(&mut self, bound: u64) -> u64 {
-        self.draws = self.draws.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.draws;
+        self.random_state = self.random_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mut mixed = self.random_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         (mixed ^ (mixed >> 31)) % bound.max(1)
@@ -170,17 +184,21 @@ impl State {
         let partition = self.partitions.entry(batch.lane).or_default();
         // The broker accepts any first sequence number from an unknown producer.
         let producer = partition.producers.entry(batch.producer);
-        let (next, batches) = producer.or_insert((batch.first, BTreeMap::new()));
-        if batch.first < *next {
-            return Ok(batches.get(&batch.first).copied().unwrap_or(-1));
+        let history = producer.or_insert(ProducerHistory {
+            next_sequence: batch.first,
+            batch_offsets: BTreeMap::new(),
+        });
+        let is_duplicate = batch.first < history.next_sequence;
+        if is_duplicate {
+            return Ok(history.batch_offsets.get(&batch.first).copied().unwrap_or(UNKNOWN_OFFSET));
         }
-        if batch.first > *next {
+        if batch.first > history.next_sequence {
             return Err(Rejection::Gap);
         }
 
         let offset = i64::try_from(partition.log.len()).unwrap_or(i64::MAX);
-        batches.insert(batch.first, offset);
-        *next += u64::try_from(batch.records.len()).unwrap_or(0);
+        history.batch_offsets.insert(batch.first, offset);
+        history.next_sequence += u64::try_from(batch.records.len()).unwrap_or(0);
         partition.log.extend(batch.records.into_iter().map(|event| Arrived {
             event_id: event.event_id,
             key: event.key,

@@ -1,5 +1,8 @@
 //! Implements `RetryStore` for the in-memory inbox: stores failed records, and lists those whose
 //! backoff has ended.
+//!
+//! A failed record without a further retry is *held* until an operator releases it. A record that
+//! is held or in backoff blocks the later records of its ordering key (`Record::scope`).
 
 use super::{FakeInbox, Stored};
 use application_core::inbox::ports::Outstanding;
@@ -15,15 +18,16 @@ use std::time::Duration;
 #[derive(Clone, Copy)]
 pub(super) struct Failures {
     attempts: u32,
-    first: DatabaseInstant,
-    last: DatabaseInstant,
+    first_failed_at: DatabaseInstant,
+    last_failed_at: DatabaseInstant,
     retry_at: DatabaseInstant,
 }
 
 impl Failures {
     /// Makes the record due, with a new schedule.
     pub(super) fn restart(&mut self, now: DatabaseInstant) {
-        (self.attempts, self.retry_at) = (0, now);
+        self.attempts = 0;
+        self.retry_at = now;
     }
 }
 
@@ -41,20 +45,23 @@ impl RetryStore for FakeInbox {
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
         let (mut tables, now) = (self.tables.connect()?, self.tables.now());
-        let held = self.store(&mut tables, record, retry.is_none().then_some(failure));
+        let hold_reason = retry.is_none().then_some(failure);
+        let outcome = self.store(&mut tables, record, hold_reason);
         if let Some(stored) =
             tables.stored.get_mut(&(self.consumer.clone(), record.partition, record.offset))
         {
             stored.failures = Some(Failures {
                 attempts: retry.map_or(0, |retry| retry.attempts),
-                first: stored.failures.map_or(now, |failures| failures.first),
-                last: now,
+                first_failed_at: stored.failures.map_or(now, |failures| failures.first_failed_at),
+                last_failed_at: now,
                 retry_at: retry.map_or(now, |retry| now.plus(retry.delay)),
             });
         }
-        Ok(held)
+        Ok(outcome)
     }
 
+    /// Returns up to `limit` of the partition's stored records in order of arrival, except those
+    /// that are blocked or have an ordering key in `except`.
     async fn due(
         &self,
         _: &str,
@@ -63,29 +70,29 @@ impl RetryStore for FakeInbox {
         limit: usize,
     ) -> Result<Vec<DueRecord>, StoreError> {
         let (tables, now) = (self.tables.connect()?, self.tables.now());
-        let own = tables.stored.iter().filter(|((consumer, ..), _)| *consumer == self.consumer);
-        let mut own: Vec<&Stored> = own.map(|(_, stored)| stored).collect();
-        own.sort_by_key(|stored| stored.arrival);
+        let records = tables.stored.iter().filter(|((consumer, ..), _)| *consumer == self.consumer);
+        let mut records: Vec<&Stored> = records.map(|(_, stored)| stored).collect();
+        records.sort_by_key(|stored| stored.arrival);
 
-        let mut blocked: BTreeSet<_> = except.iter().cloned().collect();
-        own.retain(|stored| {
-            let early = stored.failures.is_some_and(|failures| now < failures.retry_at);
-            if early || stored.is_held() || stored.record.partition != partition {
-                blocked.insert(stored.record.scope());
+        let mut blocked_keys: BTreeSet<_> = except.iter().cloned().collect();
+        records.retain(|stored| {
+            let in_backoff = stored.failures.is_some_and(|failures| now < failures.retry_at);
+            if in_backoff || stored.is_held() || stored.record.partition != partition {
+                blocked_keys.insert(stored.record.scope());
             }
-            !blocked.contains(&stored.record.scope())
+            !blocked_keys.contains(&stored.record.scope())
         });
 
-        let due =
-            |stored: &Stored| DueRecord {
-                record: Record { timestamp: None, ..stored.record.clone() },
-                attempts: stored.failures.map(|failures| failures.attempts),
-                failing_for: Duration::from_micros(stored.failures.map_or(0, |failures| {
-                    now.epoch_micros().abs_diff(failures.first.epoch_micros())
-                })),
-                released: stored.released,
-            };
-        Ok(own.into_iter().take(limit).map(due).collect())
+        // Without a timestamp, a record cannot be rejected as older than the purged inbox rows.
+        let to_due_record = |stored: &Stored| DueRecord {
+            record: Record { timestamp: None, ..stored.record.clone() },
+            attempts: stored.failures.map(|failures| failures.attempts),
+            failing_for: Duration::from_micros(stored.failures.map_or(0, |failures| {
+                now.epoch_micros().abs_diff(failures.first_failed_at.epoch_micros())
+            })),
+            released: stored.released,
+        };
+        Ok(records.into_iter().take(limit).map(to_due_record).collect())
     }
 
     async fn discard(&self, record: &Record) -> Result<(), StoreError> {
@@ -102,15 +109,20 @@ impl RetryStore for FakeInbox {
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
         let now = self.tables.now();
         for ((consumer, ..), stored) in &mut self.tables.connect()?.stored {
-            let recent = stored.failures.is_some_and(|failures| now <= failures.last.plus(outage));
+            let recent =
+                stored.failures.is_some_and(|failures| now <= failures.last_failed_at.plus(outage));
             if *consumer == self.consumer && recent && !stored.released {
-                let ended =
+                let ended_hold =
                     stored.failure.take_if(|failure| failure.class == TroubleClass::HandlerFailed);
-                stored.version += i64::from(ended.is_some());
+                if ended_hold.is_some() {
+                    stored.version += 1;
+                }
             }
         }
         Ok(())
     }
+
+    // The remaining methods are stubs with fixed answers.
 
     async fn outstanding(&self, _topic: &str, _partition: i32) -> Result<Outstanding, StoreError> {
         Ok(Outstanding::Unanswered)

@@ -1,6 +1,9 @@
 //! The fake store's bulk actions, which apply one operator action to a selection of events at a
 //! limited rate. The canary is the number of events after which a bulk action pauses for the
 //! operator to check the result.
+//!
+//! A bulk action is created as a preview, may be approved by a second operator, and is then applied
+//! in position order. Its `disposition` is the operator action, such as a requeue or a skip.
 
 use super::operator::{Result, Tx};
 use application_core::operator::RepublishApproval;
@@ -24,9 +27,13 @@ use std::time::Duration;
 pub(super) struct Bulk {
     /// Its rank in order of creation.
     pub(super) number: usize,
+    /// The selected events, as they were at the preview.
     events: Vec<EventSummary>,
+    /// The operator, reason and approval under which the action is applied.
     audit: AuditEntry,
+    /// The number of events that are left before the pause, or 0 for no pause.
     canary: u64,
+    /// Events per second, or 0 for no limit.
     rate: u64,
     /// The time up to which the rate limit's allowance is spent.
     /// At most `SAVED_UP` of unused time carries over.
@@ -43,7 +50,9 @@ impl BulkTransaction for Tx<'_> {
         id: &CommandId,
         selection: &Selection,
     ) -> Result<Option<PreviewCounts>> {
-        let mut events: Vec<_> = self.tables.matching_events(&selection.filter, 0).collect();
+        let after_position = 0;
+        let mut events: Vec<_> =
+            self.tables.matching_events(&selection.filter, after_position).collect();
         if !selection.includes_unverified() {
             events.retain(|event| event.delivery.state != State::LegacyRecordedUnverified);
         }
@@ -55,8 +64,10 @@ impl BulkTransaction for Tx<'_> {
         aggregates.sort();
         aggregates.dedup();
 
+        // The preview also counts the unselected events that are parked (blocked) behind a failed
+        // event in these aggregates.
         let selected = |position| events.iter().any(|event| event.position == position);
-        let waiting = self.tables.parked.iter().filter(|(key, position)| {
+        let parked = self.tables.parked.iter().filter(|(key, position)| {
             aggregates.binary_search(key).is_ok() && !selected(*position)
         });
 
@@ -68,7 +79,7 @@ impl BulkTransaction for Tx<'_> {
             approver: None,
             matched: events.len() as u64,
             aggregates: aggregates.len() as u64,
-            waiting: waiting.count() as u64,
+            waiting: parked.count() as u64,
             applied: 0,
             conflicted: 0,
             failed: 0,
@@ -110,6 +121,7 @@ impl BulkTransaction for Tx<'_> {
         context: &ActionContext,
     ) -> Result<()> {
         let now = self.now;
+        // The audit entry that recorded the selection has the requester's reason and reference.
         let mut entries = self.tables.audit.iter().map(|row| &row.entry);
         let request = entries
             .find(|entry| entry.subject == id.as_str() && entry.act.starts_with("select_"))
@@ -121,6 +133,7 @@ impl BulkTransaction for Tx<'_> {
         match step {
             BulkStep::Approve => bulk.status.approver = Some(context.operator.to_string()),
             BulkStep::Apply => {
+                // This entry is a template, so it has no action, subject or details yet.
                 bulk.audit = context.entry("", "", &Value::Null);
                 if let Some(request) = request {
                     bulk.audit.reason_code = request.reason_code;
@@ -182,10 +195,12 @@ impl BulkTransaction for Tx<'_> {
     }
 
     async fn save_progress(&mut self, id: &CommandId, progress: &BulkProgress) -> Result<()> {
-        let saved_up = i64::try_from(SAVED_UP.as_micros()).expect("short");
-        let earliest = self.now.epoch_micros().saturating_sub(saved_up);
+        let max_carry_over_micros = i64::try_from(SAVED_UP.as_micros()).expect("short");
+        let earliest = self.now.epoch_micros().saturating_sub(max_carry_over_micros);
         let processed = u32::try_from(progress.processed()).expect("few");
         let bulk = self.bulk(id);
+
+        // Each processed event spends `1 / rate` seconds of the allowance.
         if let Ok(rate @ 1..) = u32::try_from(bulk.rate) {
             let from = DatabaseInstant::from_epoch_micros(earliest).max(bulk.paced_to);
             bulk.paced_to = from.plus(Duration::from_secs(1) * processed / rate);
@@ -199,6 +214,9 @@ impl BulkTransaction for Tx<'_> {
         bulk.status.failed += progress.failed.unsigned_abs();
         Ok(())
     }
+
+    // The remaining methods are stubs: the fake has no republishing, identity matching or
+    // replacement events.
 
     async fn republish_approval(
         &mut self,

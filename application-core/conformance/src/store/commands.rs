@@ -1,5 +1,9 @@
 //! The fake store's `CommandStore`: admits each command once, leases it to a worker, and logs its
 //! updates by session.
+//!
+//! A session is a client's log of updates, numbered from 1. A command is *admitted* when its
+//! `Accepted` update is added to that log. It is then pending until its worker reports an
+//! *outcome*, the command's final update.
 
 use super::{FakeStore, PendingCommand, SessionLog, Tables};
 use application_core::operator::ports::{
@@ -12,14 +16,18 @@ use domain_core::identity::{ClaimToken, CommandId, SessionId};
 use domain_core::instant::DatabaseInstant;
 use std::time::Duration;
 
+/// A placeholder that `Tables::save` replaces with the session's next sequence number.
+const UNASSIGNED_SEQUENCE: i64 = 0;
+
 #[async_trait::async_trait]
 impl CommandStore for FakeStore {
     async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError> {
         let mut tables = self.tables();
-        let history = tables.session(session.clone());
-        let known = &history.session;
-        let same = (&known.actor, &known.profile) == (&session.actor, &session.profile);
-        Ok(same.then(|| history.head()))
+        let log = tables.get_or_create_session(session.clone());
+        let stored = &log.session;
+        // A session can be reopened only for the same actor and profile.
+        let is_same = (&stored.actor, &stored.profile) == (&session.actor, &session.profile);
+        Ok(is_same.then(|| log.last_sequence()))
     }
 
     async fn admit(&self, _: Option<&str>, command: &Command) -> Result<Receipt, StoreError> {
@@ -33,6 +41,8 @@ impl CommandStore for FakeStore {
         Ok(receipt)
     }
 
+    /// Renews the worker's leases in the session, and leases it the first command that has no
+    /// valid lease.
     async fn dispatch(
         &self,
         session: &SessionId,
@@ -50,23 +60,25 @@ impl CommandStore for FakeStore {
             }
 
             match pending.owner {
-                Some((owner, held)) if held > now && owner == worker => {
+                Some((owner, expires_at)) if expires_at > now && owner == worker => {
                     pending.owner = Some((worker, until));
                 }
-                Some((_, held)) if held > now => {}
-                before if next.is_none() => {
+                // Another worker has the command.
+                Some((_, expires_at)) if expires_at > now => {}
+                expired_lease if next.is_none() => {
                     pending.owner = Some((worker, until));
-                    next = Some((*sequence, before.is_some()));
+                    let was_dispatched_before = expired_lease.is_some();
+                    next = Some((*sequence, was_dispatched_before));
                 }
                 _ => {}
             }
         }
 
-        let Some((sequence, again)) = next else {
+        let Some((sequence, was_dispatched_before)) = next else {
             return Ok(None);
         };
 
-        let update = &tables.sessions[session].updates[index(sequence)];
+        let update = &tables.sessions[session].updates[update_index(sequence)];
         Ok(Some(Dispatched {
             command: Command {
                 id: update.command.clone(),
@@ -75,7 +87,7 @@ impl CommandStore for FakeStore {
                 input: update.data.clone(),
             },
             sequence,
-            again,
+            again: was_dispatched_before,
         }))
     }
 
@@ -87,8 +99,8 @@ impl CommandStore for FakeStore {
     ) -> Result<Reported, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
-        let held = tables.pending.iter().find(|(_, pending)| pending.command == *command);
-        let Some((key, pending)) = held else {
+        let entry = tables.pending.iter().find(|(_, pending)| pending.command == *command);
+        let Some((key, pending)) = entry else {
             let ended = tables.outcome(command).cloned();
             return Ok(ended.map_or(Reported::NotYours, Reported::Ended));
         };
@@ -97,15 +109,16 @@ impl CommandStore for FakeStore {
         }
 
         let key = key.clone();
+        let (session, _) = &key;
         let update = Update {
-            sequence: 0,
+            sequence: UNASSIGNED_SEQUENCE,
             command: command.clone(),
             kind: report.kind,
             name: report.name.clone(),
             data: report.data.clone(),
             written_at: now,
         };
-        let Some(sequence) = tables.save(&key.0, update) else {
+        let Some(sequence) = tables.save(session, update) else {
             return Ok(Reported::Full);
         };
 
@@ -122,12 +135,12 @@ impl CommandStore for FakeStore {
         limit: u32,
     ) -> Result<Option<(Vec<Update>, i64)>, StoreError> {
         let tables = self.tables();
-        let Some(history) = tables.sessions.get(session) else {
+        let Some(log) = tables.sessions.get(session) else {
             return Ok(None);
         };
-        let later = history.updates.iter().filter(|update| update.sequence > after);
+        let later = log.updates.iter().filter(|update| update.sequence > after);
         let updates = later.take(limit as usize).cloned().collect();
-        Ok(Some((updates, history.head())))
+        Ok(Some((updates, log.last_sequence())))
     }
 
     async fn command_status(
@@ -150,13 +163,13 @@ impl CommandStore for FakeStore {
 }
 
 impl SessionLog {
-    fn head(&self) -> i64 {
+    fn last_sequence(&self) -> i64 {
         self.updates.last().map_or(0, |update| update.sequence)
     }
 }
 
 impl Tables {
-    fn session(&mut self, session: Session) -> &mut SessionLog {
+    fn get_or_create_session(&mut self, session: Session) -> &mut SessionLog {
         self.sessions.entry(session.id.clone()).or_insert_with(|| SessionLog {
             session,
             used: 0,
@@ -166,10 +179,12 @@ impl Tables {
 
     /// Creates the operators' session, which every store has.
     pub(super) fn open_operators(&mut self) {
-        self.session(operators().0);
+        let (session, _) = operators();
+        self.get_or_create_session(session);
     }
 
-    /// The receipt of a command that was admitted before.
+    /// The receipt of a command whose id was admitted before: a duplicate if the content is equal,
+    /// and otherwise a conflict.
     pub(super) fn known(&self, command: &Command) -> Option<Receipt> {
         let (session, accepted) = self.admission(&command.id)?;
         let equal = *session == command.session
@@ -187,7 +202,7 @@ impl Tables {
         }
 
         let accepted = Update {
-            sequence: 0,
+            sequence: UNASSIGNED_SEQUENCE,
             command: command.id.clone(),
             kind: UpdateKind::Accepted,
             name: Some(command.name.clone()),
@@ -203,33 +218,35 @@ impl Tables {
         Receipt::Accepted(sequence)
     }
 
-    /// Saves the next update of a session, if there is room for it.
+    /// Saves the next update of a session and returns its sequence number. Returns `None` if the
+    /// session is unknown, or if the update would exceed its capacity.
     pub(super) fn save(&mut self, session: &SessionId, mut update: Update) -> Option<i64> {
-        let history = self.sessions.get_mut(session)?;
-        let used = history.used + update.kind.room();
-        if used > history.session.capacity {
+        let log = self.sessions.get_mut(session)?;
+        let used = log.used + update.kind.room();
+        if used > log.session.capacity {
             return None;
         }
-        history.used = used;
-        update.sequence = history.head() + 1;
-        history.updates.push(update);
-        Some(history.head())
+        log.used = used;
+        update.sequence = log.last_sequence() + 1;
+        log.updates.push(update);
+        Some(log.last_sequence())
     }
 
+    /// The session that admitted a command, and the command's `Accepted` update.
     fn admission(&self, command: &CommandId) -> Option<(&SessionId, &Update)> {
         let (session, sequence) = self.admissions.get(command.as_str())?;
-        let accepted = self.sessions[session].updates.get(index(*sequence))?;
+        let accepted = self.sessions[session].updates.get(update_index(*sequence))?;
         Some((session, accepted))
     }
 
     pub(super) fn outcome(&self, command: &CommandId) -> Option<&Update> {
         let (session, sequence) = self.admissions.get(command.as_str())?;
-        let later = self.sessions[session].updates.iter().skip(index(*sequence));
+        let later = self.sessions[session].updates.iter().skip(update_index(*sequence));
         later.filter(|update| update.command == *command).find(|update| update.kind.is_outcome())
     }
 }
 
 /// The index of an update within its session.
-fn index(sequence: i64) -> usize {
+fn update_index(sequence: i64) -> usize {
     usize::try_from(sequence - 1).expect("sequences begin with 1")
 }

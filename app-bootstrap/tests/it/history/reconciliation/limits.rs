@@ -1,6 +1,9 @@
 //! Reconciliation reports an event as missing only if it has evidence. With compaction, CDC or
 //! adopted rows, an absent event can be `undecidable` instead, and an unreadable topic is
 //! `NOT_CHECKED`. An event that may still arrive is `in transit`.
+//!
+//! Reconciliation is the job that looks for lost events. It has one account (`outbox_account`) for
+//! the topic and one for each subscription. `append_events_sql(1, 2)` appends `e-1` and `e-2`.
 
 use super::subscriptions::{fall_behind, move_offset};
 use super::{
@@ -18,7 +21,8 @@ use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Runs the job until it has examined every event.
+/// Runs three steps of up to 100 events, which examine every event of these tests. The argument
+/// `false` says that the topic is not compacted.
 async fn reconcile(app: &TestApp) {
     for _ in 0..3 {
         sql(app, "SELECT countersign.reconcile('shop-events', false, 100)").await;
@@ -37,6 +41,7 @@ async fn billing_counts(app: &TestApp) -> String {
 async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     let app = app().await;
     configure(&app, "compaction = \"allowed\"");
+    // The subscription gets e-1 and e-2, and is stopped while e-3 to e-10 are published.
     let _billing = fall_behind(&app).await;
 
     // Compaction may delete e-3, which e-11 supersedes.
@@ -67,10 +72,11 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     let app = app().await;
     let _billing = Billing::subscribe(&app, "").await;
     let serving = app.serve_fast();
-    await_reconciled(&app, 2).await;
+    let topic_and_subscription = 2;
+    await_reconciled(&app, topic_and_subscription).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    // Simulates `cdc_activate`.
+    // Hand publishing over to a connector, as `cdc_activate` would, without running one.
     let activate = "SET search_path = countersign; \
                     UPDATE outbox_gate SET authority = 'CDC'; \
                     INSERT INTO outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated, epoch) \
@@ -92,10 +98,10 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
 }
 
 /// A cluster on which the relay has no Read ACL.
-struct Denied;
+struct DeniedCluster;
 
 #[async_trait::async_trait]
-impl TopicReader for Denied {
+impl TopicReader for DeniedCluster {
     async fn end_offsets(&self, topic: &str) -> Result<Offsets, TopicReadError> {
         Err(TopicReadError::Unauthorized(topic.to_owned()))
     }
@@ -106,7 +112,7 @@ impl TopicReader for Denied {
 }
 
 #[async_trait::async_trait]
-impl TopicDescriber for Denied {
+impl TopicDescriber for DeniedCluster {
     async fn describe(&self, topic: &str) -> Result<TopicFacts, TopicReadError> {
         Err(TopicReadError::Unauthorized(topic.to_owned()))
     }
@@ -128,7 +134,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
 
     let verifier = Verifier {
         queue: Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1)),
-        topics: Arc::new(Denied),
+        topics: Arc::new(DeniedCluster),
     };
     verifier.attempt(None).await.unwrap();
     reconcile(&app).await;
@@ -138,8 +144,9 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     assert_eq!((exit, account["state"].as_str()), (Some(0), Some("NOT_CHECKED")));
     assert!(account["notChecked"][0].to_string().contains(&app.topic), "{shown}");
 
-    let age = "UPDATE countersign.outbox_verification SET lease_until = lease_until - interval '1 minute'";
-    for change in [age, "DELETE FROM countersign.outbox_verification"] {
+    // The denied verification is pending again after its backoff, and also after it is deleted.
+    let end_backoff = "UPDATE countersign.outbox_verification SET lease_until = lease_until - interval '1 minute'";
+    for change in [end_backoff, "DELETE FROM countersign.outbox_verification"] {
         sql(&app, change).await;
         reconcile(&app).await;
         let states = query_column(&app, "SELECT state FROM countersign.outbox_verification");
@@ -177,7 +184,7 @@ async fn attempts_forty_verifications_without_a_pause() {
     sql(&app, "SELECT countersign.request_verification('d-' || n, 't-' || n, 0, NULL) FROM generate_series(1, 40) AS n").await;
     let verifier = Verifier {
         queue: Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1)),
-        topics: Arc::new(Denied),
+        topics: Arc::new(DeniedCluster),
     };
     let timer = FirstPause(tokio::sync::Notify::new());
     tokio::select! {

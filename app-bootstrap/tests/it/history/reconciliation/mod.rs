@@ -2,6 +2,9 @@
 //! discrepancy, which an operator repairs or acknowledges. It keeps an account, a row of
 //! `outbox_account`, for each destination and each subscription. The account's watermark is the
 //! position below which it has examined every event.
+//!
+//! The destination `shop-events` stands for the test's topic. `Billing` is a webhook subscription,
+//! so a test that uses it has two accounts. `outbox_waiting` is the relay's queue.
 
 mod limits;
 mod quiet;
@@ -27,7 +30,8 @@ use std::collections::BTreeSet;
 /// A published destination with one partition. The product runs with its documented roles.
 async fn app() -> TestApp {
     let app = TestApp::migrated().await;
-    recreate(&app, 1).await;
+    let partitions = 1;
+    recreate(&app, partitions).await;
     app.prepare();
     use_least_privilege(&app).await;
     app
@@ -52,7 +56,7 @@ fn append_events_sql(first: u32, last: u32) -> String {
     )
 }
 
-/// Appends one event and deletes its queue row in the same transaction.
+/// Appends one event and deletes its queue row in the same transaction, so it is never sent.
 async fn append_and_dequeue(app: &TestApp, number: u32) {
     let delete = "DELETE FROM countersign.outbox_waiting WHERE position = currval('countersign.outbox_position')";
     sql(app, &format!("{}; {delete}", append_events_sql(number, number))).await;
@@ -66,6 +70,7 @@ async fn open_writer(app: &TestApp, number: u32) -> PgConnection {
     writer
 }
 
+/// The event ids `e-N` of these numbers.
 fn ids(numbers: impl IntoIterator<Item = u32>) -> BTreeSet<String> {
     numbers.into_iter().map(|number| format!("e-{number}")).collect()
 }
@@ -79,7 +84,7 @@ fn discrepancies(app: &TestApp, options: &[&str]) -> Vec<Value> {
 async fn await_discrepancies(app: &TestApp, kind: &str, wanted: &BTreeSet<String>) {
     eventually(&format!("{kind} lists {wanted:?}"), async || {
         let listed = discrepancies(app, &["--kind", kind]);
-        let listed = listed.iter().map(|one| one["eventId"].as_str().unwrap().to_owned());
+        let listed = listed.iter().map(|entry| entry["eventId"].as_str().unwrap().to_owned());
         (listed.collect::<BTreeSet<_>>() == *wanted).then_some(())
     })
     .await;
@@ -101,7 +106,7 @@ async fn await_reconciled(app: &TestApp, accounts: usize) {
     eventually("the accounts balance", async || {
         let Status { exit, json: status } = status(app);
         let all = status["accounts"].as_array()?;
-        let settled = |one: &Value| one["state"] == "CHECKED" && one["inTransit"] == 0;
+        let settled = |entry: &Value| entry["state"] == "CHECKED" && entry["inTransit"] == 0;
         (exit == Some(0) && all.len() == accounts && all.iter().all(settled)).then_some(())
     })
     .await;
@@ -155,6 +160,7 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     await_finding(&app, None).await;
     assert_eq!(audit_details(&app, "repair_missing_events").await[0]["resent"], 1);
 
+    // Nothing is left to repair.
     let again = app.output(&[&["reconciliation", "repair"][..], &REASON].concat());
     assert_eq!(again.status.code(), Some(EXIT_REJECTED));
 }
@@ -188,7 +194,7 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     let app = app().await;
-    let age = "SET session_replication_role = replica; \
+    let backdate_events = "SET session_replication_role = replica; \
                UPDATE countersign.outbox_event SET created_at = created_at - interval '11 minutes'";
     let stalls = "SELECT stall FROM countersign.reconciliation_status() WHERE stall IS NOT NULL";
     sql(&app, &append_events_sql(1, 1)).await;
@@ -200,7 +206,7 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     sql(&app, fill).await;
     assert!(query_column(&app, stalls).await.is_empty());
 
-    sql(&app, age).await;
+    sql(&app, backdate_events).await;
     assert_eq!(query_column(&app, stalls).await, ["FULL"]);
     sql(&app, "DELETE FROM countersign.outbox_account").await;
 
@@ -210,13 +216,9 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     await_reconciled(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    let topic = format!("{}.new", app.topic);
-    app.create_topic(&topic, 1).await;
-    let setting = |topic: &str| format!("topic = \"{topic}\"");
-    app.edit(&setting(&app.topic), &setting(&topic));
-    app.run(&["contracts", "publish"]);
+    move_topic(&app).await;
     sql(&app, &append_events_sql(2, 2)).await;
-    sql(&app, age).await;
+    sql(&app, backdate_events).await;
 
     // Remove `billing` from the profile. No process then serves it, so it stays on the old topic.
     app.edit("[subscriptions.billing]", "[subscriptions.other]");
@@ -244,6 +246,9 @@ mod soak {
     async fn reports_deleted_rows_within_two_minutes_at_default_intervals() {
         let app = app().await;
         let _billing = Billing::subscribe(&app, "").await;
+
+        // The open transaction keeps reconciliation back until e-3 has lost its inbox row and e-5
+        // its queue row.
         let mut writer = open_writer(&app, 1).await;
         let _serving = app.serve();
         sql(&app, &append_events_sql(2, 4)).await;

@@ -1,6 +1,11 @@
 //! Reconciliation reports no discrepancy (missing event) for an event that a subscription was never
 //! meant to apply, such as one that was dead-lettered, erased, filtered out or sent before its
 //! start.
+//!
+//! Reconciliation has one account (`outbox_account`) for the topic and one for each subscription.
+//! `await_reconciled(&app, n)` waits until `n` accounts have examined every event and miss none.
+//! `append_events_sql(1, 3)` appends `e-1` to `e-3`, and `open_writer` appends one event in a
+//! transaction that stays open. A move points the destination at a new topic.
 
 use super::subscriptions::{fall_behind, move_offset};
 use super::{app, append_events_sql, await_reconciled, move_topic, open_writer, status};
@@ -39,6 +44,7 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
     sql(&app, &append_events_sql(2, 3)).await;
     sql(&app, &append_events_sql(4, 5).replace("event_id =>", "tenant_id => 'acme', event_id =>"))
         .await;
+    // e-3 to e-5 arrive. e-2 is dead-lettered, and e-1 is not committed yet.
     billing.receives(3).await;
     await_row_count(&app, "inbox_dead_letter", 1).await;
 
@@ -69,6 +75,8 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     sql(&app, &append_events_sql(1, 3)).await;
     let _relay = app.serve_profile(RELAY_ONLY);
     await_row_count(&app, "outbox_waiting", 0).await;
+
+    // Commit offset 3 for the consumer group that the subscription will use.
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
     move_offset(&app, &query_column(&app, group).await[0], 3).await;
 
@@ -91,6 +99,7 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     await_reconciled(&app, 2).await;
     assert_no_alarm(&app).await;
 
+    // Both versions of the subscription's contract list are recorded.
     await_row_count(&app, "inbox_filter", 2).await;
 }
 
@@ -127,6 +136,7 @@ async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
 async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_back() {
     let app = app().await;
     log_alarms(&app).await;
+    // The subscription gets e-1 and e-2, and is stopped while e-3 to e-10 are published.
     let billing = fall_behind(&app).await;
 
     // Moving the stored times forward has the same effect as setting the clock back.

@@ -1,5 +1,9 @@
 //! `outbox verify` judges a deleted record by the retention and compaction settings that the topic
 //! had at the time. A later change of settings turns no expired record into a missing one.
+//!
+//! The topic has one partition, so event `e-N` has offset N - 1, and `delete_before(&app, N)`
+//! deletes the records of `e-1` to `e-N`. A deletion that no setting explains makes reconciliation
+//! start a verification, which compares the topic's records with the outbox.
 
 use super::verdicts::{VERIFY, backdate_deliveries, delete_before, deliver};
 use super::{app, append_events_sql, await_discrepancies, ids};
@@ -10,10 +14,11 @@ use serde_json::json;
 use testkit::kafka::gateway::{DESCRIBE_CONFIGS, Gateway, replace};
 use testkit::service::jetstream::JetStreamApp;
 
-const MONTH: [(&str, &str); 1] = [("retention.ms", "2592000000")];
+const RETENTION_OF_30_DAYS: [(&str, &str); 1] = [("retention.ms", "2592000000")];
 
+/// Asserts that the report of `outbox verify` has each of these lines.
 #[track_caller]
-fn assert_verifies(app: &TestApp, counts: &[&str]) {
+fn assert_verify_reports(app: &TestApp, counts: &[&str]) {
     let report = String::from_utf8(app.output(&VERIFY).stdout).unwrap();
     assert!(counts.iter().all(|count| report.contains(count)), "{report}");
 }
@@ -34,8 +39,8 @@ async fn a_longer_retention_applies_only_to_later_deletions() {
 
     // No check runs between the deletion and the change.
     delete_before(&app, 25).await;
-    alter_topic(&app, &MONTH).await;
-    assert_verifies(&app, &[" 5  found", " 25  deleted by the topic's retention"]);
+    alter_topic(&app, &RETENTION_OF_30_DAYS).await;
+    assert_verify_reports(&app, &[" 5  found", " 25  deleted by the topic's retention"]);
 
     sql(&app, "DELETE FROM countersign.outbox_verification").await;
     deliver(&app, &append_events_sql(31, 32)).await;
@@ -45,9 +50,11 @@ async fn a_longer_retention_applies_only_to_later_deletions() {
     let serving = app.serve_fast();
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids(26..=28)).await;
     drop(serving);
+
+    // In a recreated topic, e-26 to e-32 are missing.
     recreate(&app, 1).await;
-    alter_topic(&app, &MONTH).await;
-    assert_verifies(&app, &[" 7  missing", " 25  deleted by the topic's retention"]);
+    alter_topic(&app, &RETENTION_OF_30_DAYS).await;
+    assert_verify_reports(&app, &[" 7  missing", " 25  deleted by the topic's retention"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,13 +69,14 @@ async fn a_declared_retention_explains_expired_records_and_no_others() {
     });
 
     app.edit(&app.brokers, &gateway.address.to_string());
+    // Declare seven days. That explains the loss of the ten old records, but not of e-11 and e-12.
     configure(&app, "declared.retention.ms = 604800000");
     deliver(&app, &append_events_sql(1, 10)).await;
     backdate_deliveries(&app, "8 days").await;
     delete_before(&app, 10).await;
     deliver(&app, &append_events_sql(11, 15)).await;
     assert_no_verification(&app).await;
-    assert_verifies(&app, &[" 5  found", " 10  deleted by the topic's retention"]);
+    assert_verify_reports(&app, &[" 5  found", " 10  deleted by the topic's retention"]);
 
     delete_before(&app, 12).await;
     let _serving = app.serve_fast();
@@ -95,7 +103,7 @@ async fn an_empty_cleanup_policy_is_accepted_and_explains_no_deletion() {
     alter_topic(&app, &[]).await;
     delete_before(&app, 2).await;
     alter_topic(&app, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
-    assert_verifies(&app, &[" 3  found", " 2  missing"]);
+    assert_verify_reports(&app, &[" 3  found", " 2  missing"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,9 +123,10 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
     sql(&app, compact).await;
     alter_topic(&app, &[("cleanup.policy", "delete"), ("retention.bytes", "-1")]).await;
 
+    // The former size limit explains e-1 to e-4, and compaction explains e-9.
     deliver(&app, &append_events_sql(11, 12)).await;
     assert_no_verification(&app).await;
-    assert_verifies(
+    assert_verify_reports(
         &app,
         &[
             " 7  found",
@@ -133,18 +142,19 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_streams_former_limits_explain_their_deletions_but_no_purge() {
     let shop = JetStreamApp::ready(1).await;
-    let (app, day) = (&shop.app, 86_400_000_000_000_i64);
-    shop.stream().update(json!({ "max_age": 7 * day }));
+    let app = &shop.app;
+    let day_in_nanos = 86_400_000_000_000_i64;
+    shop.stream().update(json!({ "max_age": 7 * day_in_nanos }));
     deliver(app, &append_events_sql(1, 5)).await;
     backdate_deliveries(app, "8 days").await;
     shop.stream().call("PURGE", json!({}));
-    shop.stream().update(json!({ "max_age": 30 * day, "max_msgs": 10 }));
-    assert_verifies(app, &[" 5  deleted by the topic's retention"]);
+    shop.stream().update(json!({ "max_age": 30 * day_in_nanos, "max_msgs": 10 }));
+    assert_verify_reports(app, &[" 5  deleted by the topic's retention"]);
 
     deliver(app, &append_events_sql(6, 20)).await;
     shop.stream().update(json!({ "max_msgs": 20 }));
     deliver(app, &append_events_sql(21, 22)).await;
-    assert_verifies(app, &[" 12  found", " 10  deleted by the topic's retention"]);
+    assert_verify_reports(app, &[" 12  found", " 10  deleted by the topic's retention"]);
 
     shop.stream().call("PURGE", json!({ "keep": 2 }));
     let _serving = app.serve_fast();
@@ -162,8 +172,8 @@ async fn a_deletion_from_before_the_upgrade_is_unknown() {
                      DELETE FROM countersign.migration WHERE description LIKE 'cleanup_rules'";
     sql(&app, downgrade).await;
     app.run(&["migrate", "--database", "secret://env/DATABASE_URL"]);
-    assert_verifies(&app, &[" 6  found", " 4  unknown"]);
+    assert_verify_reports(&app, &[" 6  found", " 4  unknown"]);
 
     delete_before(&app, 6).await;
-    assert_verifies(&app, &[" 2  missing", " 4  unknown"]);
+    assert_verify_reports(&app, &[" 2  missing", " 4  unknown"]);
 }

@@ -1,6 +1,10 @@
 //! After a failover, a restore or a recreation, reconciliation compares the topic with the outbox.
 //! A record without an event is `UNEXPLAINED`, and a delivered event without a record is
 //! `NOT_IN_TOPIC`.
+//!
+//! That comparison is a *verification*. Reconciliation keeps its progress in an account, a row of
+//! `outbox_account`. These tests have no subscription, so `await_reconciled(&app, 1)` waits for the
+//! topic's account alone. `append_events_sql(1, 10)` appends the events `e-1` to `e-10`.
 
 use super::{
     app, append_events_sql, await_discrepancies, await_finding, await_reconciled, discrepancies,
@@ -46,7 +50,8 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     app.url = app.url.replace(&primary.address().to_string(), &standby.address().to_string());
     sql(&app, "SELECT pg_promote()").await;
 
-    // No URL has listed the standby, and no process has followed it.
+    // No URL has listed the standby and no process has followed it, so an operator must confirm
+    // that this copy of the database may publish.
     run_audited(&app, "outbox claim --approval CHG-1");
 
     let _serving = app.serve_fast();
@@ -79,11 +84,7 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     let backup = Snapshot::take(&app.topic).await;
     publish(3, 5).await;
 
-    let topic = format!("{}.new", app.topic);
-    app.create_topic(&topic, 1).await;
-    let setting = |topic: &str| format!("topic = \"{topic}\"");
-    app.edit(&setting(&app.topic), &setting(&topic));
-    app.run(&["contracts", "publish"]);
+    let topic = super::move_topic(&app).await;
     publish(6, 6).await;
 
     backup.restore().await;
@@ -91,8 +92,11 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     let _serving = app.serve_fast();
     await_discrepancies(&app, "UNEXPLAINED", &ids(3..=6)).await;
     await_finding(&app, Some("UNEXPLAINED_RECORDS")).await;
-    let topics: Vec<_> = discrepancies(&app, &[]).iter().map(|one| one["topic"] == topic).collect();
-    assert_eq!(topics, [false, false, false, true]);
+
+    // e-3 to e-5 are in the old topic, and e-6 is in the new one.
+    let is_in_new_topic: Vec<_> =
+        discrepancies(&app, &[]).iter().map(|discrepancy| discrepancy["topic"] == topic).collect();
+    assert_eq!(is_in_new_topic, [false, false, false, true]);
 
     run_audited(&app, "reconciliation acknowledge");
     await_reconciled(&app, 1).await;
@@ -111,16 +115,18 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
     recreate(&app, 1).await;
     await_row_count(&app, "outbox_discrepancy WHERE kind = 'NOT_IN_TOPIC'", 1_100).await;
     let listed = discrepancies(&app, &["--limit", "2000"]);
-    let listed = listed.iter().map(|one| one["eventId"].as_str().unwrap().to_owned());
+    let listed =
+        listed.iter().map(|discrepancy| discrepancy["eventId"].as_str().unwrap().to_owned());
     assert!(listed.eq((1..=1_100).map(|number| format!("e-{number}"))));
 
     // A mirror brings one record back.
-    let first = "SELECT unnest(ARRAY[partition_key_text, convert_from(envelope_bytes, 'UTF8') COLLATE \"C\"]) \
+    let key_and_value = "SELECT unnest(ARRAY[partition_key_text, convert_from(envelope_bytes, 'UTF8') COLLATE \"C\"]) \
                    FROM countersign.outbox_event WHERE event_id = 'e-1'";
-    let first = query_column(&app, first).await;
+    let rows = query_column(&app, key_and_value).await;
+    let (key, value) = (&rows[0], &rows[1]);
     let mut config = ClientConfig::new();
     let mirror: BaseProducer = config.set("bootstrap.servers", &app.brokers).create().unwrap();
-    mirror.send(BaseRecord::to(&app.topic).key(&first[0]).payload(&first[1])).unwrap();
+    mirror.send(BaseRecord::to(&app.topic).key(key).payload(value)).unwrap();
     mirror.flush(LIMIT).unwrap();
     assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
     await_row_count(&app, "outbox_discrepancy", 1_099).await;
@@ -145,6 +151,8 @@ async fn verification_waits_for_another_producers_transaction() {
     let _serving = app.serve();
     await_row_count(&app, "outbox_waiting", 0).await;
 
+    // The open Kafka transaction hides the three later records from a committed reader. Commit it
+    // once the verification reports it, or has wrongly finished without waiting.
     let mut verify = app.command(&VERIFY);
     let verify = verify.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let explained = "EXISTS (SELECT FROM countersign.outbox_verification WHERE state = 'DONE' OR error LIKE '%open transaction%')";
@@ -173,6 +181,7 @@ mod soak {
         sql(&app, &append_events_sql(11, 20)).await;
         await_reconciled(&app, 1).await;
 
+        // Restore the broker's backup, which lacks e-11 to e-20. New records reuse their offsets.
         broker.kill().await;
         let data = broker.folder().join("data");
         std::fs::remove_dir_all(&data).unwrap();

@@ -1,6 +1,9 @@
 //! A delivered event that is absent from its topic is reported as `NOT_IN_TOPIC`, unless retention,
 //! compaction or a move explains that. A topic "owes" the events that it is expected to contain.
 //! Topics have Kafka's default retention of seven days.
+//!
+//! A move points the destination at a new topic, and a verification compares a topic's records with
+//! the outbox. `append_events_sql(1, 5)` appends `e-1` to `e-5`, which `ids(1..=5)` names.
 
 use super::{app, append_events_sql, await_discrepancies, await_reconciled, ids, move_topic};
 use crate::EXIT_UNHEALTHY;
@@ -18,8 +21,12 @@ const VERIFIED: &str = "outbox_account WHERE topic_checked_at IS NOT NULL AND re
 /// Appends and delivers events, and stops the relay once it has seen the topic again.
 pub(super) async fn deliver(app: &TestApp, append: &str) {
     sql(app, append).await;
-    let serving = app.serve_with("countersign.toml", &[(TestApp::SHORT_INTERVALS.0, "300")]);
+    let (max_interval_ms, _) = TestApp::SHORT_INTERVALS;
+    let serving = app.serve_with("countersign.toml", &[(max_interval_ms, "300")]);
     await_reconciled(app, 1).await;
+
+    // Wait until the relay has checked the topic after its last batch (`outbox_window`), and has
+    // recorded the topic's cleanup settings.
     wait_for(app, "EXISTS (SELECT FROM countersign.outbox_topic WHERE last_seen_tick > (SELECT max(tick) FROM countersign.outbox_window))").await;
     wait_for(app, "EXISTS (SELECT FROM countersign.outbox_cleanup_rule)").await;
     assert_eq!(serving.stop().await, Some(0));
@@ -48,6 +55,7 @@ async fn move_to_mirror(app: &mut TestApp, count: usize, keeps: impl Fn(u32) -> 
     mirror.flush(LIMIT).unwrap();
 }
 
+/// Deletes the records of the only partition up to `e-OFFSET`, whose offset is one less.
 pub(super) async fn delete_before(app: &TestApp, offset: i64) {
     app.kafka().delete_before(0, offset).await;
 }
@@ -148,6 +156,7 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     let _serving = app.serve_fast();
     await_row_count(&app, VERIFIED, 1).await;
     let counts = "SELECT concat_ws(' ', found, expired, compacted, missing) FROM countersign.outbox_verification";
+    // e-111 to e-120 are found, e-1 to e-20 have expired, and e-21 to e-110 are superseded.
     assert_eq!(query_column(&app, counts).await, ["10 20 90 1"]);
 
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([121])).await;
@@ -218,25 +227,26 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     let unchecked = || super::status(&app).json["accounts"][0]["notChecked"].to_string();
 
     backdate_deliveries(&app, "2 days").await;
+    // e-3 is found, e-5 is missing, and e-1 and e-2 are unknown.
     let report = verify();
     for count in [" 1  found", " 1  missing", " 2  unknown"] {
         assert!(report.contains(count), "{report}");
     }
     assert!(unchecked().contains("without usable evidence: 2"));
-    assert_eq!(reconciled(&app).await, ["e-5"]);
+    assert_eq!(reconcile_and_list_missing(&app).await, ["e-5"]);
 
     // No tombstone can have expired within `delete.retention.ms`, which is one day.
     backdate_deliveries(&app, "-2 days").await;
     assert!(verify().contains(" 3  missing"));
     assert!(!unchecked().contains("without usable evidence"));
-    assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
+    assert_eq!(reconcile_and_list_missing(&app).await, ["e-1", "e-2", "e-5"]);
 
     // Events already reported as missing stay listed, even if a later verification counts them as
     // unknown.
     backdate_deliveries(&app, "2 days").await;
     let json = app.output(&[&VERIFY[..], &["--json"]].concat()).stdout;
     assert!(String::from_utf8(json).unwrap().contains(r#""unknown":2"#));
-    assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
+    assert_eq!(reconcile_and_list_missing(&app).await, ["e-1", "e-2", "e-5"]);
 
     // Pretend that the topic was replaced. The unknown events then count as missing.
     sql(&app, "UPDATE countersign.outbox_topic SET topic_id = 'former'").await;
@@ -244,7 +254,7 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
 }
 
 /// Runs one step of reconciliation, and returns the events that are missing from the topic.
-async fn reconciled(app: &TestApp) -> Vec<String> {
+async fn reconcile_and_list_missing(app: &TestApp) -> Vec<String> {
     // `reconcile` does nothing while the backend of a stopped relay still holds this lock.
     let step = "SELECT pg_advisory_xact_lock('countersign.outbox_account'::regclass::oid::integer, hashtext('shop-events')); \
                 SELECT countersign.reconcile('shop-events', true, 100)";
@@ -264,9 +274,10 @@ async fn verifies_a_topic_after_a_period_with_wrong_settings() {
     let lose =
         "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'e-3'";
     sql(&app, lose).await;
+
+    // The relay notices the policy, which the profile forbids, and verifies once it is corrected.
     let _serving = app.serve_fast();
     await_row_count(&app, "outbox_changed_destination", 1).await;
-
     alter_topic(&app, &[("cleanup.policy", "delete")]).await;
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([3])).await;
     run_audited(&app, "reconciliation acknowledge");

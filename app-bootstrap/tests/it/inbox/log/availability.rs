@@ -1,5 +1,9 @@
-//! One process at a time delivers a subscription, and delivery depends neither on other
-//! transactions nor on a session.
+//! With PostgreSQL as the broker, one process at a time delivers a subscription, and another takes
+//! over if it fails. Delivery does not wait for unrelated open transactions, and needs no session
+//! state, so it works through a connection pooler.
+//!
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on. `billing.receives(n)` waits for `n` events in total.
 
 use super::{await_checkpoint, subscribed};
 use crate::app::{TestApp, eventually};
@@ -25,7 +29,7 @@ async fn delivers_in_order_while_processes_freeze_and_die() {
     })
     .await;
 
-    // The first freezes with requests in flight and records in memory.
+    // The first freezes with records in memory and ten requests in flight, one per aggregate.
     billing.withhold_responses();
     append(&app, "order", 50, 10).await;
     billing.receives(60).await;
@@ -33,12 +37,14 @@ async fn delivers_in_order_while_processes_freeze_and_die() {
     billing.release_responses();
     billing.receives(100).await;
 
+    // The second, which has taken over, is killed in the same state.
     billing.withhold_responses();
     append(&app, "order", 50, 10).await;
     billing.receives(110).await;
     killed.kill();
     billing.release_responses();
 
+    // The frozen process wakes up beside a new one, and must not disturb the order.
     let _restarted = app.serve_fast();
     testkit::server::resume(frozen.id());
     append(&app, "order", 50, 10).await;
@@ -68,6 +74,8 @@ async fn an_open_transaction_delays_no_event_and_loses_none() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_processes_deliver_through_a_pooler_in_transaction_mode() {
     let (app, billing) = subscribed("").await;
+
+    // Route the relay's database user through the pooler.
     let (_, server) = app.url.split_once('@').unwrap();
     let direct = format!("postgres://{}_relay:test@{server}", app.topic);
     let options: PgConnectOptions = direct.parse().unwrap();

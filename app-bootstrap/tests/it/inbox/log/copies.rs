@@ -1,4 +1,10 @@
-//! A copy of the database would post to its profile's URLs, so it waits for an operator.
+//! With PostgreSQL as the broker, a copy of the database would post webhooks to the URLs in its
+//! profile. It therefore delivers nothing until an operator claims it as production, or detaches it
+//! as an independent outbox.
+//!
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on. A checkpoint is the number of events that a subscription has
+//! passed.
 
 use super::{await_checkpoint, subscribed};
 use crate::app::{TestApp, environment};
@@ -36,6 +42,8 @@ async fn a_restored_dump_posts_nothing_until_it_is_claimed() {
 
     let claimed = run_audited(&copy, "outbox claim --approval CHG-1");
     assert!(claimed.contains("steps of runbooks/database.md remain"), "{claimed}");
+
+    // The two unread and the two pending events.
     billing.receives(4).await;
 
     // Neither a restart nor the original is taken for a copy.
@@ -43,6 +51,9 @@ async fn a_restored_dump_posts_nothing_until_it_is_claimed() {
     let _both = [copy.serve_fast(), original.serve_fast()];
     append(&copy, "later", 1, 1).await;
     billing.receives(5).await;
+
+    // The original delivers its own seven events. The claim's audit entry names the evidence of a
+    // copy, which was the changed object ids.
     await_checkpoint(&original, "billing", 7).await;
     assert_eq!(audit_details(&copy, "claim_outbox").await[0]["sign"], "OBJECTS");
 }
@@ -71,7 +82,7 @@ async fn a_snapshot_with_the_profile_of_production_posts_nothing() {
     serving.stop().await;
     assert_eq!(production.ids().len(), 1);
 
-    // With a provider whose failovers change the address, this was one.
+    // If the profile says that failovers change the address, the snapshot counts as a failover.
     app.edit("[kafka]", "[postgres]\naddress = \"changing\"\n[kafka]");
     app.run(&["preflight"]);
     let _serving = app.serve_fast();
@@ -86,6 +97,7 @@ async fn detaching_pauses_the_subscriptions() {
     await_checkpoint(&app, "billing", 1).await;
     serving.stop().await;
 
+    // Detaching a database that is in service must be confirmed with its store id.
     let store = query_column(&app, "SELECT left(store_id::text, 8) FROM countersign.outbox_gate")
         .await
         .remove(0);

@@ -1,5 +1,8 @@
-//! A failover to a standby that was behind loses events that a receiver has. Only the running process
-//! knows them.
+//! With PostgreSQL as the broker, a failover to a lagging standby loses events that a webhook's
+//! receiver already has. Only the running process remembers them, so it must report and audit them.
+//!
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use super::await_checkpoint;
 use crate::app::TestApp;
@@ -29,6 +32,7 @@ async fn reports_and_audits_the_delivered_events_that_the_database_has_lost() {
     await_status_problems(&app, &[]).await;
     let lost = &billing.ids() - &kept;
 
+    // Fail over by replacing the server's files with the older copy.
     server.kill().await;
     std::fs::remove_dir_all(server.folder()).unwrap();
     std::fs::rename(standby, server.folder()).unwrap();
@@ -42,6 +46,7 @@ async fn reports_and_audits_the_delivered_events_that_the_database_has_lost() {
     let audited = audit_details(&app, "lose_delivered_events").await;
     assert_eq!(Vec::from_iter(audited.iter().map(|details| &details["events"])), [20]);
 
+    // 5 kept, 20 lost and 30 later events.
     billing.receives(55).await;
     run_audited(
         &app,

@@ -1,4 +1,9 @@
-//! A destination moves from its log to Kafka as the runbook says, and never back.
+//! A destination can move from its log, the table that serves as its broker in PostgreSQL, to
+//! Kafka. It cannot move back. The test follows the runbook: freeze appends, drain, and publish.
+//!
+//! A *held* record is one that could not be delivered. It is stored in `inbox_hold` for an
+//! operator, and the later records of its key are stored behind it. `append(&app, prefix, n, k)`
+//! appends `n` events that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use super::{app, await_checkpoint};
 use crate::inbox::subscriptions::failing::await_findings;
@@ -14,6 +19,8 @@ async fn the_move_to_kafka_keeps_held_records_first_and_posts_nothing_twice() {
     receiver.subscribe(&app, "billing", "");
     receiver.answer(|aggregate, _| if aggregate == "order-1" { "422 No" } else { "200 OK" });
     let serving = app.serve_fast();
+
+    // Of the four aggregates, `order-1` is rejected: one record is held, and two wait behind it.
     append(&app, "order", 12, 4).await;
     await_subscription(&app, json!({"held": 1, "stored": 3, "unread": 0})).await;
 
@@ -30,6 +37,8 @@ async fn the_move_to_kafka_keeps_held_records_first_and_posts_nothing_twice() {
     app.use_log();
     run_audited(&app, "subscriptions unpause billing");
     let serving = app.serve_fast();
+
+    // Once all 16 events are read, the move succeeds.
     await_checkpoint(&app, "billing", 16).await;
     serving.stop().await;
 
@@ -38,6 +47,8 @@ async fn the_move_to_kafka_keeps_held_records_first_and_posts_nothing_twice() {
     let serving = app.serve_fast();
     run_audited(&app, "outbox unfreeze");
     append(&app, "order", 8, 4).await;
+
+    // There are now 24 events, and the six of `order-1` are stored.
     await_row_count(&app, "inbox_hold", 6).await;
     receiver.accepts(18).await;
 
@@ -47,6 +58,8 @@ async fn the_move_to_kafka_keeps_held_records_first_and_posts_nothing_twice() {
     await_findings(&app, &[]).await;
     assert_eq!(receiver.requests().iter().filter(|request| request.accepted).count(), 24);
     receiver.assert_each_once_in_order();
+
+    // Only the eight events from after the move went through Kafka.
     assert_eq!(app.records(8).await.len(), 8);
 
     run_audited(&app, "outbox freeze");

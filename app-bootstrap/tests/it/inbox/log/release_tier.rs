@@ -1,5 +1,9 @@
-//! The tests of webhook subscriptions that need nothing of Kafka's, run on the log.
+//! Runs the webhook subscription tests that do not depend on Kafka again, with PostgreSQL as the
+//! broker ("the log"). They belong to the release tier, the slow tests that precede a release.
 
+/// Takes entries of the form `module: [test, ...];`, where the module is below `crate::inbox`. For
+/// each test, it defines one of the same name that calls it with PostgreSQL as the broker. `@each`
+/// expands one module's list, and `@one` defines one test.
 macro_rules! on_the_log {
     ($($($module:ident)::+: $tests:tt;)+) => { $(on_the_log!(@each ($($module)::+) $tests);)+ };
     (@each $module:tt [$($test:ident,)+]) => { $(on_the_log!(@one $module $test);)+ };

@@ -1,4 +1,9 @@
-//! The outbox holds the only copy of an event, so nothing deletes an unread one unnoticed.
+//! With PostgreSQL as the broker, the outbox holds the only copy of an event. Retention therefore
+//! keeps unread events, and an erasure names each subscription that loses one.
+//!
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on. A checkpoint is the number of events that a subscription has
+//! passed.
 
 use super::{app, await_checkpoint, subscribed};
 use crate::app::TestApp;
@@ -12,9 +17,11 @@ use serde_json::json;
 use std::time::Duration;
 use testkit::postgres::buffers;
 
+/// Runs retention with a period of zero, for up to 1,000 events.
 const REMOVE_ALL: &str = "SELECT countersign.remove_old('0 s', 1000)";
 
-/// Waits until reconciliation, for which retention waits, has checked every event.
+/// Waits until reconciliation, for which retention waits, has checked every event. It has one
+/// account for the destination, and one for each subscription.
 async fn await_reconciled(app: &TestApp, accounts: usize) {
     let checked =
         "outbox_account WHERE checked_below > (SELECT max(position) FROM countersign.outbox_event)";
@@ -105,13 +112,18 @@ async fn a_read_costs_about_the_same_with_ten_times_the_history() {
     let mut session = app.connect().await;
 
     let mut costs = Vec::new();
-    for (more, end) in [(2_000, 2_000), (18_000, 20_000)] {
-        append(&app, "order", more, 1_000).await;
+    for (added, total) in [(2_000, 2_000), (18_000, 20_000)] {
+        append(&app, "order", added, 1_000).await;
         wait_until_delivered(&app).await;
 
-        let read =
-            format!("SELECT * FROM countersign.read_log('shop-events', {end} - 100, 100, 1000000)");
+        // Read the last 100 events, within 1,000,000 bytes, and count the buffers that it touches.
+        let read = format!(
+            "SELECT * FROM countersign.read_log('shop-events', {total} - 100, 100, 1000000)"
+        );
         costs.push(buffers(&mut session, &read).await);
     }
-    assert!(costs[1] * 10 <= costs[0] * 12, "{costs:?}");
+
+    // The cost may grow by a fifth.
+    let (short_history, long_history) = (costs[0], costs[1]);
+    assert!(long_history * 10 <= short_history * 12, "{costs:?}");
 }

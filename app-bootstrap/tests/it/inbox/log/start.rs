@@ -1,4 +1,8 @@
-//! Setting up, starting a subscription and replaying it. What cannot work is refused by name.
+//! With PostgreSQL as the broker, a new project delivers webhooks without any mention of Kafka, and
+//! a subscription can choose its start and be replayed. Commands that need Kafka say so.
+//!
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use super::{app, await_checkpoint};
 use crate::app::TestApp;
@@ -14,9 +18,10 @@ use std::time::Duration;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_profile_of_init_delivers_and_never_mentions_kafka() {
     let (app, receiver) = (TestApp::without_broker().await, Receiver::start(Duration::ZERO));
-    let mut shown = vec![app.run(&["init", "--broker", "postgresql", "new"])];
+    let mut all_output = vec![app.run(&["init", "--broker", "postgresql", "new"])];
     let profile = fs::read_to_string(app.path().join("new/countersign.toml")).unwrap();
 
+    // Uncomment the example subscription, point it at the receiver, and enable the console.
     let (settings, commented) = profile.split_once("# [subscriptions").unwrap();
     let subscription =
         commented.replace("# ", "").replace("127.0.0.1:8000", &receiver.address.to_string());
@@ -29,7 +34,7 @@ async fn the_profile_of_init_delivers_and_never_mentions_kafka() {
         let mut program = app.command(&Vec::from_iter(command.split(' ')));
         let output = program.envs([secret]).output().unwrap();
         assert!(output.status.success(), "{command}: {output:?}");
-        shown.push(String::from_utf8([output.stdout, output.stderr].concat()).unwrap());
+        all_output.push(String::from_utf8([output.stdout, output.stderr].concat()).unwrap());
     };
     for command in ["config check", "config show", "migrate", "contracts publish", "preflight"] {
         run(command);
@@ -51,14 +56,14 @@ async fn the_profile_of_init_delivers_and_never_mentions_kafka() {
     for page in ["", "/deployment", "/inbox", &format!("/events/{event}")] {
         let page = http_get(&api, &format!("/console{page}"));
         assert!(page.starts_with("HTTP/1.1 200"), "{page}");
-        shown.push(page);
+        all_output.push(page);
     }
 
     let recovery = http_get(&api, "/console/recovery");
     assert!(recovery.contains("/console/recovery/republish"), "{recovery}");
     assert!(!recovery.contains("Verify a topic"), "{recovery}");
 
-    for text in shown.into_iter().chain([profile, serving.log()]) {
+    for text in all_output.into_iter().chain([profile, serving.log()]) {
         assert!(!text.to_lowercase().contains("kafka"), "{text}");
     }
 }
@@ -95,6 +100,8 @@ async fn a_new_subscription_starts_where_it_says_and_can_be_replayed() {
     wait_until_delivered(&app).await;
     relay.stop().await;
 
+    // Each subscription has a name, a `start` and the number of events that it must get. 20 events
+    // precede the time `between`, 10 follow it, and 5 are appended once all have started.
     let starts =
         [("all", String::new(), 35), ("timed", between, 15), ("new", "latest".to_owned(), 5)];
     let receivers = starts.each_ref().map(|(name, start, _)| {
@@ -118,6 +125,7 @@ async fn a_new_subscription_starts_where_it_says_and_can_be_replayed() {
     await_row_count(&app, "inbox_replay WHERE matched = 35", 1).await;
     run_audited(&app, "replay begin again");
     await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
-    assert_eq!(receivers[2].requests().len(), 35);
+    let [_, _, started_at_latest] = &receivers;
+    assert_eq!(started_at_latest.requests().len(), 35);
     await_findings(&app, &[]).await;
 }

@@ -15,17 +15,17 @@ async fn a_change_of_letter_case_replaces_no_client() {
     receiver.subscribe(&app, "billing", "");
     app.append(0..3).await;
 
-    let name = |host: &'static [u8]| {
+    let advertise_host = |host: &'static [u8]| {
         gateway.edit(move |_, response| replace(response, b"127.0.0.1", host))
     };
-    name(b"localhost");
+    advertise_host(b"localhost");
     let serving = app.serve();
     receiver.accepts(3).await;
 
     // Each client checks the brokers' addresses every five seconds.
     testkit::wait::pass(Duration::from_secs(6)).await;
     let before = serving.log().len();
-    name(b"LocalHost");
+    advertise_host(b"LocalHost");
     testkit::wait::pass(Duration::from_secs(12)).await;
     app.append(3..6).await;
     receiver.accepts(6).await;
@@ -40,12 +40,14 @@ async fn a_change_of_letter_case_replaces_no_client() {
 async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     const FIND_COORDINATOR: i16 = 10;
     let app = TestApp::ready().await;
+
+    // The profile lists one gateway and the metadata advertises another, so a client needs both.
     let advertised = Gateway::to(&app.brokers).await;
     let listed = advertised.sibling(&app.brokers).await;
     app.edit(&app.brokers, &listed.address.to_string());
 
     // A client closes its first connection once it has the metadata.
-    // Whether this response arrives before that is a race.
+    // Whether this response arrives before that is a race, so drop it to force the slow case.
     listed.edit(|key, response| {
         if key == FIND_COORDINATOR {
             response.clear();

@@ -1,6 +1,10 @@
 //! `status` and the process report the same findings for a failing subscription. Ten keys that fail
 //! for 5 minutes, or one record that is retried for an hour, raise a ticket. Ten keys that fail for
 //! 15 minutes page if a quarter of the recent records are stuck.
+//!
+//! A finding is a reported problem with a code. `ticket` and `page` are its severities.
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
@@ -16,7 +20,7 @@ pub(crate) async fn await_findings(app: &TestApp, codes: &[&str]) -> Value {
     eventually(&format!("the process reports {codes:?}"), async || {
         let process = app.described().pop()?;
         let reasons = process["reasons"].as_array()?.iter();
-        let found = Vec::from_iter(reasons.filter_map(|one| one["code"].as_str()));
+        let found = Vec::from_iter(reasons.filter_map(|reason| reason["code"].as_str()));
         let is_same = found.len() == codes.len() && codes.iter().all(|code| found.contains(code));
         (is_same && process["ready"] == true).then_some(())
     })
@@ -51,6 +55,7 @@ pub(crate) async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
                  UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '2 hours'").await;
     await_findings(&app, &[]).await;
 
+    // Eleven minutes, or 660 seconds, of HTTP 500 are enough for a ticket but not for a page.
     set_failure_age_and_status(&app, 11, 500).await;
     let status = await_findings(&app, &["DELIVERY_RETRIED"]).await;
     assert_eq!(status["problems"][0]["severity"], "ticket");
@@ -110,6 +115,7 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     sql(&app, "UPDATE countersign.inbox_incident SET noted_at = now() - interval '61 minutes'")
         .await;
 
+    // Damage the start of the signing secret.
     app.edit("MfKQ9r8G", "not-base64!");
     let status = await_findings(&app, &["SECRETS_REFUSED"]).await;
     assert!(!status.to_string().contains("not-base64"));

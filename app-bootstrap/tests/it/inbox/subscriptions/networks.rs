@@ -1,5 +1,8 @@
 //! A subscription reaches a receiver that requires mutual TLS under a private CA, without a
 //! restart. A changed `group-prefix` moves it to a new consumer group at the same position.
+//!
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on.
 
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
@@ -18,11 +21,13 @@ use testkit::authority::Authority;
 #[tokio::test(flavor = "multi_thread")]
 pub(crate) async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     let (app, ca) = (TestApp::ready().await, Authority::create("internal CA"));
+
+    // This receiver only writes the subscription. Its URL is replaced by that of a TLS server.
     let plain = Receiver::start(Duration::ZERO);
     plain.subscribe(&app, "billing", &format!("retry-schedule = {:?}", ["2s"; 60]));
     app.edit(&format!("http://{}", plain.address), &mutual_tls::start(&ca));
 
-    let set = |key: &str, pem: &str| {
+    let add_pem_setting = |key: &str, pem: &str| {
         let (file, table) = (app.path().join(key), "[subscriptions.billing]");
         std::fs::write(&file, pem).unwrap();
         app.edit(table, &format!("{table}\n{key} = 'secret://file{}'", file.display()));
@@ -38,6 +43,8 @@ pub(crate) async fn preflight_tries_the_handshake_and_a_reload_applies_the_certi
             "{printed}"
         );
     };
+
+    // Without the CA, `preflight` fails (`!`), while `prepare` only warns (`?`).
     assert_rejected("UnknownIssuer");
     assert!(app.run(&["prepare"]).contains("? subscription billing"));
 
@@ -46,13 +53,13 @@ pub(crate) async fn preflight_tries_the_handshake_and_a_reload_applies_the_certi
     let status = await_status_problems(&app, &["CONSUMER_WAITS"]).await.to_string();
     assert!(status.contains("the subscription's `ca`"), "{status}");
 
-    set("ca", &ca.pem);
+    add_pem_setting("ca", &ca.pem);
     assert_rejected("CertificateRequired");
     let (certificate, key) = ca.issue("relay", ClientAuth);
-    set("certificate", &certificate);
+    add_pem_setting("certificate", &certificate);
     assert_fails(&app, &["preflight"], "must be set together");
 
-    set("key", &key);
+    add_pem_setting("key", &key);
     app.run(&["preflight"]);
     await_row_count(&app, "inbox_consumption", 1).await;
 }
@@ -67,6 +74,7 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     billing.receives(20).await;
     let former = await_subscription(&app, json!({"lag": 0})).await["group"].clone();
 
+    // The new process leaves the subscription in its former group while the old one runs.
     app.edit("[subscriptions.billing]", "[subscriptions.billing]\ngroup-prefix = 'team.a'");
     let new = app.serve_fast();
     new.logged("`group-prefix` has changed").await;
@@ -84,10 +92,12 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     await_row_count(&app, "inbox_consumption", 1).await;
     assert_eq!(audit_details(&app, "group_changed").await, [json!({"from": former, "to": group})]);
 
-    // A handover needs the new group's offsets, also in the partitions that have been idle.
+    // After partitions are added, a handover waits until the group has read the old ones. It needs
+    // the new group's offsets, also in the partitions that have been idle.
     grow(&app, 7).await;
     await_row_count(&app, "outbox_handover", 0).await;
 
+    // Removing the prefix moves it back.
     new.stop().await;
     app.edit("group-prefix = 'team.a'", "");
     let _serving = app.serve_fast();

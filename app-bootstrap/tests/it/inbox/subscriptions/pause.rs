@@ -1,6 +1,10 @@
 //! A paused subscription or Rust consumer finishes its requests in flight, and then delivers
 //! nothing until it is unpaused. It warns before the topic's retention can delete its unread
 //! records.
+//!
+//! `Revenue` is a Rust consumer. The topic starts with six partitions. `append(&app, prefix, n, k)`
+//! appends `n` events that cycle through `k` aggregates, named `prefix-0`, `prefix-1` and so on.
+//! `app.append(0..5)` appends one event to each of the aggregates `order-0` to `order-4`.
 
 use super::failing::await_findings;
 use crate::app::TestApp;
@@ -16,6 +20,7 @@ use crate::wire::{assert_fails, sql, wait_for};
 use serde_json::json;
 use std::time::Duration;
 
+/// Asserts that an audited command fails with this text.
 pub(super) fn assert_rejected(app: &TestApp, command: &str, expected: &str) {
     assert_fails(app, &Vec::from_iter(command.split(' ').chain(REASON)), expected);
 }
@@ -55,9 +60,12 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     await_row_count(&app, "inbox_replay WHERE matched = 13", 1).await;
     run_audited(&app, "replay begin again");
 
-    // Longer than a partition may go without progress.
+    // Wait for twice the stall limit. The pause must not count as a stall, and must also hold back
+    // the replay of all 13 events.
     testkit::wait::pass(Duration::from_secs(6)).await;
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
+
+    // Added partitions cannot be used while a subscription is paused.
     app.kafka().grow(7).await;
     assert_fails(&app, &["contracts", "publish", "--use-added-partitions"], "are paused: billing");
 
@@ -90,8 +98,7 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     revenue.stop().await;
 
-    // The position is now at the start of a log that a size limit may have shortened.
-    // A new session checks at once.
+    // Give the topic a size limit, and let the consumer catch up before it is paused again.
     app.kafka().configure(&[("retention.bytes", "10000000000")]).await;
     run_audited(&app, "subscriptions unpause revenue");
     let revenue = Revenue::start(&app, configuration(&app));
@@ -99,6 +106,8 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     revenue.stop().await;
     run_audited(&app, "subscriptions pause revenue");
 
+    // Delete a partition's records up to the consumer's offset, as the size limit might. Its unread
+    // records are then the next to go, which a new consumer notices at once.
     let read =
         "SELECT partition, next_offset FROM countersign.inbox_partition WHERE next_offset > 0";
     let (partition, next): (i32, i64) =
@@ -128,11 +137,13 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
 
     // Only partition 2's record is older than half of the seven days.
     for (partition, days) in [(1, 3), (2, 4)] {
-        let at = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed() - days * 86_400;
+        const SECONDS_PER_DAY: i64 = 86_400;
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
+        let unix_seconds = now - days * SECONDS_PER_DAY;
         let record = BaseRecord::<(), _>::to(&app.topic)
             .payload("{}")
             .partition(partition)
-            .timestamp(at * 1_000);
+            .timestamp(unix_seconds * 1_000);
         producer.send(record).unwrap();
     }
 
@@ -158,6 +169,8 @@ async fn warns_of_a_handover_and_explains_a_full_account() {
     billing.receives(1).await;
     await_row_count(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
     serving.stop().await;
+
+    // Make reconciliation, the job that looks for lost events, wait for 10,000 events of `billing`.
     sql(&app, "UPDATE countersign.outbox_event SET created_at = now() - interval '1 hour';
                  UPDATE countersign.outbox_account SET checked_below = 0, in_transit = array_fill(1, '{10000}') WHERE consumer_id = 'billing'").await;
 
@@ -177,6 +190,8 @@ async fn warns_of_a_handover_and_explains_a_full_account() {
 
     sql(&app, "UPDATE countersign.inbox_pause SET paused_at = now() - interval '2 hours', resumed_at = now() - interval '20 minutes'").await;
     assert!(stalls().await.is_empty(), "it is catching up");
+
+    // Without progress for more than ten minutes, it no longer counts as catching up.
     sql(&app, "UPDATE countersign.outbox_account SET advanced_at = now() - interval '11 minutes'")
         .await;
     assert_eq!(stalls().await, ["FULL"]);

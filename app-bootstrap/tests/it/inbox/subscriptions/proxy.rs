@@ -8,6 +8,7 @@ use std::fs;
 use std::process::Command;
 use testkit::server::Program;
 
+/// A WSGI receiver that saves the value that the client finds for each header in `NAMES`.
 const APPLICATION: &str = r#"
 import json
 from countersign import RecordMetadata
@@ -24,9 +25,10 @@ def application(environ, start_response):
 
 #[tokio::test(flavor = "multi_thread")]
 async fn headers_with_underscores_and_dots_survive_nginx_and_gunicorn() {
+    // The first four could be confused once a proxy or the escaping has changed their punctuation.
     let names = ["tenant_id", "tenant-id", "tenant.id", "tenant-5fid", "__TypeId__", "app.version"];
     let reader = Reader::new(&format!("id = 'offset'\nforward-headers = {names:?}")).await;
-    let (app, [front, back]) = (&reader.app, testkit::ports::reserve());
+    let (app, [nginx_port, gunicorn_port]) = (&reader.app, testkit::ports::reserve());
     let shell = |script: String| {
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script]).current_dir(app.path());
@@ -38,21 +40,26 @@ async fn headers_with_underscores_and_dots_survive_nginx_and_gunicorn() {
 
     fs::write(app.path().join("app.py"), APPLICATION.replace("NAMES", &format!("{names:?}")))
         .unwrap();
-    let mut gunicorn = shell(format!("exec python3 -B -m gunicorn --bind 127.0.0.1:{back} app"));
+    let mut gunicorn =
+        shell(format!("exec python3 -B -m gunicorn --bind 127.0.0.1:{gunicorn_port} app"));
     gunicorn.env("PYTHONPATH", format!("packages:{}", client.display()));
-    let _gunicorn = Program::listening(&mut gunicorn, back);
+    let _gunicorn = Program::listening(&mut gunicorn, gunicorn_port);
 
     let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|name| format!("{name}_temp_path {name};"))
         .concat();
     let settings = format!(
         "daemon off; pid nginx.pid; error_log stderr; events {{}} http {{ access_log off; {folders}
-         server {{ listen 127.0.0.1:{front}; location / {{ proxy_pass http://127.0.0.1:{back}; }} }} }}"
+         server {{ listen 127.0.0.1:{nginx_port}; location / {{ proxy_pass http://127.0.0.1:{gunicorn_port}; }} }} }}"
     );
     fs::write(app.path().join("nginx.conf"), settings).unwrap();
-    let _nginx = Program::listening(&mut shell("exec nginx -p . -c nginx.conf".to_owned()), front);
+    let _nginx =
+        Program::listening(&mut shell("exec nginx -p . -c nginx.conf".to_owned()), nginx_port);
 
-    app.edit("\nurl = ", &format!("\nurl = 'http://127.0.0.1:{front}/' # "));
+    // Point the subscription at nginx, and comment out its former URL.
+    app.edit("\nurl = ", &format!("\nurl = 'http://127.0.0.1:{nginx_port}/' # "));
+
+    // Each header's value is its own name.
     reader.send(b"k", Some(b"{}"), &names.map(|name| (name, name))).await;
     let _serving = app.serve();
     wait_for_offset(app, 1).await;

@@ -1,5 +1,9 @@
 //! An operator lists, holds and skips stored records, and previews their republish. A stored record
 //! is a row of `inbox_hold`: it is held, is in backoff, or waits behind another record of its key.
+//!
+//! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
+//! `prefix-0`, `prefix-1` and so on. `receiver.answer` chooses each response from the event's
+//! aggregate and the number of earlier requests.
 
 use super::pause::assert_rejected;
 use crate::app::{TestApp, eventually};
@@ -15,6 +19,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The records that `inbox list` shows with these flags.
 fn list(app: &TestApp, flags: &str) -> Vec<Value> {
     let command = ["--json", "inbox", "list"].into_iter().chain(flags.split_whitespace());
     let printed = app.run(&Vec::from_iter(command));
@@ -83,6 +88,7 @@ pub(crate) async fn filters_and_counts_beyond_the_first_thousand() {
          ORDER BY name"#;
     sql(&app, store).await;
 
+    // List the held records, and then the retrying ones. Each filter selects `shipping`'s one.
     for (kind, cause) in [("", "UNREADABLE"), ("--retrying", "HTTP_429")] {
         for filter in
             ["--subscription shipping", "--contract shop.order.paid", &format!("--failure {cause}")]
@@ -133,6 +139,8 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
     let serving = app.serve();
     await_row_count(&app, "inbox_subscription", 2).await;
     append(&app, "order", 3, 3).await;
+
+    // Seven events for `complete`, and three for `billing`.
     await_row_count(&app, "inbox_consumption", 10).await;
     await_row_count(&app, "outbox_waiting", 0).await;
 

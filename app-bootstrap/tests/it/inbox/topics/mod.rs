@@ -1,6 +1,11 @@
 //! A subscription reads a recreated topic from its start, and stops at a truncated log until an
 //! operator intervenes. When partitions are added, the relay waits until the consumer groups have
 //! read the old ones; this handover keeps each key's order.
+//!
+//! `app.append(0..5)` appends one event to each of the aggregates `order-0` to `order-4`. With
+//! `repeat_n(1, n)` it appends `n` events to `order-1`. `billing.receives(n)` waits for `n` events
+//! in total. A *held* record is one that could not be delivered. It is stored in `inbox_hold` for
+//! an operator, and the later records of its key are stored behind it.
 
 mod operation;
 mod recovery;
@@ -46,7 +51,7 @@ fn client(app: &TestApp) -> ClientConfig {
     ClientConfig::new().set("bootstrap.servers", &app.brokers).clone()
 }
 
-fn offset(app: &TestApp, offset: i64) -> TopicPartitionList {
+fn offset_list(app: &TestApp, offset: i64) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
     list.add_partition_offset(&app.topic, 0, Offset::Offset(offset)).unwrap();
     list
@@ -55,7 +60,8 @@ fn offset(app: &TestApp, offset: i64) -> TopicPartitionList {
 /// Commits in partition 0 from outside the group, as Kafka's tools do.
 async fn commit(app: &TestApp, group: &str, next: i64) {
     let tool: BaseConsumer = client(app).set("group.id", group).create().unwrap();
-    eventually("the commit", async || tool.commit(&offset(app, next), CommitMode::Sync).ok()).await;
+    eventually("the commit", async || tool.commit(&offset_list(app, next), CommitMode::Sync).ok())
+        .await;
 }
 
 /// Delivers 5 events, then stops the subscription and relays 10 more.
@@ -251,6 +257,8 @@ async fn keeps_order_when_partitions_are_added() {
     grow(&app, 6).await;
     app.append((0..20).cycle().take(100)).await;
     relay.logged("HANDOVER_WAITS").await;
+
+    // The second hundred stay pending until the subscription has read the first.
     await_row_count(&app, "outbox_waiting", 100).await;
 
     let _serving = app.serve();
@@ -267,7 +275,9 @@ async fn keeps_order_when_partitions_are_added() {
 async fn a_deploy_ignores_added_partitions_and_their_use_is_refused_while_an_unlisted_group_lags() {
     let app = app(1).await;
     let _relay = app.serve();
-    let publishes = async |arguments: &[&str], partitions: &str| {
+    // Runs `contracts publish`, and asserts how many partitions the destination then uses. Returns
+    // whether it succeeded, and its messages.
+    let publish_expecting_partitions = async |arguments: &[&str], partitions: &str| {
         let output = app.output(&[&["contracts", "publish"], arguments].concat());
         let bound = "SELECT partitions::text FROM countersign.outbox_destination";
         assert_eq!(fixture::query_column(&app, bound).await, [partitions]);
@@ -276,21 +286,26 @@ async fn a_deploy_ignores_added_partitions_and_their_use_is_refused_while_an_unl
 
     // Nothing has been sent, so no key can move.
     app.kafka().grow(2).await;
-    assert!(publishes(&[], "2").await.0);
+    let (succeeded, _) = publish_expecting_partitions(&[], "2").await;
+    assert!(succeeded);
+
+    // A consumer group that the profile does not list has read only one record.
     app.append(0..20).await;
     await_row_count(&app, "outbox_waiting", 0).await;
     commit(&app, &app.topic, 1).await;
 
     app.kafka().grow(3).await;
-    let (succeeded, notice) = publishes(&[], "2").await;
+    let (succeeded, notice) = publish_expecting_partitions(&[], "2").await;
     assert!(succeeded && notice.contains("only 2 of the 3 partitions"), "{notice}");
     assert!(notice.contains("Other producers now place the same keys differently"), "{notice}");
 
-    let (succeeded, refusal) = publishes(&["--use-added-partitions"], "2").await;
+    let (succeeded, refusal) = publish_expecting_partitions(&["--use-added-partitions"], "2").await;
     assert!(!succeeded && refusal.contains(&format!("old ones: {}.", app.topic)), "{refusal}");
 
     // Delivery does not wait for the group.
-    assert!(publishes(&["--use-added-partitions", "--ignore-lagging-groups"], "3").await.0);
+    let options = ["--use-added-partitions", "--ignore-lagging-groups"];
+    let (succeeded, _) = publish_expecting_partitions(&options, "3").await;
+    assert!(succeeded);
     app.append(0..20).await;
     await_row_count(&app, "outbox_waiting", 0).await;
 }

@@ -1,6 +1,9 @@
 //! A subscription's lag counts each unread or stored record once; a stored record is one in
 //! `inbox_hold`. Operators can retry or skip held records in bulk, read their failed attempts and
 //! replay one contract, within their permissions.
+//!
+//! A record's name is `SUBSCRIPTION:TOPIC:PARTITION:OFFSET`. `app(1)` has a topic with one
+//! partition. `--key` gives a replay or a bulk action its id.
 
 use super::fixture::{
     Billing, REASON, audit_details, await_row_count, await_subscription, query_column, run_audited,
@@ -31,11 +34,20 @@ fn store(app: &TestApp) -> PostgresStore {
     PostgresStore::new(app.url.parse().unwrap(), 2)
 }
 
+/// The inbox of a consumer whose handler does nothing.
 fn inbox(app: &TestApp, name: &str) -> PostgresInbox {
     let consumer = Consumer { id: name.parse().unwrap(), effect_generation: 0 };
-    store(app).inbox(consumer, Arc::new(|tx, _| Box::pin(async { Ok(tx) })), 1, 100)
+    let (connections, max_stored) = (1, 100);
+    store(app).inbox(
+        consumer,
+        Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
+        connections,
+        max_stored,
+    )
 }
 
+/// The operator interface, the operator `grace` with every permission, and a reason for her
+/// actions.
 fn operators(app: &TestApp) -> (Operators, Principal, Justification) {
     let store = Arc::new(store(app));
     let why = Justification {
@@ -62,6 +74,7 @@ async fn hold(inbox: &PostgresInbox, offset: i64, value: &str, class: TroubleCla
     inbox.hold(&record, &Trouble::new(class, "rejected")).await.unwrap();
 }
 
+/// An event as the relay would send it. `id` is also its aggregate's id.
 fn envelope(id: &str, contract: &str, version: u32) -> String {
     format!(
         r#"{{"envelopeVersion":1,"eventId":"{id}","contractId":"{contract}","payloadVersion":{version},"logicalDestination":"shop-events","aggregate":{{"type":"order","id":"{id}","sequence":1,"eventIndex":0}},"occurredAt":"2026-07-28T05:10:30.123Z","correlationId":"{id}","contentType":"application/json","payload":{{}}}}"#
@@ -150,6 +163,7 @@ async fn replays_one_contract_version() {
     let _serving = app.serve();
     await_row_count(&app, "inbox_partition WHERE next_offset = 3", 1).await;
 
+    // Each case is a replay's id, its contract filter, and the number of records that it selects.
     for (key, filter, matched) in
         [("none", "paid", 0), ("all", "placed", 3), ("v2", "placed --payload-version 2", 2)]
     {
@@ -169,6 +183,7 @@ async fn replays_one_contract_version() {
         .await;
     }
 
+    // Empty the inbox, so that it shows only what the replay applies.
     query_column(&app, "DELETE FROM countersign.inbox_consumption").await;
     run_audited(&app, "replay begin v2");
     await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
@@ -190,7 +205,7 @@ async fn retries_and_skips_held_records_in_bulk() {
     }
 
     hold(&billing, 3, "a", TroubleClass::Unreadable).await;
-    let exit = |command: &str| {
+    let exit_code = |command: &str| {
         app.output(&command.split(' ').chain(REASON).collect::<Vec<_>>()).status.code()
     };
 
@@ -202,12 +217,15 @@ async fn retries_and_skips_held_records_in_bulk() {
         "failure TYPO",
     ] {
         assert_eq!(
-            exit(&format!("inbox retry --all --no-input --{filter}")),
+            exit_code(&format!("inbox retry --all --no-input --{filter}")),
             Some(EXIT_REJECTED),
             "{filter}"
         );
     }
-    assert_eq!(exit("inbox retry billing:t:1:0 --dry-run"), Some(2));
+
+    // Only a bulk action has a dry run.
+    const EXIT_USAGE: i32 = 2;
+    assert_eq!(exit_code("inbox retry billing:t:1:0 --dry-run"), Some(EXIT_USAGE));
 
     let preview = run_audited(
         &app,
@@ -224,20 +242,24 @@ async fn retries_and_skips_held_records_in_bulk() {
     // One record fails again after the preview, and another arrives.
     hold(&billing, 2, "a", TroubleClass::HandlerFailed).await;
     hold(&billing, 4, "a", TroubleClass::HandlerFailed).await;
-    assert_eq!(exit("bulk apply r"), Some(EXIT_PARTIAL));
+    assert_eq!(exit_code("bulk apply r"), Some(EXIT_PARTIAL));
 
     await_row_count(&app, "inbox_hold WHERE released", 2).await;
     assert_eq!(audit_details(&app, "retry_held_record").await.len(), 2);
 
     assert_eq!(
-        exit(
+        exit_code(
             "inbox skip --all --subscription mail --tenant system --no-input --approval CHG-1 --key s"
         ),
         Some(EXIT_REJECTED)
     );
 
     run_audited(&app, "bulk approve s");
-    assert_eq!(exit("bulk apply s"), Some(EXIT_REJECTED), "the approver must be another person");
+    assert_eq!(
+        exit_code("bulk apply s"),
+        Some(EXIT_REJECTED),
+        "the approver must be another person"
+    );
     let (operators, grace, why) = operators(&app);
     let limited = Principal {
         tenants: Reach::Only(
@@ -258,6 +280,8 @@ async fn retries_and_skips_held_records_in_bulk() {
         query_column(&app, "SELECT consumer_id FROM countersign.inbox_hold").await,
         ["billing"; 5]
     );
+
+    // Only the three records of `mail` were skipped.
     assert_eq!(audit_details(&app, "skip_held_record").await.len(), 3);
 }
 
@@ -265,6 +289,9 @@ async fn retries_and_skips_held_records_in_bulk() {
 async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     let app = app(1).await;
     hold(&inbox(&app, "billing"), 0, "a", TroubleClass::HandlerFailed).await;
+
+    // Register topic `t` with group `g` and two partitions, and put the record in backoff. The
+    // receiver's response has a terminal escape sequence, which text output must escape.
     inbox(&app, "billing").attach("t", "g", &TopicIdentity::default(), 2).await.unwrap();
     let attempt = json!({"at": "2026-01-31T03:00:00Z", "status": 503, "reason": "unavailable", "excerpt": "Ada\u{1b}[2J"});
     query_column(&app, &format!("UPDATE countersign.inbox_hold SET trouble = NULL, attempts = 1, retry_at = now(), failures = '[{attempt}]'")).await;
@@ -275,6 +302,7 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     assert!(run_audited(&app, "inbox attempts billing:t:1:0").contains(r"Ada\u{1b}[2J"));
     assert_eq!(audit_details(&app, "read_failed_attempts").await.len(), 2);
 
+    // Called directly, without an audit entry, the SQL function returns nothing.
     await_row_count(
         &app,
         "failed_attempts('billing', 0, 't', 1, 0) AS unaudited WHERE unaudited IS NULL",
@@ -282,6 +310,7 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     )
     .await;
 
+    // `reader` lacks the permissions, and `limited` has no destination within its reach.
     let (operators, owner, why) = operators(&app);
     let reader = Principal { permissions: [Permission::Read].into(), ..owner.clone() };
     let limited = Principal { destinations: Reach::Only([].into()), ..owner };
@@ -299,6 +328,8 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
         assert!(matches!(act(&reader).await, Err(Denial::Missing(Permission::Control))));
         assert!(matches!(act(&limited).await, Err(Denial::Beyond)));
     }
+
+    // Two principals were each denied one read and two actions.
     assert_eq!(audit_details(&app, "denied").await.len(), 6);
 }
 
@@ -339,6 +370,7 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
     let values: Vec<_> = released.iter().map(|record| &record.value[..]).collect();
     assert_eq!(values, [&b"first"[..], b"second"]);
 
+    // The database has the same ordering keys (`scope`) as the records, in order of arrival.
     let scopes: Vec<_> =
         released.iter().map(|record| String::from_utf8(record.scope()).unwrap()).collect();
     assert_eq!(

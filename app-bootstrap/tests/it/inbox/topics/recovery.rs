@@ -1,6 +1,9 @@
 //! A subscription loses and reorders no event when its database is restored or its destination
 //! moves. After a restore it rewinds to the database's checkpoint, `inbox_partition.next_offset`.
 //! After a move it finishes the previous topic first.
+//!
+//! `app(n)` has a topic with `n` partitions. `app.append` appends one event to `order-N` for each
+//! number N that it gets. Failed records, and those behind them, are stored in `inbox_hold`.
 
 use super::fixture::{
     Billing, RELAY_ONLY, audit_details, await_row_count, await_subscription, run_audited,
@@ -96,6 +99,8 @@ async fn posts_lost_retries_before_later_events_after_a_failover_under_a_running
     let _serving = app.serve();
     produce(1);
     await_row_count(&app, "inbox_partition WHERE next_offset = 1", 1).await;
+
+    // The standby will lack the stored retries of events 2 and 3.
     let standby = Snapshot::take(&app.topic).await;
 
     billing.respond(|_| 500);
@@ -190,6 +195,8 @@ async fn a_rust_consumer_in_the_outboxs_database_follows_a_topic_move() {
     let app = app(1).await;
     let pool = sqlx::PgPool::connect(&app.url).await.unwrap();
     let applied = Arc::new(watch::Sender::new(Vec::new()));
+
+    // Runs a consumer on the topic until `events` events have been applied in total.
     let consume = async |topic: &str, events: usize| {
         let (log, mut seen) = (Arc::clone(&applied), applied.subscribe());
         let brokers: Vec<_> = app.brokers.split(',').collect();
@@ -209,6 +216,8 @@ async fn a_rust_consumer_in_the_outboxs_database_follows_a_topic_move() {
     let serving = app.serve();
     app.append(1..=1).await;
     consume(&app.topic, 1).await;
+
+    // This event stays unread in the old topic.
     app.append(2..=2).await;
     await_row_count(&app, "outbox_waiting", 0).await;
     await_row_count(&app, "outbox_topic", 1).await;

@@ -1,4 +1,9 @@
-//! Workers through kills, crashes and a failover.
+//! A worker subscription applies each event once and in order, although workers crash, `serve` is
+//! killed or the database fails over.
+//!
+//! A worker claims events from the database, in several concurrent *slots*, and inserts one row of
+//! `effect` for each. `append(&app, prefix, n, k)` appends `n` events that cycle through `k`
+//! aggregates, named `prefix-0`, `prefix-1` and so on.
 
 use super::worker::{Handling, PLACED, Worker, await_effects, subscribe};
 use super::{await_held, is_of};
@@ -11,13 +16,15 @@ use std::time::Duration;
 use testkit::server::Server;
 use testkit::wait::{eventually, pass};
 
-const PATIENT: &str =
+const MANY_RETRIES: &str =
     "timeout = '1s'\nretry-schedule = ['1s', '1s', '1s', '1s', '1s', '1s', '1s', '1s']";
 
 fn slow_worker(app: &TestApp) -> Worker {
-    Worker::with(app, PLACED, 4, |_| Handling::CommitAfter(Duration::from_millis(20)))
+    let slots = 4;
+    Worker::with(app, PLACED, slots, |_| Handling::CommitAfter(Duration::from_millis(20)))
 }
 
+/// Waits for at least this many effects.
 async fn await_some_effects(app: &TestApp, count: usize) {
     let effects = async || query_column(app, "SELECT event FROM public.effect").await.len();
     eventually("events are applied", async || (effects().await >= count).then_some(())).await;
@@ -26,8 +33,10 @@ async fn await_some_effects(app: &TestApp, count: usize) {
 on_both_brokers!(a_killed_worker_and_a_killed_serve_lose_and_repeat_nothing);
 
 async fn a_killed_worker_and_a_killed_serve_lose_and_repeat_nothing(app: TestApp) {
-    subscribe(&app, PATIENT).await;
+    subscribe(&app, MANY_RETRIES).await;
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
+
+    // With Kafka, the killed process's partitions are reassigned only after its session timeout.
     if profile.contains("brokers = ") {
         app.edit("[kafka]", "[kafka]\nsession-timeout = \"6s\"");
     }
@@ -50,7 +59,8 @@ async fn a_killed_worker_and_a_killed_serve_lose_and_repeat_nothing(app: TestApp
 async fn an_event_that_crashes_a_worker_with_many_slots_is_held_and_no_other() {
     let app = crate::inbox::log::app().await;
     subscribe(&app, "timeout = '1s'\nretry-schedule = ['1s', '1s', '1s', '1s']").await;
-    let _worker = Worker::with(&app, PLACED, 12, |event| {
+    let slots = 12;
+    let _worker = Worker::with(&app, PLACED, slots, |event| {
         if is_of(event, "poison-0") {
             Handling::Crash
         } else {
@@ -74,7 +84,7 @@ async fn a_failover_that_loses_effects_applies_their_events_again() {
     let brokers = testkit::environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
     let app = TestApp::on(server.url().await, brokers).await;
     app.prepare();
-    subscribe(&app, PATIENT).await;
+    subscribe(&app, MANY_RETRIES).await;
     append(&app, "order", 300, 10).await;
     let _serving = app.serve_fast();
     let worker = slow_worker(&app);
@@ -84,6 +94,8 @@ async fn a_failover_that_loses_effects_applies_their_events_again() {
     let standby = server.copy().await;
     let _worker = slow_worker(&app);
     await_some_effects(&app, 200).await;
+
+    // Fail over by replacing the server's files with the older copy.
     server.kill().await;
     std::fs::remove_dir_all(server.folder()).unwrap();
     std::fs::rename(standby, server.folder()).unwrap();

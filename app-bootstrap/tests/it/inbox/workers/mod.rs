@@ -1,4 +1,11 @@
-//! Subscriptions with `delivery = "worker"`. The libraries test their own loops.
+//! With `delivery = "worker"`, `serve` offers each event as a row of `inbox_request`. A worker
+//! claims it, and handles it in a database transaction. These tests use a worker in plain SQL,
+//! whose effect is one row of `effect`; the client libraries test their own workers.
+//!
+//! The number that `Worker::start` and `Worker::with` take is the worker's slots: how many events
+//! it handles at once. `append(&app, prefix, n, k)` appends `n` events that cycle through `k`
+//! aggregates, named `prefix-0`, `prefix-1` and so on. A failed record is *held* for an operator,
+//! and blocks its key.
 
 mod faults;
 mod requests;
@@ -30,6 +37,7 @@ async fn await_held(app: &TestApp) -> String {
     app.run(&["inbox", "list"]).split(' ').next().unwrap().to_owned()
 }
 
+/// Waits until `subscriptions list` shows this text.
 async fn await_reason(app: &TestApp, text: &str) {
     eventually(text, async || app.run(&["subscriptions", "list"]).contains(text).then_some(()))
         .await;
@@ -69,6 +77,8 @@ async fn a_failing_handler_holds_only_its_key_and_its_error_is_an_audited_read()
 
     let attempts = run_audited(&app, &format!("inbox attempts {record}"));
     assert!(attempts.contains("the worker's handler failed"), "{attempts}");
+
+    // Two delays allow three attempts. Only the audited command shows the handler's error.
     assert_eq!(attempts.matches(ERROR).count(), 3, "{attempts}");
     assert!(attempts.contains("  worker  "), "{attempts}");
     assert!(!(app.run(&["inbox", "show", &record]) + &serving.log()).contains(ERROR));
@@ -131,6 +141,7 @@ async fn events_without_a_handler_wait_for_a_worker_that_has_one() {
     await_row_count(&app, "inbox_partition", 1).await;
     await_status_problems(&app, &[]).await;
 
+    // A missing handler is reported only once the subscription has used workers for a while.
     let age = "UPDATE countersign.inbox_subscription SET workers_since = workers_since - interval '1 minute' RETURNING topic";
     query_column(&app, age).await;
     let status = await_status_problems(&app, &["WORKER_MISSING"]).await;
@@ -169,6 +180,8 @@ async fn a_switch_from_a_webhook_keeps_the_position_and_a_replay_can_reprocess()
 
     run_audited(&app, "replay count billing --topic shop-events --reprocess --key again");
     await_row_count(&app, "inbox_replay WHERE matched = 5", 1).await;
+
+    // Reprocessing needs a second operator's approval.
     let action = application_core::operator::ports::OperatorAction::ReplayStep {
         replay: "again".parse().unwrap(),
         step: domain_core::bulk::BulkStep::Approve,
@@ -182,6 +195,8 @@ async fn a_switch_from_a_webhook_keeps_the_position_and_a_replay_can_reprocess()
     operators(&app).act(&approver, request).await.unwrap();
     run_audited(&app, "replay begin again");
     await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
+
+    // The worker's two effects, and one more for each of the five reprocessed events.
     assert_eq!(query_column(&app, "SELECT event FROM public.effect").await.len(), 2 + 5);
 }
 
@@ -212,6 +227,8 @@ async fn another_teams_records_arrive_with_their_forwarded_headers() {
     let reader = Reader::new("").await;
     let app = &reader.app;
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
+
+    // Turn the webhook subscription into one for workers.
     let webhook =
         profile.lines().filter(|line| line.starts_with("url = ") || line.starts_with("secret = "));
     webhook.for_each(|line| app.edit(line, ""));
@@ -219,6 +236,8 @@ async fn another_teams_records_arrive_with_their_forwarded_headers() {
     worker::create_effects(app).await;
 
     let (_serving, _worker) = (app.serve_fast(), Worker::with(app, "*", 1, |_| Handling::Commit));
+
+    // The second record is a duplicate, because `n` is the event id.
     for _ in 0..2 {
         reader.send(b"k", Some(br#"{"n": 7}"#), &[("X-Tenant", "acme")]).await;
     }

@@ -1,4 +1,6 @@
-//! A worker in plain SQL, as `docs/guides/workers.md` describes it. Its effect is a row of `effect`.
+//! A worker for tests, in plain SQL, as `docs/guides/workers.md` describes it. It claims a
+//! subscription's events from the database, and inserts a row into `effect` for each. It simulates
+//! a process with several *slots*, each of which handles one event at a time.
 
 use crate::app::{TestApp, eventually};
 use crate::inbox::topics::fixture::query_column;
@@ -15,7 +17,9 @@ pub(super) const PLACED: &str = "shop.order.placed";
 pub(super) enum Handling {
     Commit,
     CommitAfter(Duration),
+    /// Reports a failure that is retried.
     Fail,
+    /// Reports a permanent failure.
     Reject,
     /// Ends the process, with all of its slots. It starts again at once.
     Crash,
@@ -61,10 +65,12 @@ pub(super) async fn await_effects(app: &TestApp, count: usize) {
 }
 
 impl Worker {
+    /// A worker that commits every `PLACED` event.
     pub(super) fn start(app: &TestApp, slots: usize) -> Self {
         Self::with(app, PLACED, slots, |_| Handling::Commit)
     }
 
+    /// A worker for one contract (event type), or for all with `*`.
     pub(super) fn with(
         app: &TestApp,
         contract: &'static str,
@@ -79,6 +85,8 @@ impl Worker {
                 for _ in 0..slots {
                     running.spawn(run_slot(url.clone(), contract, Arc::clone(&handler)));
                 }
+
+                // A slot ends only by crashing. Dropping the set then aborts the others.
                 running.join_next().await;
             }
         });
@@ -86,13 +94,14 @@ impl Worker {
     }
 }
 
-/// Returns when the handler crashes.
+/// Reconnects after each database error, and returns when the handler crashes.
 async fn run_slot(url: String, contract: &'static str, handler: Arc<Handler>) {
     while work(&url, contract, &*handler).await.is_err() {
         pass(Duration::from_millis(50)).await;
     }
 }
 
+/// Claims and handles events on one connection, until an error or a crash.
 async fn work(url: &str, contract: &str, handler: &Handler) -> sqlx::Result<()> {
     let mut database = PgConnection::connect(url).await?;
     database.execute("SET ROLE countersign_consumer").await?;
@@ -124,9 +133,10 @@ async fn work(url: &str, contract: &str, handler: &Handler) -> sqlx::Result<()> 
             Handling::CommitAfter(delay) => pass(delay).await,
             failure @ (Handling::Fail | Handling::Reject) => {
                 tx.rollback().await?;
-                let fail =
-                    sqlx::query("SELECT countersign.fail_request($1::uuid, $2, $3)").bind(&token);
-                fail.bind(matches!(failure, Handling::Reject))
+                let is_permanent = matches!(failure, Handling::Reject);
+                sqlx::query("SELECT countersign.fail_request($1::uuid, $2, $3)")
+                    .bind(&token)
+                    .bind(is_permanent)
                     .bind(ERROR)
                     .execute(&mut database)
                     .await?;

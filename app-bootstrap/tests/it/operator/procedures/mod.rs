@@ -1,6 +1,10 @@
 //! Following a runbook's steps in their printed order resolves its incident. Each test stages one
 //! incident, pastes the runbook's code blocks into a shell, and performs the steps that are given
 //! only in prose.
+//!
+//! `Terminal::set` defines a variable that the runbook's commands use. A step has its prose as
+//! `text`, and its commands as `block`. `receiver::append(&app, prefix, n, k)` appends `n` events
+//! that cycle through `k` aggregates.
 
 mod terminal;
 
@@ -24,7 +28,7 @@ const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 /// Appends events whose ids are `AGGREGATE-NAME`.
 async fn append_orders(app: &TestApp, ids: &[&str]) {
     for id in ids {
-        let aggregate = id.split_once('-').unwrap().0;
+        let (aggregate, _) = id.split_once('-').unwrap();
         append(app, "shop.order.placed", id, aggregate, ORDER).await;
     }
 }
@@ -34,13 +38,20 @@ fn first_word(text: &str) -> &str {
 }
 
 fn accepted(receiver: &Receiver) -> usize {
-    receiver.requests().iter().filter(|it| it.accepted).count()
+    receiver.requests().iter().filter(|item| item.accepted).count()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Broker {
+    Kafka,
+    Postgres,
 }
 
 /// The restore undoes a legal hold, a skip and an erasure, so the runbook must have them repeated
 /// before `serve` starts. `b-lost` was committed and delivered after the backup, so its record is
 /// reported as unexplained.
-async fn restore_by_the_runbook(has_kafka: bool) {
+async fn restore_by_the_runbook(broker: Broker) {
+    let has_kafka = broker == Broker::Kafka;
     let app = TestApp::migrated().await;
     if !has_kafka {
         app.use_log();
@@ -56,10 +67,12 @@ async fn restore_by_the_runbook(has_kafka: bool) {
     terminal.set("SERVER_URL", &testkit::postgres::server());
     terminal.set("ROOT", testkit::root().to_str().unwrap());
 
+    // Take the backup.
     let tools = r#"source "$ROOT/xtask/services/fetch.sh"; PATH=$(postgres_home)/bin:$PATH;"#;
     terminal
         .assert_exit(0, &format!(r#"{tools} pg_dump --clean --create "$OWNER_URL" -f backup.sql"#));
 
+    // The restore will undo these actions.
     run_audited(&app, "events place-legal-hold a-evidence");
     run_audited(&app, "events hold a-skipped");
     run_audited(&app, "events skip a-skipped --approval CHG-1");
@@ -77,6 +90,9 @@ async fn restore_by_the_runbook(has_kafka: bool) {
     );
 
     let mut relay = None;
+
+    // The database is restored. Follow the runbook, which names the erased aggregate by this
+    // variable.
     terminal.set("AGGREGATE", "gone");
 
     for step in steps("database.md", "After a restore or failover") {
@@ -114,12 +130,12 @@ async fn restore_by_the_runbook(has_kafka: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_sends_no_erased_or_skipped_event() {
-    restore_by_the_runbook(true).await;
+    restore_by_the_runbook(Broker::Kafka).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_posts_no_erased_or_skipped_event_from_a_log() {
-    restore_by_the_runbook(false).await;
+    restore_by_the_runbook(Broker::Postgres).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -133,6 +149,8 @@ async fn a_renamed_subscription_delivers_each_event_once() {
     });
 
     let mut relay = Some(app.serve_fast());
+
+    // The three events of `order-0` are stored, and the other nine are delivered.
     receiver::append(&app, "order", 12, 4).await;
     await_subscription(&app, json!({"held": 1, "stored": 3})).await;
     receiver.accepts(9).await;
@@ -141,7 +159,7 @@ async fn a_renamed_subscription_delivers_each_event_once() {
     let (mut table, mut printed) = ("[subscriptions.invoicing]".to_owned(), String::new());
     let steps = steps("consumers.md", "SUBSCRIPTION_UNSERVED");
 
-    for step in steps.iter().take_while(|it| !it.text.contains("If it was removed")) {
+    for step in steps.iter().take_while(|item| !item.text.contains("If it was removed")) {
         let starts = step.text.contains("under the new name");
         if let Some(old) = relay.take_if(|_| starts || step.text.contains("Stop it")) {
             old.stop().await;
@@ -157,6 +175,8 @@ async fn a_renamed_subscription_delivers_each_event_once() {
             receiver.accepts(16).await;
         }
 
+        // A TOML block is the new subscription's table. It needs the group that the last step
+        // printed.
         if step.block.starts_with('[') {
             let line: Value = serde_json::from_str(&printed).unwrap();
             table = step.block.replace("GROUP", line["group"].as_str().unwrap());
@@ -178,9 +198,15 @@ async fn a_renamed_subscription_delivers_each_event_once() {
     await_subscription(&app, json!({"name": "invoicing"})).await;
 }
 
-/// With `is_old`, the lost events are past their requeue horizon, so that `republish` needs a
-/// second operator.
-async fn restore_deleted_topic(is_old: bool) {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LostEvents {
+    Recent,
+    /// Past the period in which they may be sent again, so `republish` needs a second operator.
+    PastRequeueHorizon,
+}
+
+async fn restore_deleted_topic(lost_events: LostEvents) {
+    let is_old = lost_events == LostEvents::PastRequeueHorizon;
     let app = TestApp::ready().await;
     let mut terminal = Terminal::open(&app).await;
     let billing = Billing::subscribe(&app, "").await;
@@ -199,9 +225,12 @@ async fn restore_deleted_topic(is_old: bool) {
         if step.block.contains("outbox verify") {
             append_orders(&app, &["a-3", "b-2"]).await;
             let printed = terminal.assert_exit(EXIT_UNHEALTHY, &step.block);
-            terminal.set("REPORT", first_word(printed.split_once("--report").unwrap().1));
+            let (_, after_flag) = printed.split_once("--report").unwrap();
+            terminal.set("REPORT", first_word(after_flag));
         } else if is_old && step.block.contains("republish") {
             let preview = terminal.assert_exit(EXIT_REJECTED, &step.block);
+
+            // `FENCED` means that the destination is still paused.
             assert!(terminal.assert_exit(EXIT_UNHEALTHY, "countersign status").contains("FENCED"));
             approve_bulk(&app, first_word(&preview)).await;
             run_audited(&app, &format!("bulk apply {}", first_word(&preview)));
@@ -219,12 +248,12 @@ async fn restore_deleted_topic(is_old: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_topic_is_restored_in_key_order() {
-    restore_deleted_topic(false).await;
+    restore_deleted_topic(LostEvents::Recent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_republish_leaves_the_destination_paused() {
-    restore_deleted_topic(true).await;
+    restore_deleted_topic(LostEvents::PastRequeueHorizon).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -252,7 +281,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     await_finding(&production, "DATABASE_COPY").await;
 
     let steps = steps("database.md", "DATABASE_COPY");
-    let block = |cue| &steps.iter().find(|it| it.text.contains(cue)).unwrap().block;
+    let block = |cue| &steps.iter().find(|item| item.text.contains(cue)).unwrap().block;
     terminal.assert_exit(0, block("only on production"));
     await_finding(&staging, "DATABASE_COPY").await;
     append_orders(&production, &["a-3"]).await;

@@ -1,4 +1,5 @@
-//! Reads a runbook's steps, and pastes its blocks into a shell.
+//! Lets a test follow a page of `runbooks/` as an operator would: it splits a section into steps,
+//! and runs their code blocks in a shell that has the runbook's variables.
 
 use crate::app::{LIMIT, TestApp, eventually};
 use crate::history::verify::use_least_privilege;
@@ -18,15 +19,20 @@ pub(super) struct Step {
     pub(super) block: String,
 }
 
+/// The steps under a second-level heading of a runbook.
 pub(super) fn steps(page: &str, heading: &str) -> Vec<Step> {
     let page = std::fs::read_to_string(format!("../runbooks/{page}")).unwrap();
     let (_, rest) = page.split_once(&format!("\n## {heading}\n")).unwrap();
-    let parts: Vec<_> = rest.split("\n## ").next().unwrap().split("```").collect();
-    let step = |[text, block]: &[&str; 2]| Step {
-        text: text.replace('\n', " "),
-        block: block.split_once('\n').unwrap().1.to_owned(),
+    let section = rest.split("\n## ").next().unwrap();
+
+    // Splitting at the fences gives prose and code in turn.
+    let parts: Vec<_> = section.split("```").collect();
+    let (pairs, _closing_prose) = parts.as_chunks();
+    let step = |[text, block]: &[&str; 2]| {
+        let (_language, code) = block.split_once('\n').unwrap();
+        Step { text: text.replace('\n', " "), block: code.to_owned() }
     };
-    parts.as_chunks().0.iter().map(step).collect()
+    pairs.iter().map(step).collect()
 }
 
 pub(super) struct Terminal<'s> {
@@ -38,7 +44,7 @@ impl<'s> Terminal<'s> {
     /// Also gives the profile a relay's and an operator's user with only the documented roles.
     pub(super) async fn open(app: &'s TestApp) -> Self {
         use_least_privilege(app).await;
-        let server = app.url.split_once('@').unwrap().1;
+        let (_, server) = app.url.split_once('@').unwrap();
         let relay = format!("postgres://{}_relay:test@{server}", app.topic);
         let variables = [
             ("DATABASE_URL", relay.as_str()),

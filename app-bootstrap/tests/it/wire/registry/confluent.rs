@@ -3,6 +3,9 @@
 //! registry of the other tests, lacks these features of Confluent's. The mocks follow
 //! `SubjectsResource.java`, `RuleSet.java` and `getSchemaKeyUsingContexts` in
 //! `AbstractSchemaRegistry.java`.
+//!
+//! A contract is a versioned event type. To *pin* it is to store its schema id in
+//! `outbox_schema_pin`. An event or record that cannot be processed is *held* for an operator.
 
 use super::{PUBLISH, REGISTER, add_destination, add_version, run, use_mock, use_mock_with};
 use crate::app::TestApp;
@@ -14,8 +17,10 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-const COPY: &str = "contracts add --name shop.avro --to avro --aggregate order --subject orders";
+const ADD_FROM_REGISTRY: &str =
+    "contracts add --name shop.avro --to avro --aggregate order --subject orders";
 
+/// The text of an Avro record schema `Order` with one field of this type.
 fn record(field: &str, kind: &str) -> String {
     json!({"type": "record", "name": "Order", "fields": [{"name": field, "type": kind}]})
         .to_string()
@@ -32,6 +37,7 @@ fn preflight(app: &TestApp) -> String {
     String::from_utf8_lossy(&app.output(&["preflight"]).stdout).into_owned()
 }
 
+/// A rule set with a disabled rule, and the rule `conceal` of this kind.
 fn rules(kind: &str) -> Value {
     json!({"domainRules": [
         {"name": "off", "kind": "TRANSFORM", "mode": "WRITEREAD", "type": "ENCRYPT", "disabled": true},
@@ -59,6 +65,8 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
 
     let _registry = use_mock_with(&app, move |target, body| {
         let versions = if is_production() { vec![&old, &new] } else { vec![&new] };
+
+        // The path's segments after `/schemas` or `/subjects`.
         let path: Vec<_> = target.split('?').next()?.split('/').skip(2).collect();
         Some(match path[..] {
             ["orders", "versions", "latest"] => order(&json!(1)),
@@ -76,7 +84,7 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
     })
     .await;
 
-    run(&app, COPY);
+    run(&app, ADD_FROM_REGISTRY);
     set_production(true);
     app.run(&PUBLISH);
     let id = "SELECT schema_id::text FROM countersign.outbox_schema_pin";
@@ -105,10 +113,10 @@ async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
     })
     .await;
     set_rule(true);
-    assert_fails(&app, &Vec::from_iter(COPY.split(' ')), "rule conceal (ENCRYPT)");
+    assert_fails(&app, &Vec::from_iter(ADD_FROM_REGISTRY.split(' ')), "rule conceal (ENCRYPT)");
 
     set_rule(false);
-    run(&app, COPY);
+    run(&app, ADD_FROM_REGISTRY);
     set_rule(true);
     assert_fails(&app, &PUBLISH, "rule conceal (ENCRYPT)");
 
@@ -191,10 +199,12 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_that_does_not_compile_holds_only_its_own_events() {
     let app = TestApp::ready().await;
-    let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
+    let _registry = use_mock(&app).await;
+    add_destination(&app, "avro").await;
     add_version(&app, "avro", 1);
     app.run(&PUBLISH);
 
+    // Avro has no type `text`.
     let damage = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
                   UPDATE countersign.outbox_schema_pin SET definition = replace(definition, 'string', 'text')";
     sql(&app, damage).await;

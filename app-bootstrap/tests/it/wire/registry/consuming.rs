@@ -1,5 +1,9 @@
 //! A subscription decodes records with the schema registry, and delivers them as JSON. It waits
-//! during a registry outage, and holds only the records that cannot be decoded.
+//! during a registry outage, and holds only the records that cannot be decoded. A held record is
+//! stored in `inbox_hold` for an operator, and blocks the later records of its key.
+//!
+//! `Reader` is a subscription to another producer's topic, and `billing` is its webhook receiver.
+//! The setting `id = 'json:/item'` takes the event id from the payload's `item`.
 
 use super::{PUBLISH, add_destination, add_version, use_mock, values};
 use crate::app::TestApp;
@@ -22,16 +26,15 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     let mut registry = use_mock(app).await;
     registry.cut().await;
-    let deep = [&b"\0\0\0\0\x02"[..], &vec![2; 100_000]].concat();
 
-    // Truncated, an unknown schema id, an impossible string length, nested too deeply, and valid.
-    let records = [
-        &TEA[..8],
-        b"\0\0\0\0\x09\x06tea",
-        b"\0\0\0\0\x01\xfe\xff\xff\xff\xff\xff\xff\xff\x7f",
-        &deep,
-        TEA,
-    ];
+    let truncated = &TEA[..8];
+    let unknown_schema_id = b"\0\0\0\0\x09\x06tea";
+    let impossible_string_length = b"\0\0\0\0\x01\xfe\xff\xff\xff\xff\xff\xff\xff\x7f";
+    // The mock's schema 2 is a linked list, in which each byte 2 opens another node.
+    let nested_too_deeply = [&b"\0\0\0\0\x02"[..], &vec![2; 100_000]].concat();
+    let records = [truncated, unknown_schema_id, impossible_string_length, &nested_too_deeply, TEA];
+
+    // Each record has its own key, so that none blocks another.
     for (value, key) in records.into_iter().zip(b'a'..) {
         reader.send(&[key], Some(value), &[]).await;
     }
@@ -41,6 +44,7 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     assert!(status.contains("the schema registry is unavailable"), "{status}");
     await_row_count(app, "inbox_hold", 0).await;
 
+    // With the registry back, the four bad records are held and the valid one is delivered.
     registry.restore().await;
     wait_for_offset(app, 5).await;
     await_row_count(app, "inbox_hold WHERE trouble = 'UNREADABLE' AND reason LIKE '%schema %'", 4)
@@ -73,11 +77,13 @@ async fn a_dead_letter_keeps_its_bytes_and_can_be_replayed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart() {
     let app = TestApp::migrated().await;
-    let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
+    let _registry = use_mock(&app).await;
+    add_destination(&app, "avro").await;
     add_version(&app, "avro", 1);
     app.run(&PUBLISH);
 
     let billing = Billing::subscribe(&app, "retry-schedule = ['10ms']").await;
+    // Subscribe to the Avro destination instead of the default one.
     app.edit(
         "\"shop-events\"\ncontracts = [\"shop.order.placed\"]",
         "'avro'\ncontracts = ['shop.avro']",
@@ -97,6 +103,7 @@ async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart(
     let _serving = app.serve();
     await_row_count(&app, "inbox_hold", 0).await;
 
+    // Only the event `kept` is left, and the receiver got its original envelope.
     let stored = query_column(
         &app,
         "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event",
@@ -133,7 +140,8 @@ mod release_tier {
             ));
         }
 
-        for value in convert(app, &url, &requests).iter().cycle().take(12) {
+        // Encode the six payloads with Confluent's serializers, and send each twice.
+        for value in convert(app, &url, &requests).iter().cycle().take(2 * requests.len()) {
             reader
                 .send(b"k", Some(&serde_json::from_value::<Vec<u8>>(value.clone()).unwrap()), &[])
                 .await;
@@ -154,7 +162,7 @@ mod release_tier {
             .subscribe(crate::inbox::rust_consumer::configuration(app))
             .unwrap();
 
-        // Two consumers each read six records that were sent twice.
+        // The offsets of the two consumers, 12 each, are added up.
         consumer.run(wait_for_offset(app, 24)).await.unwrap();
 
         assert_eq!(
@@ -165,9 +173,9 @@ mod release_tier {
 
         let payloads =
             |all: &[Value]| Value::from_iter(all.iter().map(|one| one["payload"].clone()));
-        let seen =
+        let handled =
             query_column(app, "SELECT json_agg(payload ORDER BY place)::text FROM seen").await;
-        assert_eq!(serde_json::from_str::<Value>(&seen[0]).unwrap(), payloads(&requests));
+        assert_eq!(serde_json::from_str::<Value>(&handled[0]).unwrap(), payloads(&requests));
         assert_eq!(payloads(&bodies.lock().unwrap()), payloads(&requests));
     }
 }

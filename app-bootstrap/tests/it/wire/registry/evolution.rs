@@ -1,5 +1,6 @@
 //! `contracts check` judges a new version of an Avro or Protobuf contract by that format's own
-//! compatibility rules. A locked version that the registry refuses can be withdrawn.
+//! compatibility rules. A locked version that the registry refuses can be withdrawn. A
+//! contract is a versioned event type, and a locked version is one that `contracts.lock` lists.
 
 use super::{REGISTER, add_destination, add_version, run, use_mock_with};
 use crate::app::TestApp;
@@ -9,8 +10,15 @@ use std::fs;
 
 const CHECK: [&str; 4] = ["contracts", "check", "--require", "backward"];
 
-/// Each case has the fields of version 2, and the expected reason unless it is compatible.
-async fn check_changes(option: &str, template: &str, first: &str, cases: &[(&str, Option<&str>)]) {
+/// Adds version 1 of a contract, whose schema is `template` with `version_1` in place of `FIELDS`,
+/// and checks each case as version 2. A case has its text for `FIELDS`, and the reason why it is
+/// incompatible, if it is. `option` is the flag of `contracts add` for the schema's format.
+async fn assert_compatibility(
+    option: &str,
+    template: &str,
+    version_1: &str,
+    cases: &[(&str, Option<&str>)],
+) {
     let app = TestApp::migrated().await;
     let add = |version: u32, fields: &str| {
         fs::write(app.path().join("schema"), template.replace("FIELDS", fields)).unwrap();
@@ -21,7 +29,7 @@ async fn check_changes(option: &str, template: &str, first: &str, cases: &[(&str
             ),
         );
     };
-    add(1, first);
+    add(1, version_1);
 
     for (fields, reason) in cases {
         add(2, fields);
@@ -29,7 +37,8 @@ async fn check_changes(option: &str, template: &str, first: &str, cases: &[(&str
             None => drop(app.run(&CHECK)),
             Some(reason) => {
                 assert_fails(&app, &CHECK, reason);
-                assert!(app.run(&CHECK[..2]).contains(reason));
+                // Without `--require`, the reason is printed but the check succeeds.
+                assert!(app.run(&["contracts", "check"]).contains(reason));
             }
         }
     }
@@ -49,8 +58,14 @@ async fn checks_protobufs_numbers_and_types() {
         ("string payee = 2; string payer = 1; int64 n = 3; bool late = 4;", None),
     ];
 
-    let first = "string payer = 1; string payee = 2; int32 n = 3;";
-    check_changes("--proto", "syntax = 'proto3'; message Paid { FIELDS }", first, &cases).await;
+    let version_1 = "string payer = 1; string payee = 2; int32 n = 3;";
+    assert_compatibility(
+        "--proto",
+        "syntax = 'proto3'; message Paid { FIELDS }",
+        version_1,
+        &cases,
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,7 +84,7 @@ async fn checks_avros_types() {
         ),
     ];
 
-    check_changes(
+    assert_compatibility(
         "--avro",
         template,
         r#"{"type": "enum", "name": "State", "symbols": ["A"]}"#,
@@ -81,6 +96,7 @@ async fn checks_avros_types() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_locked_version_can_be_withdrawn_as_advised() {
     let app = TestApp::migrated().await;
+    // The registry rejects version 2, the only one with the field `count`, as incompatible.
     let _registry = use_mock_with(&app, |_, body| {
         Some(if body.to_string().contains("count") {
             json!({"error_code": 409, "message": "no"})
@@ -97,6 +113,7 @@ async fn a_refused_locked_version_can_be_withdrawn_as_advised() {
     let advice = "shop.avro.v2.*, leave contracts.lock as it is, and add the corrected schema with --version 3";
     assert_fails(&app, &REGISTER, advice);
 
+    // Follow the advice. `order1.avsc` is version 1's schema, which the registry accepts.
     for ending in ["toml", "schema.json", "registry.json"] {
         fs::remove_file(app.path().join(format!("messaging/contracts/shop.avro.v2.{ending}")))
             .unwrap();

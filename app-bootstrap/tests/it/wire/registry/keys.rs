@@ -1,7 +1,10 @@
 //! With `key-format = 'registry'`, a subscription decodes a record's key and uses it as the
 //! aggregate id. Such a key is a zero byte, a 4-byte schema id and the encoded value. The framing
-//! follows `DualSchemaIdDeserializer.java`, and a key of type `bytes` follows
+//! follows Confluent's `DualSchemaIdDeserializer.java`, and a key of type `bytes` follows its
 //! `AbstractKafkaAvroSerializer.java`.
+//!
+//! An Avro string starts with twice its length, so `\x06c-7` is `c-7`. `inbox_hold` stores each
+//! record that cannot be delivered (is held), and the later records of its key.
 
 use super::use_mock_with;
 use crate::history::erasure::erase;
@@ -13,10 +16,11 @@ use serde_json::{Value, json};
 use testkit::tcp_proxy::TcpProxy;
 
 const DECODING: &str = "id = 'offset'\nkey-format = 'registry'";
-/// `{"id": 1001}`.
+/// `{"id": 1001}` under schema 1.
 const ROW_KEY: &[u8] = b"\0\0\0\0\x01\xd2\x0f";
 
-/// The ids exist only in the context of the topic's key subject.
+/// Starts a mock registry with four key schemas. It answers only requests that name the topic's key
+/// subject.
 async fn use_key_schemas(reader: &Reader) -> TcpProxy {
     let subject = format!("?subject={}-key", reader.app.topic);
     use_mock_with(&reader.app, move |target, _| {
@@ -36,6 +40,7 @@ async fn use_key_schemas(reader: &Reader) -> TcpProxy {
     .await
 }
 
+/// The aggregate id of each webhook request, in offset order.
 fn aggregate_ids(bodies: &[Value]) -> Vec<String> {
     let mut bodies = Vec::from_iter(bodies);
     bodies.sort_by_key(|body| body["aggregate"]["sequence"].as_i64());
@@ -57,19 +62,17 @@ async fn a_tombstone_names_its_entity_only_after_opting_in() {
     assert_eq!(serving.stop().await, Some(0));
 
     app.edit("id = 'offset'", DECODING);
-    for key in [
-        ROW_KEY,
-        b"\0\0\0\0\x02\x06c-7",
-        b"\0\0\0\0\x03raw",
-        b"\0\0\0\0\x04\0\x0a\x03tea",
-        b"plain",
-    ] {
+    let string_key = b"\0\0\0\0\x02\x06c-7";
+    let bytes_key = b"\0\0\0\0\x03raw";
+    let protobuf_key = b"\0\0\0\0\x04\0\x0a\x03tea";
+    for key in [ROW_KEY, string_key, bytes_key, protobuf_key, b"plain"] {
         reader.send(key, None, &[]).await;
     }
 
-    let in_header = [("__key_schema_id", "\0\0\0\0\x02")];
-    reader.send(b"\x06c-8", Some(b"{}"), &in_header).await;
-    reader.send(b"\0\0\0\0\x01\x80", None, &[]).await;
+    let schema_id_header = [("__key_schema_id", "\0\0\0\0\x02")];
+    reader.send(b"\x06c-8", Some(b"{}"), &schema_id_header).await;
+    let truncated_key = b"\0\0\0\0\x01\x80";
+    reader.send(truncated_key, None, &[]).await;
     let _serving = app.serve();
     wait_for_offset(app, 8).await;
 
@@ -103,6 +106,7 @@ async fn erases_stored_records_by_their_decoded_key() {
     let erased = erase(app, "--aggregate c-7").await;
     assert_eq!(erased["erased"]["heldRecords"], 2);
 
+    // The records of `ac-7` have offsets 2 and 3.
     await_row_count(app, "inbox_hold WHERE record_offset >= 2", 2).await;
 }
 

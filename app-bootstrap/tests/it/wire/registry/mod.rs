@@ -1,4 +1,6 @@
-//! Schema registry formats, and the fixtures that their tests share.
+//! Tests of the wire formats that use a schema registry (Avro, Protobuf and JSON Schema), and their
+//! shared fixtures. A destination is the logical name of a topic, and a contract is a versioned
+//! event type.
 
 mod confluent;
 mod consuming;
@@ -31,6 +33,7 @@ async fn add_destination(app: &TestApp, format: &str) -> String {
     topic
 }
 
+/// The name of the format's contract: `shop.avro`, `shop.json` or `shop.prot`.
 fn contract(format: &str) -> String {
     format!("shop.{}", &format[..4])
 }
@@ -52,6 +55,7 @@ fn add_version(app: &TestApp, format: &str, version: u32) -> String {
     )
 }
 
+/// Runs a `countersign` command that must succeed, and returns its output.
 fn run(app: &TestApp, command: &str) -> String {
     app.run(&command.split(' ').collect::<Vec<_>>())
 }
@@ -64,7 +68,7 @@ fn values(app: &TestApp, topic: &str, count: usize) -> Vec<Vec<u8>> {
 }
 
 /// Configures a mock registry that requires a login, and has version 1 of the Avro schema as id 1
-/// and a recursive one as id 2.
+/// and a recursive one as id 2. The first is also under the subject of the `avro` destination.
 async fn use_mock(app: &TestApp) -> TcpProxy {
     let schema = std::fs::read_to_string(app.path().join(write_schema(app, "avro", 1))).unwrap();
     let recursive = r#"{"type": "record", "name": "Node", "fields": [{"name": "next", "type": ["null", "Node"]}]}"#;

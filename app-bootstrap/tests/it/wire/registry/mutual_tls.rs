@@ -29,7 +29,8 @@ pub(crate) fn start(ca: &Authority) -> String {
 
 fn respond(stream: impl Read + Write) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
-    while stream.read_line(&mut String::new())? > 2 {}
+    // Skip the request up to the blank line that ends its headers.
+    while stream.read_line(&mut String::new())? > "\r\n".len() {}
     let schema = json!({"type": "record", "name": "Order", "fields": []});
     let body = json!({"schema": schema.to_string()}).to_string();
     let (length, stream) = (body.len(), stream.get_mut());
@@ -46,7 +47,8 @@ async fn presents_a_client_certificate_and_explains_an_unusable_one() {
     add_destination(&app, "avro").await;
     use_registry(&app, &start(&ca));
 
-    let set = |key: &str, pem: &str| {
+    // Writes a PEM file. The first call for a key also adds it to the profile's `[registry]` table.
+    let set_pem = |key: &str, pem: &str| {
         let file = app.path().join(format!("registry-{key}.pem"));
         if !file.exists() {
             let line = format!("[registry]\n{key} = 'secret://file{}'", file.display());
@@ -55,20 +57,22 @@ async fn presents_a_client_certificate_and_explains_an_unusable_one() {
         std::fs::write(file, pem).unwrap();
     };
 
-    let copy = "contracts add --name shop.avro --to avro --aggregate order --subject orders";
-    let copy = Vec::from_iter(copy.split(' '));
+    let fetch_schema =
+        "contracts add --name shop.avro --to avro --aggregate order --subject orders";
+    let fetch_schema = Vec::from_iter(fetch_schema.split(' '));
     let (certificate, key) = ca.issue("relay", ClientAuth);
 
-    set("ca", &ca.pem);
-    assert_fails(&app, &copy, "the schema registry is unavailable");
-    set("certificate", &certificate);
-    assert_fails(&app, &copy, "registry.certificate needs it");
+    set_pem("ca", &ca.pem);
+    assert_fails(&app, &fetch_schema, "the schema registry is unavailable");
+    set_pem("certificate", &certificate);
+    assert_fails(&app, &fetch_schema, "registry.certificate needs it");
 
-    set("key", "sesame");
-    assert_fails(&app, &copy, "must be an unencrypted PEM private key");
-    set("key", &ca.issue("other", ClientAuth).1);
-    assert_fails(&app, &copy, "cannot use the client certificate");
+    set_pem("key", "sesame");
+    assert_fails(&app, &fetch_schema, "must be an unencrypted PEM private key");
+    let (_, unrelated_key) = ca.issue("other", ClientAuth);
+    set_pem("key", &unrelated_key);
+    assert_fails(&app, &fetch_schema, "cannot use the client certificate");
 
-    set("key", &key);
-    app.run(&copy);
+    set_pem("key", &key);
+    app.run(&fetch_schema);
 }

@@ -1,6 +1,9 @@
 //! Confluent's deserializers can read the relay's Avro, Protobuf and JSON Schema records.
 //! `contracts publish` pins each schema's registry id in the database, so the relay needs no
 //! registry.
+//!
+//! `add_version` adds a version of the schema `shop.Order`, in the file `order1.*` or `order2.*`.
+//! Version 1 has `item`, and version 2 adds an optional `count`.
 
 use super::{
     PUBLISH, REGISTER, add_destination, add_version, contract, run, use_mock, use_registry, values,
@@ -44,6 +47,8 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
     }
 
     app.run(&["preflight"]);
+
+    // Ask Confluent's code to decode both records of each format with the schema of version 1.
     let mut requests = Vec::new();
     for (format, topic) in FORMATS.iter().zip(&topics) {
         let schema = write_schema(&app, format, 1);
@@ -52,14 +57,18 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
         );
     }
 
+    // Also ask it to encode version 2 in Protobuf.
     requests.push(request("official", "order2.proto", &new));
     let results = convert(&app, &url, &requests);
     // Avro and Protobuf readers drop version 2's new field. The JSON Schema reader keeps it.
     assert_eq!(json!(results[..6]), json!([old, old, old, new, old, old]));
 
-    // After the five-byte prefix with the schema id, the relay's Protobuf bytes equal those of
+    // After the prefix with the schema id, the relay's Protobuf bytes of version 2 equal those of
     // Confluent's serializer.
-    assert_eq!(results[6].as_array().unwrap()[5..], requests[5]["value"].as_array().unwrap()[5..]);
+    const PREFIX_BYTES: usize = 5;
+    let confluent_bytes = results[6].as_array().unwrap();
+    let relay_bytes = requests[5]["value"].as_array().unwrap();
+    assert_eq!(confluent_bytes[PREFIX_BYTES..], relay_bytes[PREFIX_BYTES..]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,10 +85,11 @@ async fn delivers_verifies_and_resends_without_the_registry() {
     app.run(&PUBLISH);
     registry.cut().await;
     append(&app, "shop.avro", "e-1", "a", r#"{"item": "tea"}"#).await;
-    append(&app, "shop.avro", "example", "a", added.split_once("Example payload:").unwrap().1)
-        .await;
+    let (_, example_payload) = added.split_once("Example payload:").unwrap();
+    append(&app, "shop.avro", "example", "a", example_payload).await;
 
-    // A client's claim that it has validated the payload does not bypass the encoder.
+    // By passing `schema_sha256`, a client claims that it has validated the payload. That does not
+    // bypass the encoder, which rejects a number as `item`.
     sql(&app, r#"SELECT countersign.append(contract_id, 'b', '{"item": 7}', event_id => 'unfit', schema_sha256 => schema_sha256)
                      FROM countersign.outbox_contract WHERE contract_id = 'shop.avro'"#).await;
     app.run(&PUBLISH);
@@ -98,15 +108,18 @@ async fn delivers_verifies_and_resends_without_the_registry() {
 
     resend(&app, "e-1").await;
     let sent = values(&app, &topic, 3);
+    // The original and the resent record are both schema id 1, followed by `tea` in Avro.
     assert_eq!([&sent[0], &sent[2]], [b"\0\0\0\0\x01\x06tea"; 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
     let app = TestApp::migrated().await;
-    let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
+    let _registry = use_mock(&app).await;
+    add_destination(&app, "avro").await;
     add_version(&app, "avro", 1);
 
+    // A wrong password, and two naming strategies whose subjects the mock does not have.
     for (right, wrong, expected) in [
         ("ada:sesame", "ada:barley", "refused the login with status 401"),
         (
@@ -122,6 +135,7 @@ async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
     }
     await_row_count(&app, "outbox_contract", 0).await;
 
+    // Without a pinned id, the event fails. It can be requeued after an online publish.
     run(&app, "contracts publish --offline");
     assert!(String::from_utf8_lossy(&app.output(&["preflight"]).stdout).contains("not pinned"));
     append(&app, "shop.avro", "unpinned", "a", r#"{"item": "tea"}"#).await;
@@ -131,6 +145,7 @@ async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
     run(&app, "events requeue unpinned --reference INC-1 --reason pinned");
     wait_for_state(&app, "unpinned", "DELIVERY_RECORDED").await;
 
+    // By default the subject is named after the topic, so a second record type would share it.
     std::fs::write(
         app.path().join("other.avsc"),
         r#"{"type": "record", "name": "Other", "fields": []}"#,
@@ -140,10 +155,11 @@ async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
     assert_fails(&app, &PUBLISH, "would share subject");
 }
 
+/// Slow tests, which run before a release.
 mod release_tier {
     use super::*;
 
-    fn call(method: &str, url: &str, body: &str) {
+    fn http_request(method: &str, url: &str, body: &str) {
         let arguments = [
             "-sSf",
             "--noproxy",
@@ -169,7 +185,7 @@ mod release_tier {
         assert_fails(&app, &PUBLISH, "Pass --register");
 
         app.run(&REGISTER);
-        call("PUT", &format!("{url}/config"), r#"{"compatibility": "BACKWARD"}"#);
+        http_request("PUT", &format!("{url}/config"), r#"{"compatibility": "BACKWARD"}"#);
         let file = app.path().join("order1.avsc");
         std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("string", "int"))
             .unwrap();
@@ -179,7 +195,7 @@ mod release_tier {
 
         add_version(&app, "avro", 2);
         app.run(&REGISTER);
-        call("DELETE", &format!("{url}/subjects/{topic}-value"), "");
+        http_request("DELETE", &format!("{url}/subjects/{topic}-value"), "");
         assert_fails(
             &app,
             &["contracts", "add", "--name", "shop.copy", "--subject", &format!("{topic}-value")],

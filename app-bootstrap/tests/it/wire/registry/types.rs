@@ -1,6 +1,11 @@
 //! On a topic with several schema types, a subscription passes each record's type name to its
 //! receiver and can filter by it, also inside an Avro union. A value is a zero byte, a 4-byte
-//! schema id from `use_bank_schemas` and the body. A record in Apicurio's own framing is held.
+//! schema id from `use_bank_schemas` and the body. A record in Apicurio's own framing is held,
+//! which means that it is stored in `inbox_hold` for an operator.
+//!
+//! The Avro records have a string `id` and an integer `n`, and Avro doubles lengths and integers.
+//! The body `\0\x02` is thus `{"id": "", "n": 1}`. `bank_value(branch, id, n)` encodes a value of
+//! their union, in which branch 0 is `bank.Deposited` and branch 1 is `bank.Withdrawn`.
 
 use super::{PUBLISH, add_destination, run, use_mock_with, values};
 use crate::app::TestApp;
@@ -16,11 +21,18 @@ use testkit::tcp_proxy::TcpProxy;
 const AUDIT: &str = "syntax = 'proto3'; package bank; import 'google/protobuf/any.proto';
     message Audit { google.protobuf.Any detail = 1; }";
 
-/// The union refers to its records' own subjects, as Confluent advises.
+/// Starts a mock registry with these schema ids:
+///
+/// 1. The Avro union, which refers to its records' own subjects, as Confluent advises.
+/// 2. The Avro record `bank.Deposited`.
+/// 3. The Avro record `bank.Withdrawn`.
+/// 4. The Protobuf message `bank.Audit`.
+/// 5. A JSON Schema with the title `Bank note`.
 async fn use_bank_schemas(app: &TestApp) -> TcpProxy {
     use_mock_with(app, |target, _| {
         let names = ["bank.Deposited", "bank.Withdrawn"];
         let record = |branch: usize| json!({"id": branch + 2, "version": 1, "schema": bank_union()[branch].to_string()});
+        // The path's segments after `/schemas` or `/subjects`.
         let path = Vec::from_iter(target.split('?').next()?.split('/').skip(2));
 
         Some(match path[..] {
@@ -38,6 +50,7 @@ async fn use_bank_schemas(app: &TestApp) -> TcpProxy {
     .await
 }
 
+/// The expected metadata headers of one request per type name.
 fn schema_types(names: &[&str]) -> Value {
     names.iter().map(|name| json!({"countersign-schema-type": name})).collect()
 }
@@ -47,6 +60,7 @@ async fn deliver(settings: &str, values: &[&[u8]]) -> (Value, Value) {
     let reader = Reader::new(settings).await;
     let (app, requests) = (&reader.app, record_requests(&reader.billing));
     let _registry = use_bank_schemas(app).await;
+    // The producer's header must not reach the receiver in place of the real type name.
     for value in values {
         reader.send(b"k", Some(value), &[("countersign-schema-type", "forged")]).await;
     }
@@ -57,11 +71,10 @@ async fn deliver(settings: &str, values: &[&[u8]]) -> (Value, Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn always_passes_the_schemas_type_name() {
-    let (_, metadata) = deliver(
-        "id = 'offset'",
-        &[b"\0\0\0\0\x02\0\x02", b"\0\0\0\0\x03\0\x02", b"\0\0\0\0\x05{}"],
-    )
-    .await;
+    let deposited = b"\0\0\0\0\x02\0\x02";
+    let withdrawn = b"\0\0\0\0\x03\0\x02";
+    let note = b"\0\0\0\0\x05{}";
+    let (_, metadata) = deliver("id = 'offset'", &[deposited, withdrawn, note]).await;
     assert_eq!(metadata, schema_types(&["bank.Deposited", "bank.Withdrawn", "Bank%20note"]));
 }
 
@@ -82,9 +95,10 @@ async fn maps_and_filters_by_the_schemas_type_name() {
 /// type, here `a/B`, the receiver gets the type's URL and the bytes in Base64.
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_an_unset_and_an_unknown_any() {
+    let unset = b"\0\0\0\0\x04\0";
     let unknown = b"\0\0\0\0\x04\0\x0a\x08\x0a\x03a/B\x12\x01\xff";
     assert_eq!(
-        deliver("id = 'offset'", &[b"\0\0\0\0\x04\0", unknown]).await,
+        deliver("id = 'offset'", &[unset, unknown]).await,
         (
             json!([{}, {"detail": {"@type": "a/B", "value": "/w=="}}]),
             schema_types(&["bank.Audit"; 2])
@@ -95,6 +109,7 @@ async fn delivers_an_unset_and_an_unknown_any() {
 #[tokio::test(flavor = "multi_thread")]
 async fn finds_the_id_inside_a_union_and_keeps_the_body() {
     let (first, second) = (bank_value(0, "a", 1), bank_value(1, "b", 2));
+    // The copy of `first` is dropped as a duplicate only if its id is found.
     let (payloads, _) = deliver("id = 'json:/id'", &[&first, &first, &second]).await;
     assert_eq!(
         payloads,
@@ -174,9 +189,10 @@ async fn a_hold_names_apicurios_framing() {
     let reader = Reader::new("id = 'offset'\nkey-format = 'registry'").await;
     let app = &reader.app;
     let _registry = use_bank_schemas(app).await;
-    let (header, long_id) =
-        ([("apicurio.value.globalId", "\0\0\0\0\0\0\0\x02")], b"\0\0\0\0\0\0\0\0\x02\x02a\x02");
-    reader.send(b"a", Some(b"\x02a\x02"), &header).await;
+    let header = [("apicurio.value.globalId", "\0\0\0\0\0\0\0\x02")];
+    let without_id = b"\x02a\x02";
+    let long_id = b"\0\0\0\0\0\0\0\0\x02\x02a\x02";
+    reader.send(b"a", Some(without_id), &header).await;
     reader.send(b"b", Some(long_id), &[]).await;
     reader.send(long_id, Some(b"{}"), &[]).await;
     reader.send(b"c", Some(b"{}"), &header).await;
@@ -209,8 +225,8 @@ fn framed_cloud_event(id: &str, kind: &str) -> (Value, Vec<u8>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_filters_and_identifies_a_framed_cloud_event() {
-    let [(_, paid), (_, other)] =
-        [("1", "Paid"), ("2", "Other")].map(|(id, kind)| framed_cloud_event(id, kind));
+    let (_, paid) = framed_cloud_event("1", "Paid");
+    let (_, other) = framed_cloud_event("2", "Other");
     let settings = "contracts = ['bank.in']\ntypes = ['Paid=bank.in']";
     let (payloads, metadata) = deliver(settings, &[&other, &paid, &paid]).await;
     assert_eq!(payloads, json!([{"n": "1"}]));
@@ -224,5 +240,6 @@ async fn a_framed_cloud_event_under_the_default_contract_keeps_its_id_and_body()
     let (event, framed) = framed_cloud_event("1", "Paid");
     let settings =
         "id = 'offset'\ncontracts = ['bank.in', 'external.record']\ntypes = ['Paid=bank.in']";
-    assert_eq!(deliver(settings, &[&framed, &framed]).await.0, json!([event, event]));
+    let (payloads, _) = deliver(settings, &[&framed, &framed]).await;
+    assert_eq!(payloads, json!([event, event]));
 }

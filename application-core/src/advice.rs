@@ -49,7 +49,8 @@ impl BrokerKind {
         let is_diagnosed = Step::named_in(&failure.reason).is_some();
         match failure.class {
             _ if failure.is_throttled() => QUOTA_ADVICE,
-            // A diagnosis has its own remedy, without which nothing may resume.
+            // The reason already names the failed connection step and its remedy, so the advice
+            // neither repeats that nor promises that delivery resumes by itself.
             FailureClass::AuthenticationFailed | FailureClass::TlsFailed if is_diagnosed => {
                 "Changed secrets are reloaded automatically."
             }

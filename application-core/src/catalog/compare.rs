@@ -1,5 +1,7 @@
-//! Compares the desired catalog with the published one. Other services may share the outbox, so
-//! what is only published is no difference.
+//! Compares the desired catalog, from the configuration file (the profile) and the contract files,
+//! with the one that is published in the database. A catalog lists destinations, which map to
+//! topics, and versions of contracts, which are event types. Other services may share the outbox,
+//! so an entry that exists only in the database is not a difference.
 
 use super::model::{Binding, Catalog, ContractVersion, Desired};
 use crate::relay::ports::Destination;
@@ -81,7 +83,7 @@ pub enum Difference {
          revert the file and put the change in a new contract version"
     )]
     EditedSchema(String),
-    /// This immutable term of a published version was edited.
+    /// This immutable setting (term) of a published version was edited.
     #[error("it is already published with another {1}; publish the change as a new version")]
     EditedTerm(String, &'static str),
 }
@@ -161,18 +163,21 @@ fn compare_binding(new: &Binding, old: &Binding) -> Vec<Difference> {
     differences
 }
 
+/// `schema_hash` ignores a schema's formatting.
 fn compare_version(
     new: &ContractVersion,
     old: &ContractVersion,
-    identity: fn(&str) -> Option<String>,
+    schema_hash: fn(&str) -> Option<String>,
 ) -> Vec<Difference> {
     let mut differences = Vec::new();
 
     if new.contract.schema != old.contract.schema {
-        differences.push(match (identity(&new.contract.schema), identity(&old.contract.schema)) {
-            (Some(left), Some(right)) if left == right => Difference::Reformatted(new.stem()),
-            _ => Difference::EditedSchema(new.stem()),
-        });
+        differences.push(
+            match (schema_hash(&new.contract.schema), schema_hash(&old.contract.schema)) {
+                (Some(left), Some(right)) if left == right => Difference::Reformatted(new.stem()),
+                _ => Difference::EditedSchema(new.stem()),
+            },
+        );
     }
 
     for (term, differs) in [
@@ -198,6 +203,7 @@ fn compare_version(
     differences
 }
 
+/// `pinned` are the version's published schemas, whose schema registry ids are stored.
 fn compare_registry_schema(
     version: &ContractVersion,
     pinned: &[RegistrySchema],

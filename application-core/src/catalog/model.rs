@@ -1,4 +1,8 @@
-//! A catalog, and the rules that a desired one must meet by itself.
+//! The catalog of destinations and contract versions, and the rules that need no database.
+//!
+//! A *destination* is a logical name for a topic, and a *contract* is a versioned event type. The
+//! *desired* catalog comes from the configuration file (the profile) and the contract files. To
+//! *publish* it is to store it in the database, where appends are checked against it.
 
 use crate::debezium::adopt::CONTRACT_PREFIX;
 use crate::relay::ports::{Destination, PublishedContract};
@@ -36,7 +40,7 @@ pub struct Binding {
 pub struct ContractVersion {
     /// The schema and the terms, which cannot change once they are published.
     pub contract: PublishedContract,
-    /// These cannot change either.
+    /// The event type and tombstone setting, which cannot change either.
     pub format: ContractFormat,
     /// The registry schemas that it is sent with, at most one for each schema type.
     pub registry_schemas: Vec<RegistrySchema>,
@@ -49,7 +53,7 @@ pub struct ContractVersion {
 /// The catalog of a profile and its contract files.
 #[derive(Debug, Clone)]
 pub struct Desired {
-    /// Each destination has one partition, until a [`Plan`](super::Plan) knows better.
+    /// Each destination has one partition, until a [`Plan`](super::Plan) sets the real number.
     pub catalog: Catalog,
     /// The retention period of each version; `None` stands for the profile's.
     pub retention: BTreeMap<Version, Option<Duration>>,
@@ -68,6 +72,7 @@ pub enum Violation {
     )]
     Tombstone(String, String),
     /// The named version or its destination has an append rule that adopted rows cannot meet.
+    /// An adopted table is an existing outbox table, whose rows are copied into this outbox.
     #[error(
         "{0} belongs to an adopted table, whose rows have no sequence and no schema hash, \
          so all of them would be quarantined; remove `sequence` from its file \

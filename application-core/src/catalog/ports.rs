@@ -1,4 +1,5 @@
-//! The store of the published catalog.
+//! The store of the published catalog: the destinations' topics (bindings) and the versions of the
+//! contracts (event types) that appends are checked against.
 
 use super::model::{Catalog, Version};
 use crate::store::StoreError;
@@ -14,8 +15,9 @@ pub trait CatalogStore: Send + Sync {
     async fn published(&self) -> Result<Catalog, StoreError>;
 
     /// Publishes the bindings and versions in one transaction, without their append rules. Added
-    /// partitions wait for their destination's `handover_groups`. The store MUST refuse an edited
-    /// version, because another process can publish after the comparison.
+    /// partitions are used only after the destination's consumer groups in `handover_groups` have
+    /// caught up, which keeps each key in order. The store MUST refuse an edited version, because
+    /// another process can publish after the comparison.
     async fn save(
         &self,
         catalog: &Catalog,

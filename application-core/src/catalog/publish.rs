@@ -1,4 +1,6 @@
-//! Makes the published catalog match the desired one.
+//! Makes the catalog that is published in the database match the desired one, which comes from the
+//! configuration and the contract files. A catalog lists destinations, which map to topics, and
+//! versions of contracts, which are event types. A retired version accepts no appends.
 
 use super::compare::{Difference, compare};
 use super::model::{Catalog, ContractVersion, Desired, Violation};
@@ -105,7 +107,8 @@ impl<'s> Plan<'s> {
         }
     }
 
-    /// Publishes the catalog. Added partitions wait for their destination's `handover_groups`.
+    /// Publishes the catalog. Added partitions are used only after their destination's consumer
+    /// groups in `handover_groups` have read the earlier events.
     ///
     /// # Errors
     /// [`PublishError::Edited`] or [`PublishError::Store`].
@@ -116,7 +119,7 @@ impl<'s> Plan<'s> {
     ) -> Result<(), PublishError> {
         self.require_unedited()?;
         self.store.save(self.catalog(), handover_groups).await?;
-        for (old, new) in self.grown() {
+        for (old, new) in self.destinations_with_more_partitions() {
             if old.topic == new.topic {
                 report(Note::AddedPartitions(new.clone(), old.partitions));
             }
@@ -125,8 +128,8 @@ impl<'s> Plan<'s> {
         self.store.save_append_rules(self.catalog()).await?;
         self.store.save_retention(&self.desired.retention).await?;
 
-        // An offline publish assumes one partition, and the real count is known now.
-        for (old, new) in self.grown() {
+        // An earlier publish without a broker assumed one partition. The real count is known now.
+        for (old, new) in self.destinations_with_more_partitions() {
             if old.partitions == 1 {
                 self.store.spread_unsent_events(&new.name).await?;
             }
@@ -164,7 +167,7 @@ impl<'s> Plan<'s> {
     }
 
     /// The destinations that get more partitions, as published and as desired.
-    fn grown(&self) -> Vec<(&Destination, &Destination)> {
+    fn destinations_with_more_partitions(&self) -> Vec<(&Destination, &Destination)> {
         let pairs = self.catalog().bindings.iter().filter_map(|new| {
             let old = self.published.binding(&new.destination.name)?;
             Some((&old.destination, &new.destination))
@@ -186,8 +189,12 @@ impl<'s> Plan<'s> {
         }
 
         let mut notes = Vec::new();
-        notes.extend((!without_files.is_empty()).then_some(Note::WithoutFiles(without_files)));
-        notes.extend((!retired.is_empty()).then_some(Note::Retired(retired)));
+        if !without_files.is_empty() {
+            notes.push(Note::WithoutFiles(without_files));
+        }
+        if !retired.is_empty() {
+            notes.push(Note::Retired(retired));
+        }
         Ok(notes)
     }
 }

@@ -221,6 +221,11 @@ mod tests {
     use super::*;
     use futures_executor::block_on;
 
+    /// The id under which the mock registry has the schema `Order`.
+    const REGISTRY_ID: u32 = 7;
+    /// Another id, which an earlier publish has pinned.
+    const PINNED_ID: u32 = 3;
+
     fn avro(record: &str) -> RegistrySchema {
         let mut schema = RegistrySchema::new(SchemaType::Avro, format!(r#"{{"name":"{record}"}}"#));
         record.clone_into(&mut schema.message);
@@ -238,16 +243,20 @@ mod tests {
         SchemaPin::new(("shop.order.placed".to_owned(), 1), id, schema)
     }
 
-    /// A registry that has the schema `Order` under the id 7, with these rules.
+    /// A registry that has the schema `Order` under `REGISTRY_ID`, with these rules.
     fn registry(rules: Option<&str>) -> MockSchemaRegistry {
         let rules = Rules { all: rules.map(str::to_owned), transforming: None };
         let mut registry = MockSchemaRegistry::new();
-        registry.expect_look_up().returning(move |_, _, _| Ok((7, rules.clone())));
+        registry.expect_look_up().returning(move |_, _, _| Ok((REGISTRY_ID, rules.clone())));
         registry
     }
 
-    fn id(registry: &MockSchemaRegistry, pin: Option<&SchemaPin>) -> Result<u32, PinError<String>> {
-        block_on(schema_id(registry, "orders", &avro("Order"), pin, false))
+    fn resolve(
+        registry: &MockSchemaRegistry,
+        pin: Option<&SchemaPin>,
+    ) -> Result<u32, PinError<String>> {
+        let register = false;
+        block_on(schema_id(registry, "orders", &avro("Order"), pin, register))
     }
 
     #[test]
@@ -259,7 +268,7 @@ mod tests {
             (TopicRecord, avro("Order"), "shop.events-Order"),
             (Record, json(r#"{"title":"Placed"}"#), "Placed"),
             (Record, json("{}"), "shop.order.placed"),
-            (Record, pin(1).schema, "orders"),
+            (Record, pin(PINNED_ID).schema, "orders"),
         ] {
             let subject = Subjects::default().assign(candidate(strategy, &schema));
             assert_eq!(subject.as_deref(), Ok(expected));
@@ -283,20 +292,22 @@ mod tests {
 
     #[test]
     fn rules_prevent_a_new_pin_and_leave_an_existing_one() {
-        assert_eq!(id(&registry(None), None), Ok(7));
+        assert_eq!(resolve(&registry(None), None), Ok(REGISTRY_ID));
 
         let encrypting = registry(Some("rule mask (ENCRYPT)"));
-        assert!(matches!(id(&encrypting, None), Err(PinError::Rules(_))));
-        assert_eq!(id(&encrypting, Some(&pin(7))), Ok(7));
+        assert!(matches!(resolve(&encrypting, None), Err(PinError::Rules(_))));
+        assert_eq!(resolve(&encrypting, Some(&pin(REGISTRY_ID))), Ok(REGISTRY_ID));
     }
 
     #[test]
     fn a_pin_stays_valid_only_while_its_id_names_its_schema() {
-        let conflict = || Err(PinError::Conflict { pinned: 3, found: 7 });
+        let conflict = || Err(PinError::Conflict { pinned: PINNED_ID, found: REGISTRY_ID });
+        // `named` is the record type that the pinned id names now, and `id_under_subject` is the id
+        // that the registry finds for the pinned text.
         for (named, id_under_subject, expected) in [
-            (Some("Order"), None, Ok(3)),
-            (Some("Reformatted"), Some(3), Ok(3)),
-            (Some("Refund"), Some(7), conflict()),
+            (Some("Order"), None, Ok(PINNED_ID)),
+            (Some("Reformatted"), Some(PINNED_ID), Ok(PINNED_ID)),
+            (Some("Refund"), Some(REGISTRY_ID), conflict()),
             (Some("Refund"), None, conflict()),
             (None, None, conflict()),
         ] {
@@ -304,7 +315,7 @@ mod tests {
             let schema = move |_: &_| Ok(named.map(|record| (avro(record), Rules::default())));
             registry.expect_pinned_schema().returning(schema);
             registry.expect_find_id().returning(move |_, _| Ok(id_under_subject));
-            assert_eq!(id(&registry, Some(&pin(3))), expected, "{named:?}");
+            assert_eq!(resolve(&registry, Some(&pin(PINNED_ID))), expected, "{named:?}");
         }
     }
 
@@ -312,6 +323,9 @@ mod tests {
     fn an_outage_is_no_conflict() {
         let mut registry = registry(None);
         registry.expect_pinned_schema().returning(|_| Err("timed out".to_owned()));
-        assert_eq!(id(&registry, Some(&pin(3))), Err(PinError::Check("timed out".to_owned())));
+        assert_eq!(
+            resolve(&registry, Some(&pin(PINNED_ID))),
+            Err(PinError::Check("timed out".to_owned()))
+        );
     }
 }

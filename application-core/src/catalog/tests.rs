@@ -1,3 +1,9 @@
+//! Tests of comparing and publishing a catalog: the destinations (logical names for topics) and the
+//! contract versions (event types) that the database knows.
+//!
+//! The published catalog has the destination `shop` and versions 1 and 2 of the contract `a.b`.
+//! Each test edits a copy of it, which is the desired catalog.
+
 use super::ports::MockCatalogStore;
 use super::*;
 use crate::relay::ports::{Destination, PublishedContract};
@@ -6,6 +12,11 @@ use domain_core::identity::TenantMode;
 use futures_executor::block_on;
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The number of partitions that the topic really has.
+const PARTITIONS: i32 = 6;
+/// The number that is assumed while no broker has been asked.
+const ASSUMED_PARTITIONS: i32 = 1;
 
 fn version(number: u32) -> ContractVersion {
     ContractVersion::new(PublishedContract {
@@ -33,8 +44,9 @@ fn catalog(partitions: i32) -> Catalog {
 
 type Edit = fn(&mut Catalog);
 
+/// The edited catalog, in which schemas that differ only in spaces count as the same.
 fn desired(edit: Edit) -> Desired {
-    let mut catalog = catalog(1);
+    let mut catalog = catalog(ASSUMED_PARTITIONS);
     edit(&mut catalog);
     Desired::new(catalog, |schema| Some(schema.replace(' ', "")))
 }
@@ -50,6 +62,7 @@ fn store(partitions: i32) -> MockCatalogStore {
 fn names_each_difference() {
     let first = || "a.b.v1".to_owned();
     let cases: [(Edit, _); 10] = [
+        // Versions that are only published may belong to another service.
         (|new| new.versions.clear(), None),
         (|new| new.versions.push(version(3)), Some(Difference::New("a.b.v3".into()))),
         (
@@ -89,7 +102,7 @@ fn names_each_difference() {
     ];
 
     for (edit, expected) in cases {
-        assert_eq!(compare(&desired(edit), &catalog(6)), Vec::from_iter(expected));
+        assert_eq!(compare(&desired(edit), &catalog(PARTITIONS)), Vec::from_iter(expected));
     }
 }
 
@@ -104,25 +117,29 @@ fn a_tombstone_needs_a_destination_that_allows_compaction() {
 
 #[test]
 fn keeps_the_published_partition_count_only_for_the_same_topic() {
-    let store = store(6);
+    let store = store(PARTITIONS);
     let partitions = |edit| {
         let plan = block_on(Plan::new(&store, desired(edit))).unwrap();
         plan.catalog().bindings[0].destination.partitions
     };
 
-    assert_eq!(partitions(|_| ()), 6);
-    assert_eq!(partitions(|new| new.bindings[0].destination.topic = "u".into()), 1);
+    assert_eq!(partitions(|_| ()), PARTITIONS);
+    assert_eq!(
+        partitions(|new| new.bindings[0].destination.topic = "u".into()),
+        ASSUMED_PARTITIONS
+    );
 }
 
 #[test]
 fn only_development_replaces_an_edited_version() {
     let edited = || desired(|new| new.versions[1].contract.schema = "true".into());
 
-    let mut store = store(1);
+    let mut store = store(ASSUMED_PARTITIONS);
     let plan = block_on(Plan::new(&store, edited())).unwrap();
     let refusal = block_on(plan.publish(&BTreeMap::new(), drop));
     assert!(matches!(refusal, Err(PublishError::Edited(version, _)) if version == "a.b.v2"));
 
+    // In development, the destinations are saved first, and then only the edited version.
     store.expect_save().once().withf(|saved, _| saved.versions.is_empty()).returning(|_, _| Ok(()));
     store
         .expect_replace_versions()
@@ -137,22 +154,24 @@ fn only_development_replaces_an_edited_version() {
 
 #[test]
 fn spreads_the_events_of_an_offline_publish_and_notes_surprises() {
-    let mut store = store(1);
+    let mut store = store(ASSUMED_PARTITIONS);
     store.expect_save().once().returning(|_, _| Ok(()));
     store.expect_save_append_rules().once().returning(|_| Ok(()));
     store.expect_save_retention().once().returning(|_| Ok(()));
     store.expect_spread_unsent_events().once().returning(|_| Ok(()));
+
+    // `a.b.v1` is retired but still desired, and `c.d.v1` is in use but not desired.
     store
         .expect_retirements()
         .returning(|| Ok(vec![("a.b.v1".into(), true), ("c.d.v1".into(), false)]));
 
     let mut plan = block_on(Plan::new(&store, desired(|_| ()))).unwrap();
-    plan.set_partitions(&[("shop".to_owned(), 6)].into()).unwrap();
+    plan.set_partitions(&[("shop".to_owned(), PARTITIONS)].into()).unwrap();
     let mut notes = Vec::new();
     block_on(plan.publish(&BTreeMap::new(), |note| notes.push(note))).unwrap();
 
     let expected = [
-        Note::AddedPartitions(catalog(6).destinations().remove(0), 1),
+        Note::AddedPartitions(catalog(PARTITIONS).destinations().remove(0), ASSUMED_PARTITIONS),
         Note::WithoutFiles(vec!["c.d.v1".into()]),
         Note::Retired(vec!["a.b.v1".into()]),
     ];

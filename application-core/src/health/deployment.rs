@@ -1,4 +1,7 @@
 //! Findings that no single process can report, because they concern the whole deployment.
+//!
+//! A finding is a condition for operators, with a stable code. `stops` lists the roles of a process
+//! that it makes unready, and is empty for all of these.
 
 use super::{About, Finding};
 use domain_core::severity::code;
@@ -66,7 +69,7 @@ impl Finding {
         }
     }
 
-    /// A paused destination has no lanes, so no relay reports that its topic is missing.
+    /// No relay sends to a paused destination, so none reports that its topic is missing.
     pub(crate) fn topic_unseen(about: About, topic: &str, seconds: u64) -> Self {
         Self {
             code: code::DESTINATION_MISSING,

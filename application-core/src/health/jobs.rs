@@ -29,7 +29,8 @@ pub enum Observation<'a> {
     },
     /// This destination now uses its topic's added partitions.
     HandoverCompleted(&'a str),
-    /// The accounts of this process's destinations; empty if the store did not provide them.
+    /// Reconciliation's counts for this process's destinations; empty if the store did not provide
+    /// them.
     Reconciled(&'a [Account]),
 }
 
@@ -106,7 +107,7 @@ pub struct Waiting {
     pub destination: String,
     /// The count; a lower bound if `uncounted` is not zero.
     pub events: u64,
-    /// Lanes whose count was capped.
+    /// The number of its partitions (lanes) whose count was capped.
     pub uncounted: u64,
     /// The age of the oldest event; zero if there is none.
     pub age: Duration,

@@ -31,14 +31,14 @@ impl LagWatch {
         let mut earlier = std::mem::take(&mut self.0);
         let mut findings = Vec::new();
 
-        for subscription in subscriptions.iter().filter(|it| it.paused_seconds.is_none()) {
+        for subscription in subscriptions.iter().filter(|health| health.paused_seconds.is_none()) {
             let mut oldest = Duration::ZERO;
             for range in &subscription.unread {
                 let key = (subscription.name.clone(), range.partition);
                 let mut samples = earlier.remove(&key).unwrap_or_default();
                 add_sample(&mut samples, range, now, limits.oldest_age);
 
-                oldest = oldest.max(samples.front().map_or(Duration::ZERO, |it| now - it.at));
+                oldest = oldest.max(samples.front().map_or(Duration::ZERO, |first| now - first.at));
                 self.0.insert(key, samples);
             }
             findings.extend(finding(subscription, oldest, limits));
@@ -47,6 +47,7 @@ impl LagWatch {
     }
 }
 
+/// Keeps the samples that still have unread records, so that the first gives the oldest one's age.
 fn add_sample(samples: &mut VecDeque<Sample>, range: &UnreadRange, now: Duration, limit: Duration) {
     // An end beyond the current one belongs to a topic that has been replaced.
     samples.retain(|sample| range.next < sample.end && sample.end <= range.end);
@@ -65,7 +66,7 @@ fn finding(
     oldest: Duration,
     limits: &BacklogQuota,
 ) -> Option<Finding> {
-    // A stall has its own finding.
+    // A new subscription is expected to lag, and a stall has its own finding.
     let is_catching_up = subscription.unread.iter().any(|range| range.is_initial);
     if is_catching_up || subscription.is_stalled() {
         return None;
@@ -103,7 +104,9 @@ mod tests {
         store_bytes: u64::MAX,
     };
 
-    fn is_late(watch: &mut LagWatch, second: u64, next: u64, end: u64) -> bool {
+    /// Samples a partition with these unread offsets, and returns whether a lag is reported.
+    fn is_late(watch: &mut LagWatch, second: u64, unread: std::ops::Range<u64>) -> bool {
+        let (next, end) = (unread.start, unread.end);
         let subscription = json!({
             "name": "billing", "held": 0, "keys_failing_5m": 0, "keys_failing_15m": 0,
             "longest_retry_seconds": 0, "recent_failing": 0, "recent_applied": 0,
@@ -116,11 +119,12 @@ mod tests {
 
     #[test]
     fn a_steady_lag_is_reported_without_a_break_only_if_it_exceeds_the_limit() {
+        // The lags, in records and seconds, are on either side of the limit of 60 seconds.
         for (behind, is_over) in [(50, false), (90, true)] {
             let mut watch = LagWatch::default();
             for second in (0..600).step_by(15) {
                 // One record arrives each second.
-                let is_reported = is_late(&mut watch, second, second, second + behind);
+                let is_reported = is_late(&mut watch, second, second..second + behind);
                 assert_eq!(is_reported, is_over && second > 60, "{behind} behind at {second}");
             }
         }
@@ -129,8 +133,10 @@ mod tests {
     #[test]
     fn a_recreated_topic_does_not_inherit_the_age_of_the_old_one() {
         let mut watch = LagWatch::default();
-        is_late(&mut watch, 0, 400, 500);
-        assert!(is_late(&mut watch, 100, 450, 500));
-        assert!(!is_late(&mut watch, 115, 0, 5));
+        is_late(&mut watch, 0, 400..500);
+        assert!(is_late(&mut watch, 100, 450..500));
+
+        // The offsets start again from 0.
+        assert!(!is_late(&mut watch, 115, 0..5));
     }
 }

@@ -1,6 +1,9 @@
 //! The health of a process: current findings, readiness for each role, and the log lines for their
 //! changes.
 //!
+//! A *finding* is a condition that operators should know about. A *role* is a function of the
+//! process, such as relaying or consuming. A *lane* is the relay's queue for one partition.
+//!
 //! Invariant: normal operation produces no log line.
 //! A finding is logged once when it starts and once when it clears.
 
@@ -79,7 +82,8 @@ impl HealthMonitor {
     #[must_use]
     pub fn with_max_debounce(self, maximum: std::time::Duration) -> Self {
         let mut state = self.state();
-        state.debounce.0 = state.debounce.0.min(maximum);
+        let readiness::Debounce(delay) = &mut state.debounce;
+        *delay = maximum.min(*delay);
         drop(state);
         self
     }
@@ -204,6 +208,7 @@ impl Job<'_> {
         result.ok()
     }
 
+    /// Records a failure. The first refusal since a success also goes to the observer.
     fn failed(&self, error: &StoreError) {
         self.stamp();
 

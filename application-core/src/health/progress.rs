@@ -1,5 +1,6 @@
 //! Reports a background job, or a lane with pending events, as stalled when it has not succeeded
-//! recently.
+//! recently. A lane is the part of the outbox that goes to one partition, and a finding is a
+//! condition that is reported to operators.
 //!
 //! Invariant: these findings never affect readiness.
 //! Time during an outage that is already reported does not count.
@@ -37,6 +38,7 @@ pub(super) struct Progress {
     pub(super) limit: Option<Duration>,
     jobs: BTreeMap<u64, JobProgress>,
     started_jobs: u64,
+    /// The lanes that have pending events, by number.
     lanes: BTreeMap<i32, (LaneHead, Attempts)>,
     /// When the lanes were last read. They are judged as of that time.
     sampled: Option<MonotonicInstant>,
@@ -65,7 +67,7 @@ impl Attempts {
     }
 
     /// Discounts the time from `start` until `now`.
-    fn excuse(&mut self, start: MonotonicInstant, now: MonotonicInstant) {
+    fn discount(&mut self, start: MonotonicInstant, now: MonotonicInstant) {
         self.since = self.since.plus(start.until(now)).min(now);
     }
 
@@ -99,7 +101,9 @@ impl Progress {
 
     pub(super) fn job_succeeded(&mut self, id: u64, now: MonotonicInstant) {
         if let Some(job) = self.jobs.get_mut(&id) {
-            (job.attempts, job.logged, job.unlogged) = (Attempts::since(now), false, None);
+            job.attempts = Attempts::since(now);
+            job.logged = false;
+            job.unlogged = None;
         }
     }
 
@@ -119,19 +123,20 @@ impl Progress {
     /// Records that the database was unavailable from `start` until `now`.
     pub(super) fn outage_ended(&mut self, start: MonotonicInstant, now: MonotonicInstant) {
         for job in self.jobs.values_mut() {
-            job.attempts.excuse(start, now);
+            job.attempts.discount(start, now);
             job.unlogged = None;
         }
         for (_, attempts) in self.lanes.values_mut() {
-            attempts.excuse(start, now);
+            attempts.discount(start, now);
         }
     }
 
     /// One line for each job that has begun to fail although another has succeeded since.
     /// Not for use during an outage.
     pub(super) fn take_log_entries(&mut self) -> Vec<LogEntry> {
-        let answered = self.jobs.values().map(|job| job.attempts.since).max();
-        let is_own_failure = |at: MonotonicInstant| Some(at.plus(OUTAGE_DELAY)) <= answered;
+        // A success well after a failure shows that the failure was not the start of an outage.
+        let latest_success = self.jobs.values().map(|job| job.attempts.since).max();
+        let is_own_failure = |at: MonotonicInstant| Some(at.plus(OUTAGE_DELAY)) <= latest_success;
         let jobs = self.jobs.values_mut();
 
         jobs.filter(|job| !job.logged && job.unlogged.is_some_and(is_own_failure))
@@ -155,7 +160,7 @@ impl Progress {
     pub(super) fn set_lanes(
         &mut self,
         heads: Vec<LaneHead>,
-        others: &[&Finding],
+        other_findings: &[&Finding],
         now: MonotonicInstant,
     ) {
         let mut before = std::mem::take(&mut self.lanes);
@@ -163,8 +168,8 @@ impl Progress {
         for head in heads {
             let known = before.remove(&head.lane.number).filter(|(known, _)| *known == head);
             let mut attempts = known.map_or(Attempts::since(now), |(_, attempts)| attempts);
-            if is_explained(&head.lane.destination, others) {
-                attempts.excuse(sampled, now);
+            if is_explained(&head.lane.destination, other_findings) {
+                attempts.discount(sampled, now);
             }
             self.lanes.insert(head.lane.number, (head, attempts));
         }
@@ -183,10 +188,11 @@ impl Progress {
     /// The stalls that the other findings do not explain, each with the time of its last success.
     pub(super) fn findings(
         &self,
-        others: &[&Finding],
+        other_findings: &[&Finding],
         now: MonotonicInstant,
     ) -> Vec<(MonotonicInstant, Finding)> {
-        if others.iter().any(|other| other.code == code::STORE_AWAY) {
+        // A database outage explains every stall.
+        if other_findings.iter().any(|other| other.code == code::STORE_AWAY) {
             return Vec::new();
         }
 
@@ -202,9 +208,11 @@ impl Progress {
         let sampled = self.sampled.unwrap_or(now);
         let mut stalled: Vec<_> = self.lanes.values().collect();
         stalled.retain(|(head, attempts)| {
-            attempts.since.until(sampled) > limit && !is_explained(&head.lane.destination, others)
+            attempts.since.until(sampled) > limit
+                && !is_explained(&head.lane.destination, other_findings)
         });
 
+        // Each destination is reported once, by the lane that has been stalled longest.
         stalled.sort_by_key(|(_, attempts)| attempts.since);
         for (LaneHead { lane, .. }, attempts) in stalled {
             let about = About::Destination(lane.destination.clone());

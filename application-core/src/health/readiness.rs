@@ -100,13 +100,13 @@ mod tests {
             ("its end has to last too", "#......#.#.######.", "######..........##"),
         ];
 
-        for (case, seen, expected) in table {
+        for (case, conditions, expected) in table {
             let mut readiness = Readiness::default();
-            let judged = (0..).zip(seen.chars()).map(|(second, sign)| {
+            let reported = (0..).zip(conditions.chars()).map(|(second, sign)| {
                 let now = MonotonicInstant::since_origin(Duration::from_secs(second));
                 if readiness.update(sign == '#', now, Debounce::default()) { '#' } else { '.' }
             });
-            assert_eq!(judged.collect::<String>(), expected, "{case}");
+            assert_eq!(reported.collect::<String>(), expected, "{case}");
         }
     }
 }

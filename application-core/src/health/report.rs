@@ -42,7 +42,7 @@ pub struct Reason {
     pub(super) since: MonotonicInstant,
 }
 
-/// One lane.
+/// One lane: the part of the outbox that goes to one partition.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LaneReport {

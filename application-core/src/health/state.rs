@@ -1,6 +1,10 @@
 //! Derives findings and readiness from the relay's observations.
 //! Pure: the caller supplies the time.
 //!
+//! A *finding* is a condition for operators; its `stops` are the roles that it makes unready. A
+//! *lane* is the part of the outbox that goes to one partition. Most state is kept with the time at
+//! which it began.
+//!
 //! Invariant: every stall has a finding, which is logged once when it starts and once when it
 //! clears. It is also logged when a database outage shows a new cause, or a connection fails at a
 //! new step. Only the log has the addresses of failed connections.
@@ -86,9 +90,9 @@ struct LaneHealth {
     lane: Lane,
     recorded: u64,
     /// The failure that the relay reported.
-    waits: Option<(MonotonicInstant, Failure)>,
+    send_failure: Option<(MonotonicInstant, Failure)>,
     /// The failure that the broker probe reported, which is known even while batches are in flight.
-    refused: Option<(MonotonicInstant, Failure)>,
+    probe_failure: Option<(MonotonicInstant, Failure)>,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -100,9 +104,16 @@ struct FailedEvents {
 
 type FailureKind = (LogicalDestinationId, State, FailureClass);
 
+/// The numbers of a destination's lanes that this process owns.
+#[derive(Default, Clone, Copy)]
+struct LaneCounts {
+    all: usize,
+    working: usize,
+}
+
 impl LaneHealth {
     fn stall(&self) -> Option<&(MonotonicInstant, Failure)> {
-        self.waits.as_ref().or(self.refused.as_ref())
+        self.send_failure.as_ref().or(self.probe_failure.as_ref())
     }
 }
 
@@ -115,10 +126,14 @@ impl HealthState {
                 self.lanes = lanes
                     .into_iter()
                     .map(|lane| {
-                        let held = before.remove(&lane.number);
-                        let new =
-                            |lane| LaneHealth { lane, recorded: 0, waits: None, refused: None };
-                        (lane.number, held.unwrap_or_else(|| new(lane)))
+                        let health = before.remove(&lane.number);
+                        let new = |lane| LaneHealth {
+                            lane,
+                            recorded: 0,
+                            send_failure: None,
+                            probe_failure: None,
+                        };
+                        (lane.number, health.unwrap_or_else(|| new(lane)))
                     })
                     .collect();
                 self.active = Some(now);
@@ -130,20 +145,20 @@ impl HealthState {
                 let events = u64::try_from(events).unwrap_or(u64::MAX);
                 self.recorded += events;
                 self.progress.lane_succeeded(lane);
-                if let Some(held) = self.lanes.get_mut(&lane) {
-                    held.recorded += events;
+                if let Some(health) = self.lanes.get_mut(&lane) {
+                    health.recorded += events;
                 }
             }
             Observation::LaneWaits { lane, failure } => {
-                if let Some(held) = self.lanes.get_mut(&lane.number) {
-                    let since = held.waits.take().map_or(now, |(since, _)| since);
-                    held.waits = Some((since, failure));
+                if let Some(health) = self.lanes.get_mut(&lane.number) {
+                    let since = health.send_failure.take().map_or(now, |(since, _)| since);
+                    health.send_failure = Some((since, failure));
                 }
             }
             Observation::LaneGoes(lane) => {
                 self.active = Some(now);
-                if let Some(held) = self.lanes.get_mut(&lane.number) {
-                    held.waits = None;
+                if let Some(health) = self.lanes.get_mut(&lane.number) {
+                    health.send_failure = None;
                 }
             }
             Observation::Trouble { lane, event_id, state, failure } => {
@@ -156,9 +171,9 @@ impl HealthState {
                     failed.first.push((event_id, failure.reason));
                 }
             }
-            Observation::StoreAway(why) => {
+            Observation::StoreAway(cause) => {
                 let since = self.store_outage.take().map_or(now, |(since, _)| since);
-                self.store_outage = Some((since, why));
+                self.store_outage = Some((since, cause));
             }
             Observation::StoreBack => {
                 if let Some((since, _)) = self.store_outage.take() {
@@ -199,21 +214,22 @@ impl HealthState {
         let since = before.as_ref().map_or(now, |(since, _)| *since);
         self.broker_outage = brokers.err().map(|failure| (since, failure));
 
-        for held in self.lanes.values_mut() {
-            if let Some((since, _)) = held.waits.as_mut().filter(|_| was_down) {
+        for health in self.lanes.values_mut() {
+            if let Some((since, _)) = health.send_failure.as_mut().filter(|_| was_down) {
                 // A stall that outlasts the outage is a new finding.
                 *since = now;
             }
 
-            let before = held.refused.take();
+            let before = health.probe_failure.take();
             let since = before.as_ref().map_or(now, |(since, _)| *since);
-            let expected =
+            // While a CDC connector publishes, the relay needs no permission to write.
+            let is_expected =
                 |failure: &Failure| self.cdc_active && failure.class == FailureClass::Unauthorized;
-            held.waits.take_if(|(_, failure)| expected(failure));
+            health.send_failure.take_if(|(_, failure)| is_expected(failure));
 
-            let refused = ready(&held.lane).err().filter(|failure| !expected(failure));
-            held.refused = refused.map(|failure| (since, failure));
-            if before.is_some() && held.refused.is_none() {
+            let probe_failure = ready(&health.lane).err().filter(|failure| !is_expected(failure));
+            health.probe_failure = probe_failure.map(|failure| (since, failure));
+            if before.is_some() && health.probe_failure.is_none() {
                 // The silence timer restarts, since the lane could not be polled until now.
                 self.active = Some(now);
             }
@@ -258,12 +274,12 @@ impl HealthState {
     /// The current findings.
     pub fn reasons(&self, now: MonotonicInstant) -> Vec<Reason> {
         let mut found = Vec::new();
-        if let Some((since, why)) = &self.store_outage {
+        if let Some((since, cause)) = &self.store_outage {
             let finding = Finding {
                 code: code::STORE_AWAY,
                 about: About::Whole("database"),
                 stops: &[Role::Relay, Role::Append],
-                text: format!("{why}. The relay retries automatically."),
+                text: format!("{cause}. The relay retries automatically."),
             };
             found.push((*since, finding));
         }
@@ -280,6 +296,7 @@ impl HealthState {
             found.extend(self.stalled_lanes());
         }
 
+        // Silence is reported only if no outage, stall or quota explains it.
         if let Some(active) = self.active
             && found.is_empty()
             && self.external.get(QUOTA).is_none_or(Vec::is_empty)
@@ -320,17 +337,17 @@ impl HealthState {
     /// One finding per destination and cause.
     /// The relay stays ready while any partition of the destination works.
     fn stalled_lanes(&self) -> impl Iterator<Item = (MonotonicInstant, Finding)> {
-        // Per destination: all partitions, and those that are not stalled.
-        let mut held = BTreeMap::<_, (usize, usize)>::new();
+        let mut counts = BTreeMap::<_, LaneCounts>::new();
         let mut waiting = BTreeMap::<_, Vec<_>>::new();
         for lane in self.lanes.values() {
             let destination = &lane.lane.destination;
-            let (all, working) = held.entry(destination).or_default();
-            *all += 1;
-            *working += usize::from(lane.stall().is_none());
+            let count = counts.entry(destination).or_default();
+            count.all += 1;
             if let Some((since, failure)) = lane.stall() {
                 let cause = (destination, failure.code());
                 waiting.entry(cause).or_default().push((*since, failure));
+            } else {
+                count.working += 1;
             }
         }
 
@@ -338,7 +355,11 @@ impl HealthState {
             let (since, failure) =
                 lanes.iter().min_by_key(|(since, _)| *since).expect("one at least");
 
-            let (all, working) = held[destination];
+            let LaneCounts { all, working } = counts[destination];
+            let subject = match all {
+                1 => "delivery is".to_owned(),
+                _ => format!("{} of {all} partitions are", lanes.len()),
+            };
             let finding = Finding {
                 code,
                 about: About::Destination(destination.clone()),
@@ -347,11 +368,7 @@ impl HealthState {
                     _ => &[],
                 },
                 text: format!(
-                    "{} stalled: {}. {}",
-                    match all {
-                        1 => "delivery is".to_owned(),
-                        _ => format!("{} of {all} partitions are", lanes.len()),
-                    },
+                    "{subject} stalled: {}. {}",
                     failure.reason,
                     self.broker.advice(failure)
                 ),
@@ -383,12 +400,30 @@ impl HealthState {
             lines.extend(self.progress.take_log_entries());
         }
 
+        lines.extend(self.log_started_findings(reasons, &before, now));
+        lines.extend(self.log_cleared_findings(before, now));
+        for (kind, failed) in std::mem::take(&mut self.unlogged) {
+            lines.extend(failure_lines(&kind, failed, self.is_development));
+        }
+        lines
+    }
+
+    /// The lines for findings that are not among those logged `before`, or that show a new cause.
+    /// It refills `self.logged`.
+    fn log_started_findings(
+        &mut self,
+        reasons: Vec<Reason>,
+        before: &BTreeMap<(&'static str, About), MonotonicInstant>,
+        now: MonotonicInstant,
+    ) -> Vec<LogEntry> {
+        let mut lines = Vec::new();
         for Reason { finding, since, .. } in reasons {
             let key = (finding.code, finding.about.clone());
-            // Events that failed in this process get their own lines below.
+            // Events that failed in this process get their own lines from `failure_lines`.
             let detailed = finding.code == code::TROUBLE && !self.unlogged.is_empty();
             let started = !before.contains_key(&key) && !detailed;
-            if started && since.until(now) < LOG_DELAY || LOGGED_AT_SOURCE.contains(&finding.code) {
+            let is_too_recent = started && since.until(now) < LOG_DELAY;
+            if is_too_recent || LOGGED_AT_SOURCE.contains(&finding.code) {
                 continue;
             }
 
@@ -412,6 +447,16 @@ impl HealthState {
         }
 
         self.logged_steps.retain(|(key, _)| self.logged.contains_key(key));
+        lines
+    }
+
+    /// The lines for findings that were logged `before`, and are no longer in `self.logged`.
+    fn log_cleared_findings(
+        &mut self,
+        before: BTreeMap<(&'static str, About), MonotonicInstant>,
+        now: MonotonicInstant,
+    ) -> Vec<LogEntry> {
+        let mut lines = Vec::new();
         for ((code, about), since) in before {
             if !self.logged.contains_key(&(code, about.clone())) {
                 if code == code::STORE_AWAY {
@@ -421,10 +466,6 @@ impl HealthState {
                     format!("warning cleared after {} s ({code})", since.until(now).as_secs());
                 lines.push(LogEntry::new(Level::Info, code, &about, &text));
             }
-        }
-
-        for (kind, failed) in std::mem::take(&mut self.unlogged) {
-            lines.extend(failure_lines(&kind, failed, self.is_development));
         }
         lines
     }
@@ -437,12 +478,12 @@ impl HealthState {
         }
 
         let roles = self.update_readiness(now, &reasons);
-        let lane = |held: &LaneHealth| LaneReport {
-            lane: held.lane.number,
-            destination: held.lane.destination.to_string(),
-            partition: held.lane.partition,
-            recorded: held.recorded,
-            waits_for: held.stall().map(|(_, failure)| without_addresses(&failure.to_string())),
+        let lane = |health: &LaneHealth| LaneReport {
+            lane: health.lane.number,
+            destination: health.lane.destination.to_string(),
+            partition: health.lane.partition,
+            recorded: health.recorded,
+            waits_for: health.stall().map(|(_, failure)| without_addresses(&failure.to_string())),
         };
 
         Report {

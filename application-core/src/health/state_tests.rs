@@ -1,3 +1,11 @@
+//! Tests of how [`HealthState`] turns the relay's observations into findings (conditions for
+//! operators), readiness and log lines.
+//!
+//! Times are seconds since the start. A *lane* is the relay's queue for one partition: `LaneWaits`
+//! and `LaneGoes` report its stall and recovery. `StoreAway` and `StoreBack` do so for the
+//! database, and `Trouble` reports a failed event. A finding is logged as a warning after a
+//! second, and at the info level when it clears. Readiness follows after five seconds.
+
 use super::{About, Finding, HealthState, Level, Role};
 use crate::relay::Observation;
 use domain_core::delivery::State;
@@ -20,6 +28,7 @@ fn failure(class: FailureClass, reason: &str) -> Failure {
     Failure::new(Certainty::NotAccepted, class, reason)
 }
 
+/// A started process that owns this many lanes of one destination.
 fn with_lanes(count: i32) -> HealthState {
     let mut state = HealthState::default();
     assert!(!state.report(at(0)).ready);
@@ -28,6 +37,7 @@ fn with_lanes(count: i32) -> HealthState {
     state
 }
 
+/// The level and code of each line that is new at this time.
 fn logged(state: &mut HealthState, second: u64) -> Vec<(Level, &'static str)> {
     let lines = state.take_log_entries(at(second));
     lines.into_iter().map(|line| (line.level, line.code)).collect()
@@ -63,6 +73,7 @@ fn logs_an_outage_of_all_partitions_once_and_its_recovery_once() {
 
 #[test]
 fn a_start_is_a_warning_only_if_it_is_slow() {
+    // A start counts as slow after 30 seconds.
     let starting = || {
         let mut state = HealthState::default();
         state.set_findings(at(0), "copies", vec![Finding::relay_starting()]);
@@ -105,9 +116,9 @@ fn logs_a_broker_outage_once_across_lane_changes() {
 }
 
 /// Makes the broker probe report that these lanes have no leader.
-fn wait(state: &mut HealthState, lanes: std::ops::Range<i32>) {
-    state.probe(at(1), Ok(()), |one| {
-        if lanes.contains(&one.number) {
+fn lose_leaders(state: &mut HealthState, lanes: std::ops::Range<i32>) {
+    state.probe(at(1), Ok(()), |lane| {
+        if lanes.contains(&lane.number) {
             Err(failure(FailureClass::BrokerUnavailable, "no leader"))
         } else {
             Ok(())
@@ -121,49 +132,50 @@ fn a_finding_affects_only_the_roles_that_depend_on_it() {
     const ALL: [Role; 4] = Role::ALL;
     type Cause = fn(&mut HealthState);
 
+    // Each case has its name, its cause at second 1, and the roles that stay ready.
     let table: [(&str, Cause, &[Role]); 7] = [
         ("nothing", |_| {}, &ALL),
         (
             "the database is down",
-            |one| one.observe(Observation::StoreAway("refused".to_owned()), at(1)),
+            |state| state.observe(Observation::StoreAway("refused".to_owned()), at(1)),
             &[Producer, Consumer],
         ),
         (
             "no broker answers",
-            |one| {
+            |state| {
                 let unavailable = failure(FailureClass::BrokerUnavailable, "no broker answers");
-                one.probe(at(1), Err(unavailable), |_| Ok(()));
+                state.probe(at(1), Err(unavailable), |_| Ok(()));
             },
             &[Append, Consumer],
         ),
-        ("one partition of many waits", |one| wait(one, 0..1), &ALL),
-        ("every partition waits", |one| wait(one, 0..12), &[Append, Consumer]),
-        ("an event has failed", |one| one.set_failed_events(at(1), 1), &ALL),
+        ("one partition of many waits", |state| lose_leaders(state, 0..1), &ALL),
+        ("every partition waits", |state| lose_leaders(state, 0..12), &[Append, Consumer]),
+        ("an event has failed", |state| state.set_failed_events(at(1), 1), &ALL),
         (
             "appends are frozen",
-            |one| {
+            |state| {
                 let frozen = Finding {
                     code: "FROZEN",
                     about: About::Whole("outbox"),
                     stops: &[Append],
                     text: "frozen".to_owned(),
                 };
-                one.set_findings(at(1), "backlog", vec![frozen]);
+                state.set_findings(at(1), "backlog", vec![frozen]);
             },
             &[Producer, Relay, Consumer],
         ),
     ];
 
-    for (what, cause, expected) in table {
+    for (case, cause, expected) in table {
         let mut state = with_lanes(12);
         assert!(state.report(at(0)).ready);
         cause(&mut state);
-        let named = state.report(at(1));
-        assert_eq!(named.reasons.is_empty(), what == "nothing", "{what} is named at once");
-        assert!(named.roles.values().all(|ready| *ready), "{what}: too early");
+        let report = state.report(at(1));
+        assert_eq!(report.reasons.is_empty(), case == "nothing", "{case} is named at once");
+        assert!(report.roles.values().all(|ready| *ready), "{case}: too early");
         let roles = state.report(at(6)).roles;
         let ready: Vec<_> = ALL.into_iter().filter(|role| roles[role]).collect();
-        assert_eq!(ready, expected, "{what}");
+        assert_eq!(ready, expected, "{case}");
     }
 }
 
@@ -173,6 +185,8 @@ fn reports_a_database_outage_and_a_silent_relay() {
     state.observe(Observation::StoreAway("connection refused".to_owned()), at(1));
     assert_eq!(logged(&mut state, 2), [(Level::Warn, "STORE_AWAY")]);
     state.observe(Observation::StoreBack, at(3));
+
+    // A relay is silent after more than ten seconds without a poll, counted from the outage's end.
     assert!(state.report(at(13)).reasons.is_empty());
     let silent = &state.report(at(14)).reasons[0];
     assert_eq!(silent.finding.code, "SILENT");
@@ -190,10 +204,10 @@ fn logs_each_cause_of_a_database_outage_once() {
     let fails = |cause: &str| Observation::StoreAway(cause.to_owned());
 
     for _outage in 0..2 {
-        let lines = ["closed", "wrong password", "closed", "wrong password"];
-        assert_eq!(lines.map(|cause| lines_after(fails(cause))), [1, 1, 0, 0]);
+        let causes = ["closed", "wrong password", "closed", "wrong password"];
+        assert_eq!(causes.map(|cause| lines_after(fails(cause))), [1, 1, 0, 0]);
         let further = (0..20).map(|number| lines_after(fails(&format!("cause {number}"))));
-        assert_eq!(further.sum::<usize>(), 6);
+        assert_eq!(further.sum::<usize>(), 6, "an outage logs at most eight causes");
         assert_eq!(lines_after(Observation::StoreBack), 1);
     }
 }
@@ -220,6 +234,7 @@ fn logs_few_failed_events_singly_and_many_together() {
         }
     }
 
+    // More than three failures of one kind share a line.
     (0..3_810).for_each(|event| state.observe(failed_event(event), at(2)));
     let lines = state.take_log_entries(at(2));
     assert_eq!(lines.len(), 1);
@@ -263,19 +278,26 @@ fn logs_an_external_finding_once() {
     assert_eq!(logged(&mut state, 5), [(Level::Info, "BACKLOG_EVENTS")]);
 }
 
+/// The first pending event of lane 0. Sampling the same one again shows a lack of progress.
+fn stuck_event() -> super::LaneHead {
+    super::LaneHead { lane: lane(0), position: 7 }
+}
+
 #[test]
 fn an_outage_is_one_finding_and_its_time_is_no_stall() {
     let mut state = with_lanes(0);
     let [failing, working] =
         ["retention", "erasure"].map(|name| state.progress.start_job(name, at(0)));
+    // A lane is stalled after 120 seconds without progress, and a job after 600.
     let codes = |state: &mut HealthState, second| {
-        let heads = vec![super::LaneHead { lane: lane(0), position: 7 }];
+        let heads = vec![stuck_event()];
         state.set_lane_heads(at(second), heads);
         state.progress.job_succeeded(working, at(second));
-        Vec::from_iter(state.reasons(at(second)).iter().map(|one| one.finding.code))
+        Vec::from_iter(state.reasons(at(second)).iter().map(|reason| reason.finding.code))
     };
     assert!(codes(&mut state, 0).is_empty());
 
+    // The database is down for 1,000 seconds, so only 100 count by second 1,100.
     state.progress.job_failed(failing, "closed".to_owned(), at(10));
     state.observe(Observation::StoreAway("closed".to_owned()), at(10));
     assert_eq!(logged(&mut state, 1_000), [(Level::Warn, "STORE_AWAY")]);
@@ -284,11 +306,13 @@ fn an_outage_is_one_finding_and_its_time_is_no_stall() {
     assert!(codes(&mut state, 1_100).is_empty());
     assert_eq!(logged(&mut state, 1_100), [(Level::Info, "STORE_AWAY")]);
 
+    // The brokers are down for 300 seconds, which count for the job but not for the lane.
     let down = failure(FailureClass::BrokerUnavailable, "no broker answers");
     state.probe(at(1_100), Err(down), |_| Ok(()));
     assert_eq!(codes(&mut state, 1_400), ["BROKER_UNAVAILABLE"]);
 
     state.probe(at(1_400), Ok(()), |_| Ok(()));
+    // The lane reaches its limit at second 1,420, and the job at 1,600.
     assert!(codes(&mut state, 1_415).is_empty());
     assert_eq!(codes(&mut state, 1_430), ["DELIVERY_STALLED"]);
     assert_eq!(codes(&mut state, 1_601), ["JOB_STALLED", "DELIVERY_STALLED"]);
@@ -301,11 +325,11 @@ fn a_quota_does_not_hide_stalled_delivery() {
     state.start();
     let timeout = failure(FailureClass::DeadlineExceeded, "timed out");
     state.probe(at(0), Err(timeout.throttled(Duration::from_secs(40))), |_| Ok(()));
+    // Longer than the 120 seconds after which a lane is stalled.
     for second in (0..=150).step_by(15) {
-        let head = super::LaneHead { lane: lane(0), position: 7 };
-        state.set_lane_heads(at(second), vec![head]);
+        state.set_lane_heads(at(second), vec![stuck_event()]);
     }
-    let codes = Vec::from_iter(state.reasons(at(150)).iter().map(|one| one.finding.code));
+    let codes = Vec::from_iter(state.reasons(at(150)).iter().map(|reason| reason.finding.code));
     assert_eq!(codes, ["THROTTLED", "DELIVERY_STALLED"]);
 }
 
@@ -322,11 +346,16 @@ fn logs_each_new_step_of_a_failed_connection_with_its_address() {
     };
     let diagnosis = |step| Diagnosis::new(Service::Kafka, step, "kafka:9092", "").to_string();
 
-    assert!(probe(1, "no answer yet").0.contains("no answer yet"));
+    let (log, _) = probe(1, "no answer yet");
+    assert!(log.contains("no answer yet"));
+
+    // The log has the address, and the public report does not.
     let (log, report) = probe(3, &diagnosis(Step::NameLookup));
     assert!(log.contains("kafka:9092"), "{log}");
     assert!(report.reasons[0].finding.text.starts_with("the name lookup for Kafka failed. Check"));
 
-    assert_eq!(probe(5, &diagnosis(Step::NameLookup)).0, "");
-    assert!(probe(7, &diagnosis(Step::Tls)).0.contains("TLS handshake"));
+    let (log, _) = probe(5, &diagnosis(Step::NameLookup));
+    assert_eq!(log, "", "the same step is logged once");
+    let (log, _) = probe(7, &diagnosis(Step::Tls));
+    assert!(log.contains("TLS handshake"));
 }

@@ -1,6 +1,9 @@
 //! Derives a subscription's findings, such as a pause or many failing keys, from the store for
 //! `status` and metrics.
 //!
+//! A finding is a condition for operators. A *held* record has been given up until an operator
+//! *releases* it for another attempt, and a *member* is a process in the subscription's group.
+//!
 //! Invariant: none affects readiness, so a failing receiver restarts no process.
 
 use super::{About, Finding};
@@ -12,6 +15,8 @@ use serde::Deserialize;
 const MANY_KEYS: u64 = 10;
 /// A single record is reported once it has been retried for this long.
 const LONG_RETRY_SECONDS: u64 = 3_600;
+/// A failure is widespread with one stuck record for this many applied ones: a quarter of all.
+const APPLIED_PER_STUCK_RECORD: u64 = 3;
 
 /// The store's measurements of a subscription's failures, which `R__05_inbox_health.sql`
 /// defines.
@@ -25,14 +30,16 @@ pub struct SubscriptionHealth {
     pub oldest_failure_seconds: Option<u64>,
     /// How long it has been paused.
     pub paused_seconds: Option<u64>,
+    /// The keys that have been failing for at least 5 and 15 minutes.
     keys_failing_5m: u64,
     keys_failing_15m: u64,
     /// The failing keys whose record is held.
     #[serde(default)]
     keys_held: u64,
     longest_retry_seconds: u64,
+    /// The recently stored records of the failing keys.
     recent_failing: u64,
-    /// Counted only until it exceeds three times `recent_failing`.
+    /// The recently applied records, counted only until it exceeds three times `recent_failing`.
     recent_applied: u64,
     /// The kinds of stall that its members have reported in the last minute; `None` from one that
     /// is not stalled.
@@ -53,6 +60,7 @@ pub(super) struct UnreadRange {
     pub(super) is_initial: bool,
 }
 
+/// A problem that a member has recorded, and that does not stall the subscription.
 #[derive(Debug, Clone, Deserialize)]
 struct Incident {
     code: String,
@@ -106,8 +114,8 @@ impl SubscriptionHealth {
             return None;
         }
 
-        let is_widespread =
-            self.recent_failing > 0 && self.recent_failing * 3 >= self.recent_applied;
+        let is_widespread = self.recent_failing > 0
+            && self.recent_failing * APPLIED_PER_STUCK_RECORD >= self.recent_applied;
         let (code, fact) = if self.keys_failing_15m >= MANY_KEYS && is_widespread {
             let fact = format!(
                 "{} keys have been failing for over 15 minutes, and {} recent records are stuck while {} were applied",

@@ -1,4 +1,4 @@
-//! When this process last saw its publishers succeed.
+//! When this process last saw the outbox's publishers succeed: the relay, and a CDC connector.
 
 use super::HealthMonitor;
 use domain_core::cdc::Lsn;
@@ -23,7 +23,8 @@ impl HealthMonitor {
         Some(self.state().successes.connector_progress?.until(self.clock.now()))
     }
 
-    /// The first position is no progress, because the connector may have stopped there long ago.
+    /// Records the position of the connector's replication slot. The first one seen does not count
+    /// as progress, because the connector may have stopped there long ago.
     pub(crate) fn set_connector_position(&self, position: Option<Lsn>) {
         let successes = &mut self.state().successes;
         let before = std::mem::replace(&mut successes.connector_position, position);

@@ -18,19 +18,20 @@ use domain_core::erasure::{ErasureStep, StepError};
 use domain_core::identity::{AggregateId, CommandId, TenantScope};
 use domain_core::permission::Permission;
 
-const NEEDED: &[Permission] = &[Permission::Read, Permission::Dispose, Permission::Destroy];
+const REQUIRED_PERMISSIONS: &[Permission] =
+    &[Permission::Read, Permission::Dispose, Permission::Destroy];
 
 impl History {
     /// Requests an erasure. Nothing is deleted until it is approved and applied.
     /// A denial is audited.
     pub async fn request_erasure(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
         subject: &ErasureSubject,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(submit(self, who, id, without_approval(why), subject).await??)
+        Ok(submit(self, principal, id, without_approval(justification), subject).await??)
     }
 
     /// Approves, applies or cancels an erasure. A denial is audited.
@@ -39,27 +40,27 @@ impl History {
     /// [`Denial`]; inside, why the erasure does not allow the step.
     pub async fn step_erasure(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
         request: &ErasureStepCommand,
     ) -> Result<Result<ActionOutcome, ErasureRefusal>, Denial> {
-        submit(self, who, id, without_approval(why), request).await
+        submit(self, principal, id, without_approval(justification), request).await
     }
 
     /// The latest erasures, of one aggregate id or of any, that the principal may see.
     pub async fn erasures(
         &self,
-        who: &Principal,
+        principal: &Principal,
         aggregate: Option<&AggregateId>,
     ) -> Result<Vec<Erasure>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         let Some(store) = self.erasures.as_deref() else {
             return Ok(Vec::new());
         };
-        let tenants = narrowed(&who.tenants, None);
+        let tenants = narrowed(&principal.tenants, None);
         let mut erasures = store.erasures(None, aggregate, tenants.as_deref()).await?;
-        erasures.retain(|erasure| covers(who, erasure.tenant.as_ref()));
+        erasures.retain(|erasure| covers(principal, erasure.tenant.as_ref()));
         Ok(erasures)
     }
 
@@ -67,10 +68,10 @@ impl History {
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for one that the principal may not see.
-    pub async fn erasure(&self, who: &Principal, id: &CommandId) -> Result<Erasure, Denial> {
-        may_read(who)?;
+    pub async fn erasure(&self, principal: &Principal, id: &CommandId) -> Result<Erasure, Denial> {
+        may_read(principal)?;
         let erasure = self.erasure_store()?.erasures(Some(id), None, None).await?.pop();
-        let erasure = erasure.filter(|erasure| covers(who, erasure.tenant.as_ref()));
+        let erasure = erasure.filter(|erasure| covers(principal, erasure.tenant.as_ref()));
         erasure.ok_or(Denial::Unknown)
     }
 
@@ -80,12 +81,12 @@ impl History {
     /// As [`Self::erasure`].
     pub async fn erasure_offsets(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
         after: i64,
         limit: u32,
     ) -> Result<Vec<ErasureOffset>, Denial> {
-        self.erasure(who, id).await?;
+        self.erasure(principal, id).await?;
         Ok(self.erasure_store()?.offsets(id, after, limit).await?)
     }
 
@@ -103,8 +104,12 @@ impl Action for ErasureSubject {
         (Self::ACTION.to_owned(), id.to_string())
     }
 
-    async fn requirements(&self, _: &History, who: &Principal) -> Result<Requirements, Denial> {
-        Ok(Requirements::new(NEEDED, covers(who, self.tenant())))
+    async fn requirements(
+        &self,
+        _: &History,
+        principal: &Principal,
+    ) -> Result<Requirements, Denial> {
+        Ok(Requirements::new(REQUIRED_PERMISSIONS, covers(principal, self.tenant())))
     }
 
     async fn call(
@@ -130,15 +135,16 @@ impl Action for ErasureStepCommand {
     async fn requirements(
         &self,
         history: &History,
-        who: &Principal,
+        principal: &Principal,
     ) -> Result<Requirements, Denial> {
-        let erasure = history.erasure(who, &self.erasure).await?;
+        let erasure = history.erasure(principal, &self.erasure).await?;
+        // Approving and applying each need a person other than the one who took the step before.
         let other_than = match self.step {
             ErasureStep::Approve => Some(erasure.requested_by),
             ErasureStep::Apply => erasure.approved_by,
             ErasureStep::Cancel => None,
         };
-        Ok(Requirements::of_permissions(NEEDED)
+        Ok(Requirements::of_permissions(REQUIRED_PERMISSIONS)
             .with_approval(ApprovalClass::SecondOperator { other_than }))
     }
 
@@ -157,11 +163,13 @@ impl Action for ErasureStepCommand {
     }
 }
 
-fn covers(who: &Principal, tenant: Option<&TenantScope>) -> bool {
-    who.destinations == Reach::All && who.tenants.holds(tenant.map(std::slice::from_ref))
+/// Whether the principal may act on every destination, and on this tenant or, for `None`, on all.
+fn covers(principal: &Principal, tenant: Option<&TenantScope>) -> bool {
+    principal.destinations == Reach::All
+        && principal.tenants.holds(tenant.map(std::slice::from_ref))
 }
 
-fn without_approval(why: Justification) -> Justification {
+fn without_approval(justification: Justification) -> Justification {
     let approval = None;
-    Justification { approval, ..why }
+    Justification { approval, ..justification }
 }

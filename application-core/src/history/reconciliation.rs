@@ -1,4 +1,5 @@
-//! Authorizes reading reconciliation's results.
+//! Authorizes reading the results of reconciliation, which checks that each event reached its
+//! topic and subscriptions.
 //! An account holds the counts for one destination or subscription.
 //!
 //! Invariant: the accounts mix tenants, so a principal limited to some tenants sees none.
@@ -10,15 +11,18 @@ use crate::operator::{Denial, Principal, Reach};
 
 impl History {
     /// The accounts that the principal may see.
-    pub async fn reconciliation_accounts(&self, who: &Principal) -> Result<Vec<Account>, Denial> {
-        may_read(who)?;
+    pub async fn reconciliation_accounts(
+        &self,
+        principal: &Principal,
+    ) -> Result<Vec<Account>, Denial> {
+        may_read(principal)?;
         let Some(store) = self.reconciliation.as_deref() else {
             return Ok(Vec::new());
         };
         let mut accounts = store.accounts().await?;
         accounts.retain(|account| match &account.destination {
-            Some(destination) => covers_destination(who, destination),
-            None => !who.is_limited(),
+            Some(destination) => covers_destination(principal, destination),
+            None => !principal.is_limited(),
         });
         Ok(accounts)
     }
@@ -26,14 +30,14 @@ impl History {
     /// A page of the discrepancies that the principal may see.
     pub async fn discrepancies(
         &self,
-        who: &Principal,
+        principal: &Principal,
         mut filter: DiscrepancyFilter,
         limit: u32,
     ) -> Result<Vec<Discrepancy>, Denial> {
-        may_read(who)?;
-        filter.destinations = narrowed(&who.destinations, filter.destinations);
+        may_read(principal)?;
+        filter.destinations = narrowed(&principal.destinations, filter.destinations);
         match self.reconciliation.as_deref() {
-            Some(store) if who.tenants == Reach::All => {
+            Some(store) if principal.tenants == Reach::All => {
                 Ok(store.discrepancies(&filter, limit).await?)
             }
             _ => Ok(Vec::new()),

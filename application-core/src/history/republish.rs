@@ -22,22 +22,22 @@ impl History {
     /// selection was rejected.
     pub async fn preview_republish(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
         mut selection: RepublishSelection,
     ) -> Result<Result<ActionOutcome, RepublishRefusal>, Denial> {
-        selection.filter.events = within_reach(who, selection.filter.events);
-        submit(self, who, id, why, &selection).await
+        selection.filter.events = within_reach(principal, selection.filter.events);
+        submit(self, principal, id, justification, &selection).await
     }
 
     /// The details of those bulk actions that are republishes, by id.
     pub async fn republish_statuses(
         &self,
-        who: &Principal,
+        principal: &Principal,
         bulks: &[BulkStatus],
     ) -> Result<BTreeMap<String, RepublishStatus>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         let ids: Vec<_> = bulks.iter().map(|bulk| bulk.id.as_str()).collect();
         match self.republisher.as_deref() {
             Some(republisher) => Ok(republisher.statuses(&ids).await?),

@@ -21,12 +21,12 @@ impl History {
     /// [`Denial::Unknown`] if the store cannot search.
     pub async fn search_events(
         &self,
-        who: &Principal,
+        principal: &Principal,
         query: EventQuery,
         page: PageRequest,
     ) -> Result<FoundPage, Denial> {
-        let search = self.event_search(who)?;
-        Ok(search.search(&visible(who, query), page).await?)
+        let search = self.event_search(principal)?;
+        Ok(search.search(&limited_to_principal(principal, query), page).await?)
     }
 
     /// The events that the principal may see and that have committed since `cursor`, or else the
@@ -36,24 +36,24 @@ impl History {
     /// [`Denial::Unknown`] if the store cannot search.
     pub async fn tail_events(
         &self,
-        who: &Principal,
+        principal: &Principal,
         query: EventQuery,
         cursor: Option<&TailCursor>,
         last: u32,
     ) -> Result<TailBatch, Denial> {
-        let search = self.event_search(who)?;
-        Ok(search.tail(&visible(who, query), cursor, last).await?)
+        let search = self.event_search(principal)?;
+        Ok(search.tail(&limited_to_principal(principal, query), cursor, last).await?)
     }
 
     /// The consumers' outcomes for the events at these positions. Empty for a limited principal.
     pub async fn consumer_outcomes(
         &self,
-        who: &Principal,
+        principal: &Principal,
         positions: &[i64],
     ) -> Result<Vec<ConsumerOutcome>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         match self.search.as_deref() {
-            Some(search) if !who.is_limited() && !positions.is_empty() => {
+            Some(search) if !principal.is_limited() && !positions.is_empty() => {
                 Ok(search.outcomes(positions).await?)
             }
             _ => Ok(Vec::new()),
@@ -64,13 +64,13 @@ impl History {
     /// principal could see.
     pub async fn erased_events(
         &self,
-        who: &Principal,
+        principal: &Principal,
         query: EventQuery,
     ) -> Result<Vec<ErasedEvents>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         match self.search.as_deref() {
             Some(search) if query.aggregate.is_some() => {
-                Ok(search.erasures(&visible(who, query)).await?)
+                Ok(search.erasures(&limited_to_principal(principal, query)).await?)
             }
             _ => Ok(Vec::new()),
         }
@@ -79,10 +79,10 @@ impl History {
     /// How an event that the principal has read relates to a compensation.
     pub async fn compensations(
         &self,
-        who: &Principal,
+        principal: &Principal,
         position: i64,
     ) -> Result<Compensations, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         match self.search.as_deref() {
             Some(search) => Ok(search.compensations(position).await?),
             None => Ok(Compensations::default()),
@@ -93,12 +93,12 @@ impl History {
     /// Empty for a limited principal.
     pub async fn paused_aggregates(
         &self,
-        who: &Principal,
+        principal: &Principal,
         keys: &[&str],
     ) -> Result<BTreeMap<String, String>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         match self.search.as_deref() {
-            Some(search) if !who.is_limited() && !keys.is_empty() => {
+            Some(search) if !principal.is_limited() && !keys.is_empty() => {
                 Ok(search.paused_aggregates(keys).await?)
             }
             _ => Ok(BTreeMap::new()),
@@ -108,26 +108,26 @@ impl History {
     /// The event that was recently published at a record's offset. `None` for a limited principal.
     pub async fn event_at(
         &self,
-        who: &Principal,
+        principal: &Principal,
         record: &HeldRecord,
     ) -> Result<Option<EventId>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         match self.search.as_deref() {
-            Some(search) if !who.is_limited() => Ok(search.event_at(record).await?),
+            Some(search) if !principal.is_limited() => Ok(search.event_at(record).await?),
             _ => Ok(None),
         }
     }
 
-    fn event_search(&self, who: &Principal) -> Result<&dyn EventSearch, Denial> {
-        may_read(who)?;
+    fn event_search(&self, principal: &Principal) -> Result<&dyn EventSearch, Denial> {
+        may_read(principal)?;
         self.search.as_deref().ok_or(Denial::Unknown)
     }
 }
 
-fn visible(who: &Principal, query: EventQuery) -> EventQuery {
+fn limited_to_principal(principal: &Principal, query: EventQuery) -> EventQuery {
     EventQuery {
-        destinations: narrowed(&who.destinations, query.destinations),
-        tenants: narrowed(&who.tenants, query.tenants),
+        destinations: narrowed(&principal.destinations, query.destinations),
+        tenants: narrowed(&principal.tenants, query.tenants),
         ..query
     }
 }

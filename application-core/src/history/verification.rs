@@ -20,23 +20,23 @@ impl History {
     /// runs. A denial is audited.
     pub async fn request_verification(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
         request: &VerificationRequest,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(submit(self, who, id, why, request).await??)
+        Ok(submit(self, principal, id, justification, request).await??)
     }
 
     /// The latest verifications that the principal may see.
-    pub async fn verifications(&self, who: &Principal) -> Result<Vec<Verification>, Denial> {
-        may_read(who)?;
+    pub async fn verifications(&self, principal: &Principal) -> Result<Vec<Verification>, Denial> {
+        may_read(principal)?;
         let Some(store) = self.verifications.as_deref() else {
             return Ok(Vec::new());
         };
-        let destinations = narrowed(&who.destinations, None);
+        let destinations = narrowed(&principal.destinations, None);
         let mut reports = store.reports(None, destinations.as_deref()).await?;
-        reports.retain(|report| covers_destination(who, &report.destination));
+        reports.retain(|report| covers_destination(principal, &report.destination));
         Ok(reports)
     }
 
@@ -46,12 +46,12 @@ impl History {
     /// [`Denial::Unknown`] also for one that the principal may not see.
     pub async fn verification(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
     ) -> Result<Verification, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         let report = self.verification_reports()?.reports(Some(id), None).await?.pop();
-        let report = report.filter(|report| covers_destination(who, &report.destination));
+        let report = report.filter(|report| covers_destination(principal, &report.destination));
         report.ok_or(Denial::Unknown)
     }
 
@@ -61,12 +61,12 @@ impl History {
     /// As [`Self::verification`].
     pub async fn verification_items(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
         after: i64,
         limit: u32,
     ) -> Result<Vec<VerificationItem>, Denial> {
-        self.verification(who, id).await?;
+        self.verification(principal, id).await?;
         Ok(self.verification_reports()?.items(id, after, limit).await?)
     }
 
@@ -84,8 +84,12 @@ impl Action for VerificationRequest {
         (Self::ACTION.to_owned(), self.destination.to_string())
     }
 
-    async fn requirements(&self, _: &History, who: &Principal) -> Result<Requirements, Denial> {
-        let in_reach = covers_destination(who, &self.destination);
+    async fn requirements(
+        &self,
+        _: &History,
+        principal: &Principal,
+    ) -> Result<Requirements, Denial> {
+        let in_reach = covers_destination(principal, &self.destination);
         Ok(Requirements::new(&[Permission::Read, Permission::Dispose], in_reach))
     }
 

@@ -1,5 +1,5 @@
 //! Events whose handlers must not run again, because their writes may have committed without an
-//! inbox row.
+//! inbox row. Each is *held* instead: stored with the later events of its key for an operator.
 //!
 //! Invariant: such an event is held only when it leads a batch.
 //! Holding it sooner would put earlier events of its key behind it.

@@ -4,13 +4,17 @@ use super::{BatchRow, Delivery, FakeStore, LaneRow};
 use domain_core::instant::DatabaseInstant;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// More than any lane's revision reaches between two failovers.
-const REVISIONS: i64 = 1 << 32;
+/// The number of revisions reserved for each server, which is more than any lane uses.
+/// A lane is the part of the outbox that goes to one partition, and its revision is the version
+/// that a worker's writes must match.
+const REVISIONS_PER_SERVER: i64 = 1 << 32;
 
-/// What the relay had written at some moment.
+/// A snapshot of the tables that the relay writes. Each copy has the name of its original.
 pub struct Standby {
-    /// The numbers of events and of operator actions at that moment.
-    commits: (usize, usize),
+    /// The number of events when the snapshot was taken.
+    event_count: usize,
+    /// The number of operator actions when the snapshot was taken.
+    action_count: usize,
     waiting: BTreeMap<(i32, i64), DatabaseInstant>,
     parked: BTreeSet<(String, i64)>,
     lanes: BTreeMap<i32, LaneRow>,
@@ -25,7 +29,8 @@ impl FakeStore {
     pub fn standby(&self) -> Standby {
         let tables = self.tables();
         Standby {
-            commits: (tables.events.len(), tables.audit.len()),
+            event_count: tables.events.len(),
+            action_count: tables.audit.len(),
             waiting: tables.waiting.clone(),
             parked: tables.parked.clone(),
             lanes: tables.lanes.clone(),
@@ -40,7 +45,8 @@ impl FakeStore {
     /// Nothing happens if an append or an operator action would be lost.
     pub fn fail_over(&self, standby: Standby) -> bool {
         let mut tables = self.tables();
-        if standby.commits != (tables.events.len(), tables.audit.len()) {
+        if standby.event_count != tables.events.len() || standby.action_count != tables.audit.len()
+        {
             return false;
         }
 
@@ -55,7 +61,7 @@ impl FakeStore {
 
         // A revision never recurs on another server.
         tables.failovers += 1;
-        let first_revision = tables.failovers * REVISIONS;
+        let first_revision = tables.failovers * REVISIONS_PER_SERVER;
         for row in tables.lanes.values_mut() {
             row.revision = first_revision;
         }

@@ -1,7 +1,7 @@
 //! Builds an event's history from the fake store: its send attempts, operator actions, and what
 //! blocks or pauses it.
 
-use super::FakeStore;
+use super::{FakeStore, Tables};
 use application_core::operator::ports::{Attempt, AttemptEnd, EventHistory, PauseTarget};
 use domain_core::hashing::PartitionKey;
 use domain_core::identity::EventId;
@@ -9,26 +9,46 @@ use domain_core::identity::EventId;
 impl FakeStore {
     pub(super) fn history_of(&self, event_id: &EventId) -> EventHistory {
         let tables = self.tables();
-        let Some(position) = tables.by_id.get(event_id.as_str()) else {
+        let Some(&position) = tables.by_id.get(event_id.as_str()) else {
             return EventHistory::default();
         };
 
-        let limit = EventHistory::MOST as usize;
-        let batches = tables.batches.values();
-        let batches = batches.filter(|batch| batch.events.contains(position));
+        let audit_rows = tables.audit.iter();
+        let decisions = audit_rows.filter(|row| row.entry.subject == event_id.as_str());
+
+        EventHistory {
+            attempts: keep_latest(tables.send_attempts(position)),
+            decisions: keep_latest(decisions.cloned().collect()),
+            waits_for: tables.blocking_event(position),
+            paused_by: tables.widest_pause(position),
+        }
+    }
+}
+
+/// Drops the oldest items that exceed the limit of a history.
+fn keep_latest<T>(mut items: Vec<T>) -> Vec<T> {
+    items.split_off(items.len().saturating_sub(EventHistory::MOST as usize))
+}
+
+impl Tables {
+    /// One attempt for each batch that contained the event at `position`, oldest first.
+    fn send_attempts(&self, position: i64) -> Vec<Attempt> {
+        let batches = self.batches.values();
+        let batches = batches.filter(|batch| batch.events.contains(&position));
 
         let mut attempts: Vec<_> = batches
             .map(|batch| Attempt {
                 sent_at: batch.opened_at,
-                end: if batch.acknowledged.contains(position) {
+                end: if batch.acknowledged.contains(&position) {
                     AttemptEnd::Acknowledged {
-                        offset: tables.offsets.get(position).copied(),
+                        offset: self.offsets.get(&position).copied(),
                         late: batch.late,
                     }
                 } else if batch.ended {
+                    let unacknowledged = batch.events.len() - batch.acknowledged.len();
                     AttemptEnd::NotAcknowledged {
                         failure: batch.failure.clone(),
-                        others: (batch.events.len() - batch.acknowledged.len() - 1) as u64,
+                        others: (unacknowledged - 1) as u64,
                     }
                 } else {
                     AttemptEnd::Unknown
@@ -36,29 +56,33 @@ impl FakeStore {
             })
             .collect();
         attempts.sort_by_key(|attempt| attempt.sent_at);
+        attempts
+    }
 
-        let audit_rows = tables.audit.iter();
-        let audit_rows = audit_rows.filter(|row| row.entry.subject == event_id.as_str());
-        let decided = audit_rows.clone().count();
-        let key = &tables.events[position].stored.key;
-        let before = tables.parked.range((key.clone(), 1)..(key.clone(), *position));
-        let first = before.map(|(_, before)| *before).find(|before| tables.has_failed(*before));
-        let parked = tables.parked.contains(&(key.clone(), *position));
-        let destination = tables.lanes[&tables.events[position].lane].lane.destination.clone();
-        let ordering_key = PartitionKey::from_stored(key).expect("checked");
+    /// The first failed event with the same ordering key, if this event is parked: set aside until
+    /// an operator resolves that failure.
+    fn blocking_event(&self, position: i64) -> Option<EventId> {
+        let key = &self.events[&position].stored.key;
+        if !self.parked.contains(&(key.clone(), position)) {
+            return None;
+        }
+
+        // Positions, which number the outbox's events, start at 1.
+        let earlier = self.parked.range((key.clone(), 1)..(key.clone(), position));
+        let failed = earlier.map(|(_, other)| *other).find(|other| self.has_failed(*other))?;
+        Some(EventId::parse(self.events[&failed].stored.event_id.clone()).expect("checked"))
+    }
+
+    /// The widest operator pause that covers the event.
+    fn widest_pause(&self, position: i64) -> Option<PauseTarget> {
+        let event = &self.events[&position];
+        let destination = self.lanes[&event.lane].lane.destination.clone();
+        let ordering_key = PartitionKey::from_stored(&event.stored.key).expect("checked");
         let pauses = [
             PauseTarget::Everything,
             PauseTarget::Destination(destination),
             PauseTarget::Aggregate(ordering_key),
         ];
-
-        EventHistory {
-            attempts: attempts.split_off(attempts.len().saturating_sub(limit)),
-            decisions: audit_rows.skip(decided.saturating_sub(limit)).cloned().collect(),
-            waits_for: first.filter(|_| parked).map(|before| {
-                EventId::parse(tables.events[&before].stored.event_id.clone()).expect("checked")
-            }),
-            paused_by: pauses.into_iter().find(|pause| tables.pauses.contains(pause)),
-        }
+        pauses.into_iter().find(|pause| self.pauses.contains(pause))
     }
 }

@@ -1,4 +1,8 @@
-//! The fake store's `EventLog`. Settling a batch of the log's producer adds its events.
+//! The fake store's `EventLog`, through which consumers read events without a broker.
+//!
+//! Each destination has a log: a list of outbox positions (event numbers), indexed by offset. The
+//! relay's `LogProducer` sends nothing. Instead, a batch is added to the log when the relay settles
+//! it, that is, records its result.
 
 use super::{FakeStore, Tables};
 use application_core::inbox::ports::{
@@ -9,6 +13,8 @@ use domain_core::identity::ClaimToken;
 use domain_core::instant::DatabaseInstant;
 use domain_core::topic::LogTopic;
 use std::time::Duration;
+
+const MICROS_PER_MILLI: i64 = 1_000;
 
 #[async_trait::async_trait]
 impl EventLog for FakeStore {
@@ -45,9 +51,9 @@ impl EventLog for FakeStore {
 
     async fn offset_at(&self, destination: &str, time: DatabaseInstant) -> Result<i64, StoreError> {
         let tables = self.tables();
-        let first = tables
-            .entries(destination)
-            .find(|(_, (position, at))| *at >= time && tables.events.contains_key(position));
+        let first = tables.entries(destination).find(|(_, (position, logged_at))| {
+            *logged_at >= time && tables.events.contains_key(position)
+        });
         Ok(first.map_or(tables.log_end(destination), |(offset, _)| offset))
     }
 
@@ -61,12 +67,14 @@ impl EventLog for FakeStore {
         let mut page = LogPage { records: Vec::new(), next: first };
         let mut bytes = 0;
 
-        for (offset, (position, at)) in tables.entries(destination).filter(|(at, _)| *at >= first) {
+        let entries = tables.entries(destination).filter(|(offset, _)| *offset >= first);
+        for (offset, (position, logged_at)) in entries {
             if page.records.len() >= limit.records as usize || bytes >= limit.bytes {
                 break;
             }
 
             page.next = offset + 1;
+            // An event that retention has deleted leaves a gap in the offsets.
             let Some(event) = tables.events.get(&position) else {
                 continue;
             };
@@ -84,7 +92,7 @@ impl EventLog for FakeStore {
                     payload_version: Some(event.contract.version.to_string()),
                     ..Headers::default()
                 },
-                timestamp: Some(at.epoch_micros() / 1_000),
+                timestamp: Some(logged_at.epoch_micros() / MICROS_PER_MILLI),
             });
         }
         Ok(page)
@@ -111,7 +119,7 @@ impl Tables {
         self.entries(destination).last().map_or(0, |(offset, _)| offset + 1)
     }
 
-    /// A log's entries with their offsets.
+    /// A log's entries, as `(offset, (position, time of logging))`.
     fn entries(&self, destination: &str) -> impl Iterator<Item = (i64, (i64, DatabaseInstant))> {
         (0..).zip(self.logs.get(destination).into_iter().flatten().copied())
     }

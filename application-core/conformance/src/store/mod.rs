@@ -1,5 +1,10 @@
 //! An in-memory reference implementation of the outbox store.
 //!
+//! An event is numbered by its *position*, and belongs to a *lane*: the part of the outbox that
+//! goes to one partition. A relay worker leases a lane, *opens* a batch before sending it, and
+//! *settles* it with the result. Behind a failed event, later events with its ordering key are
+//! *parked* until an operator decides. An event is *resolved* once delivered or abandoned.
+//!
 //! Invariant: every committed, unresolved event is in exactly one of `waiting`, `parked` or, for a
 //! failed event of an unordered contract, `deliveries`.
 
@@ -50,7 +55,8 @@ pub struct FakeStore {
 pub enum StoreBug {
     /// Settles every event up to the last position, instead of only the acknowledged ones.
     SettlesRange,
-    /// Usually fetches from the last position, and only occasionally from the start.
+    /// Usually fetches from the last position, and only occasionally from the start, so it can
+    /// miss an event that commits late.
     ReadsForward,
     /// Settles without checking the lease.
     SettlesWithoutLease,
@@ -66,7 +72,9 @@ pub enum StoreBug {
 struct Tables {
     /// The last position allocated. A rollback does not free positions.
     position: i64,
+    /// The committed events, by position.
     events: BTreeMap<i64, Event>,
+    /// Each event's position, by event id.
     by_id: BTreeMap<String, i64>,
     /// The unique keys of committed and open transactions.
     unique_keys: BTreeSet<String>,
@@ -75,8 +83,9 @@ struct Tables {
     /// By key and position: failed ordered events, and the events that they block.
     parked: BTreeSet<(String, i64)>,
     lanes: BTreeMap<i32, LaneRow>,
-    /// Each known worker, and the time until which it counts as alive.
+    /// Each known worker's token, and the time until which it counts as alive.
     workers: BTreeMap<[u8; 16], DatabaseInstant>,
+    /// Every opened batch, by its id.
     batches: BTreeMap<[u8; 16], BatchRow>,
     /// Events that have failed, now or earlier.
     deliveries: BTreeMap<i64, Delivery>,
@@ -89,7 +98,9 @@ struct Tables {
     /// When an event was acknowledged or disposed of.
     resolved: BTreeMap<i64, DatabaseInstant>,
     pauses: BTreeSet<PauseTarget>,
+    /// The positions of the events that retention must keep.
     legal_holds: BTreeSet<i64>,
+    /// Which system publishes, and whether appends are frozen. `None` until an operator changes it.
     epoch: Option<Epoch>,
     tenants: Option<TenantMode>,
     failovers: i64,
@@ -98,7 +109,7 @@ struct Tables {
     audit: Vec<AuditRow>,
     bulks: BTreeMap<String, Bulk>,
     sessions: BTreeMap<SessionId, SessionLog>,
-    /// Where each command was admitted.
+    /// By command id: its session, and the sequence number of the update that admitted it.
     admissions: BTreeMap<String, (SessionId, i64)>,
     pending: BTreeMap<(SessionId, i64), PendingCommand>,
     /// By lane: the last fetched position and the number of fetches. Only
@@ -119,6 +130,7 @@ struct Event {
 /// A session and its updates.
 struct SessionLog {
     session: Session,
+    /// The part of the session's capacity that its updates have used or reserved.
     used: i64,
     updates: Vec<Update>,
 }
@@ -126,6 +138,7 @@ struct SessionLog {
 /// A command without an outcome.
 struct PendingCommand {
     command: CommandId,
+    /// The worker that runs it, and the end of that worker's lease.
     owner: Option<(ClaimToken, DatabaseInstant)>,
 }
 
@@ -133,7 +146,9 @@ struct PendingCommand {
 struct LaneRow {
     lane: Lane,
     owner: Option<ClaimToken>,
+    /// The end of the owner's lease.
     until: DatabaseInstant,
+    /// Rises with each operator action and new owner, which makes earlier fetches stale.
     revision: i64,
 }
 
@@ -152,7 +167,9 @@ struct BatchRow {
 
 #[derive(Clone)]
 struct Delivery {
+    /// Starts at 1, and rises with each requeue.
     generation: i64,
+    /// Rises with each change, so that an operator cannot act on an outdated view.
     row_version: i64,
     state: State,
     since: DatabaseInstant,
@@ -273,12 +290,12 @@ impl Tables {
     }
 
     /// Removes an event from its lane.
-    /// A failed unordered event blocks no other, so it is not added to `parked`.
-    fn park(&mut self, position: i64, blocks: bool) {
+    /// An unordered event blocks no other, so it is not added to `parked`.
+    fn park(&mut self, position: i64, is_ordered: bool) {
         let Some(event) = self.events.get(&position) else {
             return;
         };
-        if self.waiting.remove(&(event.lane, position)).is_some() && blocks {
+        if self.waiting.remove(&(event.lane, position)).is_some() && is_ordered {
             self.parked.insert((event.stored.key.clone(), position));
         }
     }

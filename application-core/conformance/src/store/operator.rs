@@ -1,5 +1,11 @@
 //! The fake store's operator actions and retention.
-//! The rules are in the core's `execute`; `Tx` supplies the storage.
+//! The rules are in the core's `execute`; `Tx` supplies the storage. Features that the fake lacks,
+//! such as sign-in sessions, exports and replays, do nothing or are rejected.
+//!
+//! A *position* is an event's number, and a *lane* is the queue of pending events for one
+//! partition. Events behind a failed event or a pause of their ordering key are *parked* outside
+//! their lane. An *epoch* is a period in which one system (the authority) publishes. An event may
+//! be resent only within its requeue horizon, `HORIZON` after its append.
 
 use super::{FakeStore, StoreBug, Tables};
 use crate::fixture::{DESTINATIONS, HORIZON};
@@ -49,9 +55,9 @@ impl OperatorStore for FakeStore {
         }
         let command = action.command(id, context);
         let mut tables = self.tables();
-        let known = tables.known(&command);
+        let earlier_receipt = tables.known(&command);
         let mut tx = self.transaction(&mut tables);
-        Ok(immediately(execute::perform(&mut tx, &command, known, context, action)))
+        Ok(immediately(execute::perform(&mut tx, &command, earlier_receipt, context, action)))
     }
 
     async fn advance(&self, most: u32) -> Result<u32, StoreError> {
@@ -169,7 +175,7 @@ impl CommandTransaction for Tx<'_> {
     type Error = InvalidData;
 
     async fn admit(&mut self, command: &Command) -> Result<Receipt> {
-        // `complete` writes the admission.
+        // `complete` writes the admission, so this sequence number is a placeholder.
         Ok(self.tables.known(command).unwrap_or(Receipt::Accepted(0)))
     }
 
@@ -180,7 +186,7 @@ impl CommandTransaction for Tx<'_> {
     async fn complete(&mut self, command: &Command, outcome: &str) -> Result<()> {
         self.tables.admit(command, self.now);
         let completed = Update {
-            sequence: 0,
+            sequence: 0, // `save` assigns it.
             command: command.id.clone(),
             kind: UpdateKind::Completed,
             name: None,
@@ -220,7 +226,7 @@ impl ControlTransaction for Tx<'_> {
 
         if changed {
             if let PauseTarget::Aggregate(key) = pause {
-                self.tables.release(key.as_str(), self.now, false);
+                self.tables.release(key.as_str(), self.now, Release::UpToFailedEvent);
             }
             self.tables.invalidate_fetches();
         }
@@ -271,15 +277,17 @@ impl EventTransaction for Tx<'_> {
 
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {
         let position = id.and_then(|id| self.tables.find(id));
-        let envelope = |position: Option<i64>| {
+        let envelope_at = |position: Option<i64>| {
             let bytes = &self.tables.events[&position?].stored.envelope;
             Envelope::read(str::from_utf8(bytes).ok()?).ok()
         };
-        let (Some(event), Some(failed)) = (envelope(position), envelope(self.tables.find(cause)))
+        let (Some(event), Some(failed)) =
+            (envelope_at(position), envelope_at(self.tables.find(cause)))
         else {
             return Ok(false);
         };
 
+        // An event that has itself failed or been abandoned cannot compensate for another.
         let state = position.map(|at| self.tables.status(at, self.now).state);
         Ok(event.causation_id == Some(cause.as_str())
             && event.tenant_id == failed.tenant_id
@@ -304,6 +312,7 @@ impl EventTransaction for Tx<'_> {
         match status.state {
             State::Hold => tables.park(position, event.ordered),
             State::Ready if !event.ordered => tables.enqueue(position, now),
+            // `release` below returns it to its lane, unless an earlier event still blocks it.
             State::Ready => {
                 tables.parked.insert((key.clone(), position));
             }
@@ -313,7 +322,14 @@ impl EventTransaction for Tx<'_> {
             }
         }
 
-        tables.release(key, now, self.store.has(StoreBug::ReleasesEverything));
+        let extent = if self.store.has(StoreBug::ReleasesEverything) {
+            Release::PastFailedEvents
+        } else {
+            Release::UpToFailedEvent
+        };
+        tables.release(key, now, extent);
+
+        // A new revision makes the relay's earlier fetches of this lane stale.
         if let Some(lane) = tables.lanes.get_mut(&event.details.lane) {
             lane.revision += 1;
         }
@@ -388,6 +404,14 @@ impl FakeStore {
     }
 }
 
+/// How many of an ordering key's parked events return to their lane.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Release {
+    UpToFailedEvent,
+    /// The injected bug, which breaks the key's order.
+    PastFailedEvents,
+}
+
 impl Tables {
     pub(super) fn append_audit(&mut self, entry: AuditEntry, now: DatabaseInstant) {
         let row = AuditRow::after(self.audit.last(), now, entry);
@@ -429,20 +453,24 @@ impl Tables {
 
     /// Whether this ordering key is paused.
     pub(super) fn is_key_paused(&self, key: &str) -> bool {
-        let pauses_key = |pause: &PauseTarget| matches!(pause, PauseTarget::Aggregate(ordering_key) if ordering_key.as_str() == key);
-        self.pauses.iter().any(pauses_key)
+        self.pauses.iter().any(|pause| match pause {
+            PauseTarget::Aggregate(ordering_key) => ordering_key.as_str() == key,
+            _ => false,
+        })
     }
 
     /// Returns a key's parked events to their lane, up to its first failed event. Their age is
     /// reset, so that the time spent parked does not expire them.
-    fn release(&mut self, key: &str, now: DatabaseInstant, everything: bool) {
+    fn release(&mut self, key: &str, now: DatabaseInstant, extent: Release) {
         if self.is_key_paused(key) {
             return;
         }
 
         let ordering_key = (key.to_owned(), 0)..=(key.to_owned(), i64::MAX);
         let parked = self.parked.range(ordering_key).map(|(_, position)| *position);
-        let free = parked.take_while(|position| everything || !self.has_failed(*position));
+        let free = parked.take_while(|position| {
+            extent == Release::PastFailedEvents || !self.has_failed(*position)
+        });
         for position in free.collect::<Vec<_>>() {
             self.parked.remove(&(key.to_owned(), position));
             if !self.has_failed(position) {
@@ -457,11 +485,11 @@ impl Tables {
     fn enqueue(&mut self, position: i64, now: DatabaseInstant) {
         let event = &self.events[&position];
         let latest = event.created_at.plus(HORIZON / 4);
-        let requeued = self
+        let changed_within_horizon = self
             .deliveries
             .get(&position)
             .is_some_and(|delivery| delivery.since < event.created_at.plus(HORIZON));
-        let since = if requeued { now.min(latest) } else { now };
+        let since = if changed_within_horizon { now.min(latest) } else { now };
         self.waiting.insert((event.lane, position), since);
     }
 

@@ -1,6 +1,11 @@
-//! The fake store's `RelayStore`: leases, fetches and writes. A lane's revision rises with an
-//! operator action or a new owner. A write is `Stale` if its fetch saw an older revision, and
-//! `Fenced` if the worker has lost the lease.
+//! The fake store's `RelayStore`: leases, fetches and writes.
+//!
+//! A *lane* holds the pending events of one partition, by *position* (their number in the outbox).
+//! A worker leases lanes, fetches their events, *opens* a batch before sending it, and *settles* it
+//! with the result. It *parks* events that a failed event or a pause of their key blocks.
+//!
+//! A lane's revision (`Revision::acts`) rises with an operator action or a new owner. A write is
+//! `Stale` if its fetch saw an older revision, and `Fenced` if the worker has lost the lease.
 
 use super::{BatchRow, Delivery, Event, FakeStore, StoreBug, Tables};
 use application_core::relay::LogProducer;
@@ -22,6 +27,18 @@ use std::time::Duration;
 /// The size limit of one lane's fetch, unless it has only one event.
 const MAXIMUM_BYTES: usize = 1 << 20;
 
+/// With [`StoreBug::ReadsForward`], only one in this many fetches starts at the head of the lane.
+const FETCHES_PER_FULL_SCAN: u32 = 5;
+
+/// The order in which a worker takes the lanes that are available to it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Preference {
+    /// The worker has a batch of this lane in flight, so it keeps the lease even beyond its share.
+    Busy,
+    Owned,
+    Free,
+}
+
 #[async_trait::async_trait]
 impl RelayStore for FakeStore {
     async fn lease(&self, lease: &LeaseRequest, _: Option<&Routes>) -> Result<Leased, StoreError> {
@@ -34,46 +51,32 @@ impl RelayStore for FakeStore {
             tables.workers.insert(*token.as_bytes(), until);
         }
 
-        let open: Vec<i32> = tables
+        let sendable: Vec<i32> = tables
             .lanes
             .iter()
             .filter(|(_, row)| tables.may_send(&row.lane))
             .map(|(number, _)| *number)
             .collect();
-        let share = if lease.leaving { 0 } else { open.len().div_ceil(tables.workers.len()) };
-
-        // Prefer busy lanes, then the worker's current lanes, then free ones.
-        let mut wanted: Vec<(u8, i32)> = tables
-            .lanes
-            .iter()
-            .filter_map(|(number, row)| {
-                let mine = row.owner == Some(token);
-                let rank = match (mine, row.until > now) {
-                    (true, _) if lease.busy.contains(number) => 0,
-                    (true, _) => 1,
-                    (false, false) => 2,
-                    (false, true) => return None,
-                };
-                Some((rank, *number))
-            })
-            .collect();
-        wanted.sort_unstable();
+        let share = if lease.leaving { 0 } else { sendable.len().div_ceil(tables.workers.len()) };
 
         let mut held = Vec::new();
-        for (rank, number) in wanted {
-            let may_send = open.contains(&number);
-            let keep = rank == 0 || (may_send && held.len() < share);
+        for (preference, number) in tables.available_lanes(lease, now) {
+            let may_send = sendable.contains(&number);
+            let keep = preference == Preference::Busy || (may_send && held.len() < share);
             let Some(row) = tables.lanes.get_mut(&number) else {
                 continue;
             };
 
             if keep {
-                row.revision += i64::from(row.owner != Some(token));
+                if row.owner != Some(token) {
+                    row.revision += 1;
+                }
                 (row.owner, row.until) = (Some(token), until);
             } else if row.owner == Some(token) {
                 (row.owner, row.until) = (None, now);
             }
 
+            // A busy lane beyond the share is not returned, so the worker stops fetching it.
             if may_send && held.len() < share {
                 held.push(row.lane.clone());
             }
@@ -99,44 +102,15 @@ impl RelayStore for FakeStore {
                 continue;
             }
 
-            let scan = || {
-                let waiting =
-                    tables.waiting.range((request.lane, after + 1)..(request.lane + 1, 0));
-                let found = waiting.map(|((_, position), since)| EventRef {
-                    position: *position,
-                    bytes: tables.events[position].stored.envelope.len(),
-                    since: Some(*since),
-                });
-                let found = found.filter(|found| !request.in_flight.contains(&found.position));
-                let found: Vec<_> =
-                    found.take((request.records + request.ahead) as usize).collect();
-                let last = (found.last().map_or(0, |last| last.position), 0);
-                (Revision { acts: row.revision, last }, found)
-            };
-            let (revision, mut rest) = request.rest.clone().unwrap_or_else(scan);
-
-            let (mut events, mut bytes) = (Vec::new(), 0);
-            for found in rest.iter().take(request.records as usize) {
-                let Some(event) = tables.events.get(&found.position) else {
-                    break;
-                };
-
-                bytes += found.bytes;
-                if bytes > MAXIMUM_BYTES && !events.is_empty() {
-                    break;
-                }
-
-                events.push(PendingEvent {
-                    event: event.stored.clone(),
-                    prevalidated: event.prevalidated,
-                    age: between(found.since.unwrap_or(now), now),
-                    blocked: tables.blocked(event),
-                });
-            }
+            // Events that the previous fetch prefetched take the place of a scan.
+            let prefetched = request.rest.clone();
+            let (revision, mut rest) =
+                prefetched.unwrap_or_else(|| tables.scan_lane(request, after, row.revision));
+            let events = tables.load_events(&rest, request.records as usize, now);
 
             if let Some(last) = events.last() {
-                let last = last.event.position;
-                tables.read_to.entry(request.lane).or_default().0 = last;
+                let (last_position, _) = tables.read_to.entry(request.lane).or_default();
+                *last_position = last.event.position;
                 reads.push(FetchedLane {
                     lane: request.lane,
                     revision,
@@ -169,16 +143,18 @@ impl FakeStore {
         now: DatabaseInstant,
     ) -> WriteOutcome {
         let owned = tables.owned(entry.lane(), token, now);
-        let current = owned.map(|row| row.revision);
+        // `None` if the worker has lost the lease.
+        let current_revision = owned.map(|row| row.revision);
         // A late settlement is still recorded.
-        if current.is_none() && !matches!(entry, LaneWrite::Settle { .. }) {
+        if current_revision.is_none() && !matches!(entry, LaneWrite::Settle { .. }) {
             return WriteOutcome::Fenced;
         }
 
         match entry {
             LaneWrite::Open { batch_id, lane, revision, positions } => {
+                // A repeated write changes nothing.
                 if !tables.batches.contains_key(batch_id) {
-                    if current != Some(revision.acts) {
+                    if current_revision != Some(revision.acts) {
                         return WriteOutcome::Stale;
                     }
 
@@ -196,33 +172,38 @@ impl FakeStore {
                 }
             }
             LaneWrite::Settle { batch_id, lane, positions, offsets, failure, producer } => {
-                let fenced = current.is_none() && !self.has(StoreBug::SettlesWithoutLease);
+                let fenced = current_revision.is_none() && !self.has(StoreBug::SettlesWithoutLease);
                 // A failover has undone the batch, so its events stay pending.
                 let Some(row) = tables.batches.get_mut(batch_id) else {
                     return if fenced { WriteOutcome::Fenced } else { WriteOutcome::Done };
                 };
 
-                if !std::mem::replace(&mut row.ended, true) {
+                let is_repeated = row.ended;
+                if !is_repeated {
+                    row.ended = true;
                     row.acknowledged.clone_from(positions);
                     row.late = fenced;
                     row.failure.clone_from(failure);
 
-                    let rest = row.events.get(positions.len()).copied();
+                    // The acknowledged events are a prefix of the batch.
+                    // An offset that the broker did not report is negative.
+                    let first_unacknowledged = row.events.get(positions.len()).copied();
                     let known_offsets =
                         positions.iter().zip(offsets).filter(|(_, offset)| **offset >= 0);
                     tables.offsets.extend(known_offsets);
 
                     if !fenced {
-                        tables.acknowledge(*lane, positions, now, self.has(StoreBug::SettlesRange));
+                        let settles_range = self.has(StoreBug::SettlesRange);
+                        tables.acknowledge(*lane, positions, now, settles_range);
                     }
                     if !fenced && &**producer == LogProducer::NAME {
                         tables.log_batch(*lane, positions, now);
                     }
-                    if let (Some(failure), Some(rest)) = (failure, rest)
+                    if let (Some(failure), Some(blamed)) = (failure, first_unacknowledged)
                         && self.has(StoreBug::BlamesBatch)
                         && failure.class == FailureClass::RecordRefused
                     {
-                        tables.mark_failed(*lane, rest, State::Exhausted, failure, now);
+                        tables.mark_failed(*lane, blamed, State::Exhausted, failure, now);
                     }
                 }
 
@@ -230,18 +211,22 @@ impl FakeStore {
                     return WriteOutcome::Fenced;
                 }
             }
+            // The relay has given up on an event.
             LaneWrite::Trouble { lane, revision, position, state, failure } => {
-                if current != Some(revision.acts) {
+                if current_revision != Some(revision.acts) {
                     return WriteOutcome::Stale;
                 }
                 tables.mark_failed(*lane, *position, *state, failure, now);
             }
             LaneWrite::Park { revision, positions, .. } => {
-                if current != Some(revision.acts) && !self.has(StoreBug::ParksWithoutRevision) {
+                if current_revision != Some(revision.acts)
+                    && !self.has(StoreBug::ParksWithoutRevision)
+                {
                     return WriteOutcome::Stale;
                 }
+                let is_ordered = true;
                 for position in positions {
-                    tables.park(*position, true);
+                    tables.park(*position, is_ordered);
                 }
             }
         }
@@ -250,6 +235,80 @@ impl FakeStore {
 }
 
 impl Tables {
+    /// The numbers of the lanes that no other worker holds, the most preferred first.
+    fn available_lanes(
+        &self,
+        lease: &LeaseRequest,
+        now: DatabaseInstant,
+    ) -> Vec<(Preference, i32)> {
+        let mut available = Vec::new();
+        for (number, row) in &self.lanes {
+            let is_owner = row.owner == Some(lease.token);
+            if is_owner && lease.busy.contains(number) {
+                available.push((Preference::Busy, *number));
+            } else if is_owner {
+                available.push((Preference::Owned, *number));
+            } else if row.until <= now {
+                available.push((Preference::Free, *number));
+            }
+        }
+        available.sort_unstable();
+        available
+    }
+
+    /// Finds the events to return and to prefetch, after the position `after`.
+    fn scan_lane(
+        &self,
+        request: &FetchRequest,
+        after: i64,
+        lane_revision: i64,
+    ) -> (Revision, Vec<EventRef>) {
+        let found: Vec<_> = self
+            .waiting
+            .range((request.lane, after + 1)..(request.lane + 1, 0))
+            .map(|((_, position), since)| EventRef {
+                position: *position,
+                bytes: self.events[position].stored.envelope.len(),
+                since: Some(*since),
+            })
+            .filter(|event| !request.in_flight.contains(&event.position))
+            .take((request.records + request.ahead) as usize)
+            .collect();
+
+        let last_position = found.last().map_or(0, |last| last.position);
+        // The digest detects a reused position, and the fake never reuses one.
+        let last_digest = 0;
+        (Revision { acts: lane_revision, last: (last_position, last_digest) }, found)
+    }
+
+    /// Loads the first of the found events, up to `limit` and `MAXIMUM_BYTES`.
+    fn load_events(
+        &self,
+        found: &[EventRef],
+        limit: usize,
+        now: DatabaseInstant,
+    ) -> Vec<PendingEvent> {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        for reference in found.iter().take(limit) {
+            let Some(event) = self.events.get(&reference.position) else {
+                break;
+            };
+
+            bytes += reference.bytes;
+            if bytes > MAXIMUM_BYTES && !events.is_empty() {
+                break;
+            }
+
+            events.push(PendingEvent {
+                event: event.stored.clone(),
+                prevalidated: event.prevalidated,
+                age: elapsed(reference.since.unwrap_or(now), now),
+                blocked: self.blocked(event),
+            });
+        }
+        events
+    }
+
     /// Whether an event is blocked by an earlier failed event or by a pause of its key.
     fn blocked(&self, event: &Event) -> bool {
         self.is_behind_parked(event) || self.is_key_paused(&event.stored.key)
@@ -262,9 +321,16 @@ impl Tables {
         event.contract.ordered && self.parked.range(earlier).next().is_some()
     }
 
-    fn acknowledge(&mut self, lane: i32, positions: &[i64], now: DatabaseInstant, range: bool) {
+    /// Records the events as delivered. `settles_range` injects [`StoreBug::SettlesRange`].
+    fn acknowledge(
+        &mut self,
+        lane: i32,
+        positions: &[i64],
+        now: DatabaseInstant,
+        settles_range: bool,
+    ) {
         let mut settled = positions.to_vec();
-        if range && let Some(last) = positions.last() {
+        if settles_range && let Some(last) = positions.last() {
             let before = self.waiting.range((lane, 0)..=(lane, *last));
             settled = before.map(|((_, position), _)| *position).collect();
         }
@@ -307,15 +373,15 @@ impl Tables {
         })
     }
 
-    /// The injected bug: only every fifth fetch starts from the beginning.
+    /// The position after which a fetch starts under [`StoreBug::ReadsForward`].
     fn forward_cursor(&mut self, lane: i32) -> i64 {
-        let (last, turns) = self.read_to.entry(lane).or_default();
-        *turns += 1;
-        if *turns % 5 == 0 { 0 } else { *last }
+        let (last, fetches) = self.read_to.entry(lane).or_default();
+        *fetches += 1;
+        if fetches.is_multiple_of(FETCHES_PER_FULL_SCAN) { 0 } else { *last }
     }
 }
 
-fn between(since: DatabaseInstant, now: DatabaseInstant) -> Duration {
+fn elapsed(since: DatabaseInstant, now: DatabaseInstant) -> Duration {
     let passed = now.epoch_micros().saturating_sub(since.epoch_micros());
     Duration::from_micros(u64::try_from(passed).unwrap_or(0))
 }

@@ -1,5 +1,8 @@
 //! The fake store's operator queries: event details, failed events, blocked keys, status and the
-//! audit log.
+//! audit log. Queries about features that the fake lacks return empty results.
+//!
+//! An event's *position* is its number in the outbox, and serves as the paging cursor. `parked`
+//! holds failed ordered events, and the later events that they or a pause of their key block.
 
 use super::bulk::Bulk;
 use super::{Event, FakeStore, Tables};
@@ -26,6 +29,8 @@ use domain_core::instant::DatabaseInstant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+const MICROS_PER_MINUTE: i64 = 60_000_000;
+
 #[async_trait::async_trait]
 impl OperatorView for FakeStore {
     async fn event_details(&self, event_id: &EventId) -> Result<Option<EventDetails>, StoreError> {
@@ -43,7 +48,8 @@ impl OperatorView for FakeStore {
         let tables = self.tables();
         let mut found = tables.matching_events(filter, after);
         let events: Vec<_> = found.by_ref().take(limit as usize).collect();
-        let next = found.next().and(events.last()).map(|last| last.position);
+        let has_more = found.next().is_some();
+        let next = if has_more { events.last().map(|last| last.position) } else { None };
         Ok(Page { events, next })
     }
 
@@ -55,26 +61,27 @@ impl OperatorView for FakeStore {
         limit: u32,
     ) -> Result<Page, StoreError> {
         let tables = self.tables();
-        let mut firsts = BTreeMap::new();
+        let mut first_position_by_key = BTreeMap::new();
         for (key, position) in &tables.parked {
-            firsts.entry(key).or_insert(*position);
+            first_position_by_key.entry(key).or_insert(*position);
         }
 
-        let mut blocked: Vec<_> = firsts
+        let mut blocked: Vec<_> = first_position_by_key
             .into_iter()
             .filter(|(key, first)| {
                 let event = &tables.events[first];
                 *first > after
                     && (tables.has_failed(*first) || tables.is_key_paused(key))
-                    && destinations.is_none_or(|some| some.contains(&event.destination()))
-                    && tenants.is_none_or(|some| some.contains(&event.tenant))
+                    && destinations.is_none_or(|allowed| allowed.contains(&event.destination()))
+                    && tenants.is_none_or(|allowed| allowed.contains(&event.tenant))
             })
             .map(|(_, first)| first)
             .collect();
         blocked.sort_unstable();
 
-        let next = blocked.get(limit as usize).and(blocked.get(limit as usize - 1)).copied();
+        let has_more = blocked.len() > limit as usize;
         blocked.truncate(limit as usize);
+        let next = if has_more { blocked.last().copied() } else { None };
         let events = blocked
             .into_iter()
             .map(|first| EventSummary { blocks: tables.behind(first), ..tables.summary(first) });
@@ -148,7 +155,7 @@ impl OperatorView for FakeStore {
         let tables = self.tables();
         let unresolved = |position: &&i64| !tables.resolved.contains_key(*position);
         let positions = || tables.events.keys().filter(unresolved);
-        let counted = |count: usize| u64::try_from(count).unwrap_or(u64::MAX).min(count_limit);
+        let capped_count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX).min(count_limit);
         let in_state = |state| {
             let deliveries = tables.deliveries.values();
             deliveries.filter(|one| one.state == state).count()
@@ -158,44 +165,47 @@ impl OperatorView for FakeStore {
         Ok(OutboxStatus {
             epoch: tables.epoch(),
             pauses: tables.pauses.iter().cloned().collect(),
-            exhausted: counted(in_state(State::Exhausted)),
-            held: counted(in_state(State::Hold)),
+            exhausted: capped_count(in_state(State::Exhausted)),
+            held: capped_count(in_state(State::Hold)),
             aggregates: u64::try_from(aggregates.len())
                 .unwrap_or(u64::MAX)
                 .min(EventSummary::COUNTED.into()),
             backlog: BacklogSample {
                 at,
-                unresolved: counted(positions().count()),
+                unresolved: capped_count(positions().count()),
                 oldest: positions().next().map(|first| tables.events[first].created_at),
                 store_bytes: 0,
             },
         })
     }
 
+    /// The number of deliveries and their median latency in each recent minute, oldest first.
     async fn minutes(&self) -> Result<[Minute; Minute::REPORTED], StoreError> {
         let now = self.now().epoch_micros();
         let tables = self.tables();
-        let mut times = vec![Vec::new(); Minute::REPORTED];
+        let mut latencies = vec![Vec::new(); Minute::REPORTED];
         for (position, sent_at) in &tables.resolved {
-            let decided = tables.deliveries.get(position);
-            if decided.is_some_and(|delivery| delivery.state != State::Ready) {
+            // An event that an operator skipped or compensated is resolved, but was not sent.
+            let delivery = tables.deliveries.get(position);
+            if delivery.is_some_and(|delivery| delivery.state != State::Ready) {
                 continue;
             }
 
             let sent_at = sent_at.epoch_micros();
             let took = sent_at - tables.events[position].created_at.epoch_micros();
-            let ago =
-                usize::try_from((now - sent_at) / 60_000_000).expect("not before it happened");
-            if let Some(minute) = times.iter_mut().nth_back(ago) {
+            let minutes_ago = usize::try_from((now - sent_at) / MICROS_PER_MINUTE)
+                .expect("not before it happened");
+            if let Some(minute) = latencies.iter_mut().nth_back(minutes_ago) {
                 minute.push(Duration::from_micros(took.unsigned_abs()));
             }
         }
 
         let mut minutes = [Minute::default(); Minute::REPORTED];
-        for (minute, mut times) in minutes.iter_mut().zip(times) {
-            times.sort();
-            minute.sent = times.len() as u64;
-            minute.took = times.get(times.len().saturating_sub(1) / 2).copied();
+        for (minute, mut latencies) in minutes.iter_mut().zip(latencies) {
+            latencies.sort();
+            minute.sent = latencies.len() as u64;
+            let median_index = latencies.len().saturating_sub(1) / 2;
+            minute.took = latencies.get(median_index).copied();
         }
         Ok(minutes)
     }
@@ -222,15 +232,15 @@ impl OperatorView for FakeStore {
     ) -> Result<Vec<AuditRow>, StoreError> {
         let tables = self.tables();
         let is_match = |row: &&AuditRow| {
-            let wanted = |wanted: &Option<String>, one: &str| {
-                wanted.as_deref().is_none_or(|wanted| wanted == one)
+            let passes = |wanted: &Option<String>, value: &str| {
+                wanted.as_deref().is_none_or(|wanted| wanted == value)
             };
-            let beyond = from.is_none_or(|from| {
+            let is_past_cursor = from.is_none_or(|from| {
                 if filter.newest_first { row.number < from } else { row.number > from }
             });
-            beyond
-                && wanted(&filter.subject, &row.entry.subject)
-                && wanted(&filter.operator, &row.entry.operator)
+            is_past_cursor
+                && passes(&filter.subject, &row.entry.subject)
+                && passes(&filter.operator, &row.entry.operator)
         };
         let rows = tables.audit.iter().filter(is_match).cloned();
 
@@ -304,6 +314,7 @@ impl Event {
         LogicalDestinationId::parse(self.contract.destination).expect("the fixture's own")
     }
 
+    /// The aggregate's type and id, separated by a space.
     fn aggregate(&self) -> String {
         let document = std::str::from_utf8(&self.stored.envelope).expect("text");
         let envelope = Envelope::read(document).expect("the fixture's own");
@@ -344,14 +355,14 @@ impl Tables {
         let later = self.deliveries.range(after + 1..);
         later.filter_map(|(position, delivery)| {
             let event = &self.events[position];
-            let state = match filter.state {
+            let state_matches = match filter.state {
                 Some(state) => delivery.state == state,
                 None => delivery.state.needs_operator(),
             };
 
             let class = delivery.failure.as_ref().map(|failure| failure.class);
             let contract = ContractId::parse(event.contract.id).expect("the fixture's own");
-            let is_match = state
+            let is_match = state_matches
                 && filter.class.is_none_or(|wanted| class == Some(wanted))
                 && filter.contract.as_ref().is_none_or(|wanted| *wanted == contract)
                 && among(filter.destinations.as_ref(), &event.destination())
@@ -397,11 +408,11 @@ impl Tables {
         self.behind(position)
     }
 
-    /// The number of later parked events with the same key.
+    /// The number of later parked events with the same key, up to `EventSummary::COUNTED`.
     fn behind(&self, position: i64) -> u64 {
         let key = &self.events[&position].stored.key;
         let behind = (key.clone(), position + 1)..=(key.clone(), i64::MAX);
-        let counted = self.parked.range(behind).take(EventSummary::COUNTED as usize);
-        u64::try_from(counted.count()).unwrap_or(u64::MAX)
+        let later_events = self.parked.range(behind).take(EventSummary::COUNTED as usize);
+        u64::try_from(later_events.count()).unwrap_or(u64::MAX)
     }
 }

@@ -1,4 +1,7 @@
 //! Cases for appending events. The golden vectors cover the syntax of each argument.
+//!
+//! `subject` is the store under test, and `Append::order("a")` is a valid event of the order `a`.
+//! An event's *position* is its number in the outbox. Its *sequence* is its aggregate's version.
 
 use super::helpers::{Worker, commit, commit_one, find, positions};
 use super::{Append, AppendError, StoreSubject};
@@ -9,6 +12,8 @@ use domain_core::identity::{EventId, TenantMode};
 pub async fn invalid_append_lists_every_error_and_aborts_the_transaction(
     subject: &dyn StoreSubject,
 ) {
+    // Ids must not be blank, the payload must be an object, numbers must not be negative, and the
+    // tenant `system` is reserved.
     let mut wrong = Append::order(" ").with_id("");
     wrong.payload = "[]".to_owned();
     wrong.sequence = Some(-1);
@@ -30,10 +35,12 @@ pub async fn invalid_append_lists_every_error_and_aborts_the_transaction(
         "the commit must fail even if the caller ignores the error"
     );
 
-    let valid = EventId::parse("innocent").expect("valid");
-    let details = subject.view().event_details(&valid).await;
+    // The valid event was rolled back too.
+    let valid_id = EventId::parse("innocent").expect("valid");
+    let details = subject.view().event_details(&valid_id).await;
     assert_eq!(details.expect("store call"), None);
 
+    // Neither `shop.order.lost` nor a third version of `shop.order.placed` is published.
     for (contract, version, field) in
         [("shop.order.lost", 1, "contract"), ("shop.order.placed", 3, "version")]
     {
@@ -60,6 +67,7 @@ pub async fn rejects_a_duplicate_id_or_sequence(subject: &dyn StoreSubject) {
         assert!(transaction.commit().await.is_err());
     }
 
+    // One version of an aggregate can have several events, if their indexes differ.
     same_sequence.event_index = 1;
     commit_one(subject, same_sequence).await;
 }
@@ -95,10 +103,12 @@ pub async fn enforces_the_published_tenant_mode(subject: &dyn StoreSubject) {
     ] {
         subject.publish(mode).await;
         commit_one(subject, accepted.clone()).await;
+
+        let Some(refused) = refused else { continue };
+        // The blank aggregate id is a second invalid argument.
         for (aggregate, expected) in
             [("a", vec!["tenant_id"]), (" ", vec!["aggregate_id", "tenant_id"])]
         {
-            let Some(refused) = refused else { continue };
             let mut wrong = refused.clone();
             aggregate.clone_into(&mut wrong.aggregate_id);
             let mut transaction = subject.begin().await;

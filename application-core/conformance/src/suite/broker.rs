@@ -1,4 +1,8 @@
 //! Cases for the [`RelayBroker`] port, through which the relay publishes.
+//!
+//! A *lane* is the part of the outbox that goes to one partition. A batch's result lists the
+//! offsets of its acknowledged prefix, and says how it ended: `Complete`, `Refused` if the broker
+//! rejected a record, `Failed` on another error, or `Short` if it stopped early without an error.
 
 use super::{Arrived, BrokerSubject};
 use application_core::relay::ports::{
@@ -23,16 +27,23 @@ enum Sending {
 /// The maximum number of attempts for one batch. The broker may have transient faults.
 const TRIES: u8 = 50;
 
+/// Indexes into [`BrokerSubject::lanes`].
+const FIRST_LANE: usize = 0;
+const SECOND_LANE: usize = 1;
+
+/// The number of ordering keys over which the events are spread.
+const AGGREGATES: i64 = 3;
+
 /// Sends to one lane, as the relay does.
 struct Sender<'s> {
     broker: &'s dyn RelayBroker,
     lane: Lane,
-    batches: u8,
+    batches_sent: u8,
 }
 
 impl<'s> Sender<'s> {
     fn new(subject: &'s dyn BrokerSubject, lane: usize) -> Self {
-        Self { broker: subject.broker(), lane: subject.lanes()[lane].clone(), batches: 0 }
+        Self { broker: subject.broker(), lane: subject.lanes()[lane].clone(), batches_sent: 0 }
     }
 
     fn send(
@@ -40,17 +51,18 @@ impl<'s> Sender<'s> {
         events: &[OutboxEvent],
         sending: Sending,
     ) -> BoxFuture<'static, PublishResult> {
-        let batch = |number| {
-            let mut batch = [number; 16];
-            batch[..4].copy_from_slice(&self.lane.number.to_be_bytes());
-            batch
+        // The lane's number in the first bytes makes the id unique across lanes.
+        let batch_id = |number| {
+            let mut id = [number; 16];
+            id[..4].copy_from_slice(&self.lane.number.to_be_bytes());
+            id
         };
-        let follows = (sending == Sending::BehindPrevious).then(|| batch(self.batches));
-        self.batches += 1;
+        let follows = (sending == Sending::BehindPrevious).then(|| batch_id(self.batches_sent));
+        self.batches_sent += 1;
 
         self.broker.publish(Batch {
             lane: self.lane.clone(),
-            batch_id: batch(self.batches),
+            batch_id: batch_id(self.batches_sent),
             follows,
             alone: sending == Sending::Alone,
             records: Default::default(),
@@ -97,8 +109,10 @@ impl Sender<'_> {
     }
 }
 
+/// An event whose id, position and sequence are derived from `number`.
 fn event(number: i64, payload: &str) -> OutboxEvent {
-    let (event_id, aggregate_id) = (format!("event-{number}"), format!("order-{}", number % 3));
+    let (event_id, aggregate_id) =
+        (format!("event-{number}"), format!("order-{}", number % AGGREGATES));
     let document = Envelope {
         event_id: &event_id,
         contract_id: "shop.order.placed",
@@ -133,6 +147,7 @@ fn events(numbers: std::ops::Range<i64>) -> Vec<OutboxEvent> {
     numbers.map(|number| event(number, "{}")).collect()
 }
 
+/// The records that the broker should store for these events.
 fn expected(events: &[OutboxEvent]) -> Vec<Arrived> {
     let arrived = events.iter().map(|event| Arrived {
         event_id: event.event_id.clone(),
@@ -144,19 +159,19 @@ fn expected(events: &[OutboxEvent]) -> Vec<Arrived> {
 
 /// The partition's log without duplicates, because an unacknowledged event may have been resent.
 async fn arrived(subject: &dyn BrokerSubject, lane: usize) -> Vec<Arrived> {
-    let mut once: Vec<Arrived> = Vec::new();
+    let mut distinct: Vec<Arrived> = Vec::new();
     for record in subject.log(&subject.lanes()[lane]).await {
-        if !once.contains(&record) {
-            once.push(record);
+        if !distinct.contains(&record) {
+            distinct.push(record);
         }
     }
-    once
+    distinct
 }
 
 /// Keys, ids and bytes arrive unchanged, in order, at the reported offsets.
 pub async fn batches_arrive_intact_and_in_order(subject: &dyn BrokerSubject) {
     let sent = events(0..500);
-    let mut sender = Sender::new(subject, 0);
+    let mut sender = Sender::new(subject, FIRST_LANE);
     assert_eq!(subject.broker().reachable(), Ok(()));
     assert_eq!(subject.broker().ready(&sender.lane), Ok(()));
 
@@ -164,22 +179,25 @@ pub async fn batches_arrive_intact_and_in_order(subject: &dyn BrokerSubject) {
     for batch in sent.chunks(100) {
         offsets.extend(sender.deliver(batch, Sending::Normally).await);
     }
-    assert_eq!(arrived(subject, 0).await, expected(&sent));
+    assert_eq!(arrived(subject, FIRST_LANE).await, expected(&sent));
 
+    // A negative offset means that the broker did not report one.
     let log = subject.log(&sender.lane).await;
     for (event, offset) in sent.iter().zip(offsets) {
         let record = usize::try_from(offset).ok().map(|offset| &log[offset]);
         assert!(record.is_none_or(|record| record.event_id == event.event_id), "offset {offset}");
     }
-    assert!(arrived(subject, 1).await.is_empty(), "another lane is another partition");
+    assert!(arrived(subject, SECOND_LANE).await.is_empty(), "another lane is another partition");
 }
 
 /// Two batches in flight at once arrive in order.
 pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
     let sent = events(0..201);
-    let mut sender = Sender::new(subject, 0);
+    let mut sender = Sender::new(subject, FIRST_LANE);
     sender.deliver(&sent[..1], Sending::Normally).await;
 
+    // Each attempt sends the unacknowledged events as two halves. If the first half is incomplete,
+    // none of the second may be acknowledged.
     let mut done = 1;
     for _ in 0..TRIES {
         let half = done + (sent.len() - done) / 2;
@@ -192,7 +210,7 @@ pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
 
         done += first.offsets.len() + second.offsets.len();
         if done == sent.len() {
-            assert_eq!(arrived(subject, 0).await, expected(&sent));
+            assert_eq!(arrived(subject, FIRST_LANE).await, expected(&sent));
             return;
         }
     }
@@ -202,11 +220,15 @@ pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
 /// A batch is not sent if its predecessor is incomplete or unknown.
 pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject) {
     let refused = event(1, &subject.refused_payload());
-    let mut sender = Sender::new(subject, 0);
+    let mut sender = Sender::new(subject, FIRST_LANE);
+
+    // No batch has been sent yet, so this one's predecessor is unknown.
     let unknown = sender.send(&events(7..8), Sending::BehindPrevious).await;
     assert_eq!((unknown.offsets.len(), unknown.end), (0, BatchOutcome::Short));
 
     sender.deliver(&events(0..1), Sending::Normally).await;
+
+    // Event 1 is rejected, so neither event 2 nor the next batch may arrive.
     let batch = [refused, event(2, "{}")];
     for _ in 0..TRIES {
         let first = sender.send(&batch, Sending::Normally);
@@ -220,41 +242,50 @@ pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject)
 
     // Once this is acknowledged, any earlier record in flight would have arrived.
     sender.deliver(&events(8..9), Sending::Alone).await;
-    let log = arrived(subject, 0).await;
+    let log = arrived(subject, FIRST_LANE).await;
     assert_eq!(log, expected(&[events(0..1), events(8..9)].concat()));
 }
 
 /// A rejected event ends its batch. Sending events singly isolates it from the valid ones.
 pub async fn isolates_a_rejected_event(subject: &dyn BrokerSubject) {
-    let mut sender = Sender::new(subject, 0);
+    let mut sender = Sender::new(subject, FIRST_LANE);
     sender.deliver(&events(0..1), Sending::Normally).await;
+
+    // Of events 1 to 4, the broker rejects event 3.
+    let valid_prefix = 2;
     let refused = event(3, &subject.refused_payload());
     let batch = [events(1..3), vec![refused.clone()], events(4..5)].concat();
     let acknowledged = sender.send_until_rejected(&batch, Sending::Normally).await;
-    assert!(acknowledged <= 2, "events after a rejected one must not be acknowledged");
+    assert!(acknowledged <= valid_prefix, "events after a rejected one must not be acknowledged");
 
-    sender.deliver(&batch[acknowledged..2], Sending::Alone).await;
+    sender.deliver(&batch[acknowledged..valid_prefix], Sending::Alone).await;
+    // The rejection is repeatable.
     for _ in 0..2 {
         sender.send_until_rejected(std::slice::from_ref(&refused), Sending::Alone).await;
     }
 
+    // The topic still matches its configuration, so the fault is the event's.
     let check = subject.broker().check_topic(&sender.lane).await;
     assert_eq!(check, TopicCheck::AsBound);
     sender.deliver(&events(4..5), Sending::Alone).await;
     let valid = [events(0..3), events(4..5)].concat();
-    assert_eq!(arrived(subject, 0).await, expected(&valid));
+    assert_eq!(arrived(subject, FIRST_LANE).await, expected(&valid));
 }
 
-/// One lane can switch between the shared producer and its own without affecting other lanes.
+/// One lane can switch between the shared producer and its own, which `Sending::Alone` selects,
+/// without affecting other lanes.
 pub async fn lane_can_switch_to_its_own_producer(subject: &dyn BrokerSubject) {
-    let (mut first, mut second) = (Sender::new(subject, 0), Sender::new(subject, 1));
+    let (mut first, mut second) =
+        (Sender::new(subject, FIRST_LANE), Sender::new(subject, SECOND_LANE));
     use Sending::{Alone, Normally};
     for (number, sending) in (0..).zip([Normally, Alone, Alone, Normally, Alone, Normally]) {
         let batch = events(number * 10..(number + 1) * 10);
         first.deliver(&batch, sending).await;
         second.deliver(&batch, Normally).await;
     }
+
+    // Each lane got six batches of ten events.
     let sent = expected(&events(0..60));
-    assert_eq!(arrived(subject, 0).await, sent);
-    assert_eq!(arrived(subject, 1).await, sent);
+    assert_eq!(arrived(subject, FIRST_LANE).await, sent);
+    assert_eq!(arrived(subject, SECOND_LANE).await, sent);
 }

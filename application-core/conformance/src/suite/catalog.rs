@@ -1,4 +1,5 @@
-//! The rules of the [`Catalog`] port.
+//! The conformance case for the [`Catalog`] port, which stores (publishes) contracts and
+//! destinations. A contract is a versioned event type, and a destination maps it to a topic.
 
 use application_core::relay::ports::{Catalog, Destination, Publication, PublishedContract};
 use application_core::store::StoreError;
@@ -34,10 +35,13 @@ pub async fn publishes_atomically(catalog: &dyn Catalog) {
         wait: Duration::from_secs(10),
         ..Publication::default()
     };
+
+    // Publishing the same content again succeeds.
     for _ in 0..2 {
         catalog.publish(&publication, &Formats::default()).await.expect("published");
     }
 
+    // An invalid contract fails the whole publication, so the valid version 2 is never stored.
     let changed = PublishedContract { schema: "{}".to_owned(), ..contract(1) };
     let misdirected = PublishedContract { destination: "nowhere".to_owned(), ..contract(3) };
     for invalid in [changed, misdirected] {

@@ -1,10 +1,13 @@
 //! Cases for the [`CommandStore`] port: a command is stored (admitted) once, leased to one worker,
-//! and has one outcome. The number in `Accepted(1)` or `Saved(2)` is the sequence number of that
-//! update in its session. The case names come from the draft of DASP, the protocol that sessions
-//! follow.
+//! and has one outcome.
+//!
+//! A *session* is a log of *updates*, numbered from 1, whose latest number is its *head*. Admitting
+//! a command writes an update, as does each report of progress (`Application`) or of the outcome.
+//! The number in `Accepted(1)` or `Saved(2)` is that update's. The sessions here belong to an
+//! imaginary printer. The case names come from the draft of DASP, the sessions' protocol.
 
 use super::StoreSubject;
-use super::helpers::command;
+use super::helpers::command as new_id;
 use application_core::operator::ports::{CommandStore, Receipt, Report, Reported};
 use domain_core::command::{Command, Session, UpdateKind};
 use domain_core::identity::{ActorId, ClaimToken, CommandId, CommandName, SessionId};
@@ -15,6 +18,27 @@ const LEASE: Duration = Duration::from_secs(60);
 const WORKERS: [ClaimToken; 2] =
     [ClaimToken::from_random([1; 16]), ClaimToken::from_random([2; 16])];
 
+/// A session capacity, in updates, that no case exhausts.
+const AMPLE_CAPACITY: i64 = 100;
+/// The cursor before a session's first update.
+const START: i64 = 0;
+/// A page size that covers all the updates of any case.
+const WHOLE_LOG: u32 = 100;
+
+/// How a worker got a command.
+#[derive(Debug, PartialEq)]
+enum Dispatch {
+    First,
+    /// Another worker's lease has expired, so the command may already have run.
+    TakenOver,
+}
+
+impl Dispatch {
+    fn new(again: bool) -> Self {
+        if again { Self::TakenOver } else { Self::First }
+    }
+}
+
 fn session(id: &str, capacity: i64) -> Session {
     Session {
         id: SessionId::parse(id).expect("valid"),
@@ -24,6 +48,7 @@ fn session(id: &str, capacity: i64) -> Session {
     }
 }
 
+/// Opens a new session, and asserts that its head is 0.
 async fn open(store: &dyn CommandStore, id: &str, capacity: i64) -> Session {
     let session = session(id, capacity);
     let opened = store.open(&session).await;
@@ -31,7 +56,7 @@ async fn open(store: &dyn CommandStore, id: &str, capacity: i64) -> Session {
     session
 }
 
-fn print(session: &Session, id: CommandId, input: &str) -> Command {
+fn print_command(session: &Session, id: CommandId, input: &str) -> Command {
     Command {
         id,
         session: session.id.clone(),
@@ -63,8 +88,8 @@ async fn report(
 /// Fifty identical concurrent commands are admitted once, and all receive the same sequence number.
 pub async fn run_admission(subject: &dyn StoreSubject) {
     let store = subject.commands();
-    let session = open(store, "a", 100).await;
-    let command = print(&session, command(), r#"{"pages":1}"#);
+    let session = open(store, "a", AMPLE_CAPACITY).await;
+    let command = print_command(&session, new_id(), r#"{"pages":1}"#);
     let receipts = join_all((0..50).map(|_| store.admit(None, &command))).await;
     let accepted = receipts.iter().filter(|receipt| match receipt {
         Ok(Receipt::Accepted(1)) => true,
@@ -73,8 +98,11 @@ pub async fn run_admission(subject: &dyn StoreSubject) {
     });
     assert_eq!(accepted.count(), 1);
 
-    let (updates, head) =
-        store.updates(&session.id, 0, 100).await.expect("store call").expect("the session exists");
+    let (updates, head) = store
+        .updates(&session.id, START, WHOLE_LOG)
+        .await
+        .expect("store call")
+        .expect("the session exists");
     assert_eq!((updates.len(), head), (1, 1));
     assert_eq!(
         (updates[0].kind, &updates[0].command, &updates[0].data),
@@ -86,14 +114,15 @@ pub async fn run_admission(subject: &dyn StoreSubject) {
 /// again.
 pub async fn run_retry(subject: &dyn StoreSubject) {
     let store = subject.commands();
-    let session = open(store, "a", 100).await;
-    let command = print(&session, command(), "{}");
+    let session = open(store, "a", AMPLE_CAPACITY).await;
+    let command = print_command(&session, new_id(), "{}");
     assert_eq!(admit(store, &command).await, Receipt::Accepted(1));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
 
     let dispatched = store.dispatch(&session.id, WORKERS[0], LEASE).await;
     let dispatched = dispatched.expect("store call").expect("a command is pending");
-    assert_eq!((&dispatched.command, dispatched.again), (&command, false));
+    assert_eq!(dispatched.command, command);
+    assert_eq!(Dispatch::new(dispatched.again), Dispatch::First);
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
 
     let done = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
@@ -107,15 +136,16 @@ pub async fn run_retry(subject: &dyn StoreSubject) {
 /// An admitted id is bound to its session, name and exact input. A rejected id stays available.
 pub async fn run_conflict(subject: &dyn StoreSubject) {
     let store = subject.commands();
-    let (a, b) = (open(store, "a", 100).await, open(store, "b", 100).await);
-    let command = print(&a, command(), r#"{"text":"é"}"#);
-    let nowhere = print(&session("nowhere", 1), command.id.clone(), "{}");
+    let (a, b) = (open(store, "a", AMPLE_CAPACITY).await, open(store, "b", AMPLE_CAPACITY).await);
+    let command = print_command(&a, new_id(), r#"{"text":"é"}"#);
+    let nowhere = print_command(&session("nowhere", 1), command.id.clone(), "{}");
     assert_eq!(admit(store, &nowhere).await, Receipt::NoSession);
     assert_eq!(admit(store, &command).await, Receipt::Accepted(1));
 
+    // The last input looks the same, but spells `é` with a combining accent.
     let inputs = ["{}", r#"{"text":null}"#, r#"{"text":""}"#, "{\"text\":\"e\u{301}\"}"];
     for input in inputs {
-        let other = print(&a, command.id.clone(), input);
+        let other = print_command(&a, command.id.clone(), input);
         assert_eq!(admit(store, &other).await, Receipt::Conflict, "{input}");
     }
 
@@ -129,8 +159,8 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
 
     // If two sessions submit the same id concurrently, exactly one is admitted.
     for _ in 0..10 {
-        let id = super::helpers::command();
-        let [first, second] = [&a, &b].map(|session| print(session, id.clone(), "{}"));
+        let id = new_id();
+        let [first, second] = [&a, &b].map(|session| print_command(session, id.clone(), "{}"));
         let (first, second) =
             futures_util::future::join(store.admit(None, &first), store.admit(None, &second)).await;
         let receipts = [first, second].map(|receipt| receipt.expect("store call"));
@@ -147,10 +177,10 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
 /// A command has one outcome, which later reports cannot change.
 pub async fn run_outcome(subject: &dyn StoreSubject) {
     let store = subject.commands();
-    let session = open(store, "a", 100).await;
+    let session = open(store, "a", AMPLE_CAPACITY).await;
 
     for kind in [UpdateKind::Completed, UpdateKind::Failed, UpdateKind::Cancelled] {
-        let command = print(&session, command(), "{}");
+        let command = print_command(&session, new_id(), "{}");
         admit(store, &command).await;
         let early = report(store, WORKERS[0], &command.id, kind).await;
         assert_eq!(early, Reported::NotYours, "the command was not dispatched");
@@ -161,12 +191,12 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
 
         let dispatched_command = store.dispatch(&session.id, WORKERS[0], LEASE).await;
         assert!(dispatched_command.expect("store call").is_some());
-        let page = report(store, WORKERS[0], &command.id, UpdateKind::Application).await;
+        let progress = report(store, WORKERS[0], &command.id, UpdateKind::Application).await;
         let ended = report(store, WORKERS[0], &command.id, kind).await;
-        let (Reported::Saved(page), Reported::Saved(ended)) = (page, ended) else {
+        let (Reported::Saved(progress), Reported::Saved(ended)) = (progress, ended) else {
             panic!("the command is the worker's");
         };
-        assert_eq!(ended, page + 1);
+        assert_eq!(ended, progress + 1);
 
         let saved = status().await.expect("store call");
         let saved = saved.expect("it was admitted").outcome.expect("it ended");
@@ -177,6 +207,7 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
             assert_eq!(later, Reported::Ended(saved.clone()));
         }
 
+        // The late reports added no update after the outcome.
         let (updates, _) = store
             .updates(&session.id, ended - 1, 10)
             .await
@@ -185,7 +216,7 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
         assert_eq!(updates, [saved]);
     }
 
-    let unknown = store.command_status(&session.id, &command()).await;
+    let unknown = store.command_status(&session.id, &new_id()).await;
     assert_eq!(unknown.expect("store call"), None);
 }
 
@@ -193,25 +224,26 @@ pub async fn run_outcome(subject: &dyn StoreSubject) {
 /// worker is fenced.
 pub async fn run_uncertain(subject: &dyn StoreSubject) {
     let store = subject.commands();
-    let session = open(store, "a", 100).await;
-    let command = print(&session, command(), "{}");
+    let session = open(store, "a", AMPLE_CAPACITY).await;
+    let command = print_command(&session, new_id(), "{}");
     admit(store, &command).await;
 
     let dispatch_to = async |worker| {
         let dispatched_command = store.dispatch(&session.id, worker, LEASE).await;
         let dispatched_command = dispatched_command.expect("store call");
-        dispatched_command.map(|dispatched_command| dispatched_command.again)
+        dispatched_command.map(|dispatched| Dispatch::new(dispatched.again))
     };
-    assert_eq!(dispatch_to(WORKERS[0]).await, Some(false));
+    assert_eq!(dispatch_to(WORKERS[0]).await, Some(Dispatch::First));
 
     subject.pass(LEASE / 2).await;
     assert_eq!(dispatch_to(WORKERS[1]).await, None, "the first worker holds the lease");
     assert_eq!(dispatch_to(WORKERS[0]).await, None, "this call renews the lease");
 
+    // The renewed lease outlasts the original one, and then expires too.
     subject.pass(LEASE * 3 / 4).await;
     assert_eq!(dispatch_to(WORKERS[1]).await, None);
     subject.pass(LEASE / 2).await;
-    assert_eq!(dispatch_to(WORKERS[1]).await, Some(true));
+    assert_eq!(dispatch_to(WORKERS[1]).await, Some(Dispatch::TakenOver));
 
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
     assert_eq!(late, Reported::NotYours);
@@ -223,9 +255,9 @@ pub async fn run_uncertain(subject: &dyn StoreSubject) {
 
     // The lease expired, as in a database outage, but no other worker took over, so the report
     // still counts.
-    let command = print(&session, self::command(), "{}");
+    let command = print_command(&session, new_id(), "{}");
     admit(store, &command).await;
-    assert_eq!(dispatch_to(WORKERS[0]).await, Some(false));
+    assert_eq!(dispatch_to(WORKERS[0]).await, Some(Dispatch::First));
 
     subject.pass(LEASE * 2).await;
     let late = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
@@ -236,36 +268,40 @@ pub async fn run_uncertain(subject: &dyn StoreSubject) {
 pub async fn run_replay(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 1_000).await;
-    let commands: Vec<_> = (0..30).map(|_| print(&session, command(), "{}")).collect();
+    // Each of the 30 admissions writes one update.
+    let commands: Vec<_> = (0..30).map(|_| print_command(&session, new_id(), "{}")).collect();
+    let page_size: u32 = 7;
     let write = join_all(commands.iter().map(|command| store.admit(None, command)));
 
     let read = async {
-        let mut seen = Vec::new();
-        while seen.len() < commands.len() {
-            let after = i64::try_from(seen.len()).expect("few");
-            let part = store.updates(&session.id, after, 7).await;
-            let (part, head) = part.expect("store call").expect("the session exists");
-            assert!(part.len() <= 7 && (part.is_empty() == (after == head)));
-            seen.extend(part);
+        let mut received = Vec::new();
+        while received.len() < commands.len() {
+            let after = i64::try_from(received.len()).expect("few");
+            let page = store.updates(&session.id, after, page_size).await;
+            let (page, head) = page.expect("store call").expect("the session exists");
+            assert!(page.len() <= page_size as usize);
+            assert_eq!(page.is_empty(), after == head, "only the page at the head is empty");
+            received.extend(page);
         }
-        seen
+        received
     };
-    let (_, seen) = futures_util::future::join(write, read).await;
-    let sequences: Vec<_> = seen.iter().map(|update| update.sequence).collect();
+    let (_, received) = futures_util::future::join(write, read).await;
+    let sequences: Vec<_> = received.iter().map(|update| update.sequence).collect();
     assert_eq!(sequences, (1..=30).collect::<Vec<_>>());
 
-    let again = store.updates(&session.id, 0, 100).await;
-    assert_eq!(again.expect("store call"), Some((seen, 30)));
+    let again = store.updates(&session.id, START, WHOLE_LOG).await;
+    assert_eq!(again.expect("store call"), Some((received, 30)));
 }
 
 /// A cursor at or past the end returns no updates. An unknown session returns `None`.
 pub async fn run_cursor(subject: &dyn StoreSubject) {
     let store = subject.commands();
-    let session = open(store, "a", 100).await;
-    admit(store, &print(&session, command(), "{}")).await;
-    for after in [1, 2, Session::LARGEST] {
+    let session = open(store, "a", AMPLE_CAPACITY).await;
+    admit(store, &print_command(&session, new_id(), "{}")).await;
+    let head = 1;
+    for after in [head, head + 1, Session::LARGEST] {
         let nothing = store.updates(&session.id, after, 10).await;
-        assert_eq!(nothing.expect("store call"), Some((Vec::new(), 1)));
+        assert_eq!(nothing.expect("store call"), Some((Vec::new(), head)));
     }
     let nowhere = SessionId::parse("nowhere").expect("valid");
     let nowhere = store.updates(&nowhere, 0, 10).await;
@@ -275,8 +311,8 @@ pub async fn run_cursor(subject: &dyn StoreSubject) {
 /// A restarted process sees the same state and continues the unfinished commands.
 pub async fn run_restart(subject: &dyn StoreSubject) {
     let store = subject.commands();
-    let session = open(store, "a", 100).await;
-    let [ended, begun, queued] = [(); 3].map(|()| print(&session, command(), "{}"));
+    let session = open(store, "a", AMPLE_CAPACITY).await;
+    let [ended, begun, queued] = [(); 3].map(|()| print_command(&session, new_id(), "{}"));
     for command in [&ended, &begun, &queued] {
         admit(store, command).await;
     }
@@ -285,51 +321,53 @@ pub async fn run_restart(subject: &dyn StoreSubject) {
         let dispatched_command = store.dispatch(&session.id, worker, LEASE).await;
         let dispatched_command =
             dispatched_command.expect("store call").expect("a command is pending");
-        (dispatched_command.command, dispatched_command.again)
+        (dispatched_command.command, Dispatch::new(dispatched_command.again))
     };
-    assert_eq!(dispatch_to(store, WORKERS[0]).await, (ended.clone(), false));
+    assert_eq!(dispatch_to(store, WORKERS[0]).await, (ended.clone(), Dispatch::First));
 
     report(store, WORKERS[0], &ended.id, UpdateKind::Completed).await;
-    assert_eq!(dispatch_to(store, WORKERS[0]).await, (begun.clone(), false));
-    let before = store.updates(&session.id, 0, 100).await;
+    assert_eq!(dispatch_to(store, WORKERS[0]).await, (begun.clone(), Dispatch::First));
+    let before = store.updates(&session.id, START, WHOLE_LOG).await;
     let before = before.expect("store call");
 
     let store = subject.restarted().await;
     let store = store.as_ref();
-    let after = store.updates(&session.id, 0, 100).await;
+    let after = store.updates(&session.id, START, WHOLE_LOG).await;
     assert_eq!(after.expect("store call"), before);
 
     let opened = store.open(&session).await;
-    assert_eq!(opened.expect("store call"), Some(4));
+    assert_eq!(opened.expect("store call"), Some(4), "three admissions and one outcome");
     assert_eq!(admit(store, &ended).await, Receipt::Duplicate(1));
-    assert_eq!(dispatch_to(store, WORKERS[1]).await, (queued, false));
+    assert_eq!(dispatch_to(store, WORKERS[1]).await, (queued, Dispatch::First));
 
     subject.pass(LEASE * 2).await;
-    assert_eq!(dispatch_to(store, WORKERS[1]).await, (begun, true));
+    assert_eq!(dispatch_to(store, WORKERS[1]).await, (begun, Dispatch::TakenOver));
 }
 
 /// A full session admits no more commands, but its admitted commands can still finish.
 pub async fn run_capacity(subject: &dyn StoreSubject) {
     let store = subject.commands();
+    // An admission also reserves an update for the outcome. Five updates therefore hold two
+    // commands and one report of progress.
     let session = open(store, "a", 5).await;
-    let [first, second, third] = [(); 3].map(|()| print(&session, command(), "{}"));
+    let [first, second, third] = [(); 3].map(|()| print_command(&session, new_id(), "{}"));
     assert_eq!(admit(store, &first).await, Receipt::Accepted(1));
     assert_eq!(admit(store, &second).await, Receipt::Accepted(2));
     assert_eq!(admit(store, &third).await, Receipt::Full);
     assert_eq!(admit(store, &first).await, Receipt::Duplicate(1));
 
-    for (command, page) in [(&first, Reported::Saved(3)), (&second, Reported::Full)] {
+    for (command, progress) in [(&first, Reported::Saved(3)), (&second, Reported::Full)] {
         let dispatched_command = store.dispatch(&session.id, WORKERS[0], LEASE).await;
         assert!(dispatched_command.expect("store call").is_some());
         let kind = UpdateKind::Application;
-        assert_eq!(report(store, WORKERS[0], &command.id, kind).await, page);
+        assert_eq!(report(store, WORKERS[0], &command.id, kind).await, progress);
         let ended = report(store, WORKERS[0], &command.id, UpdateKind::Failed).await;
         assert!(matches!(ended, Reported::Saved(_)));
     }
     assert_eq!(admit(store, &third).await, Receipt::Full);
 
     let elsewhere = open(store, "b", 2).await;
-    let third = print(&elsewhere, third.id, "{}");
+    let third = print_command(&elsewhere, third.id, "{}");
     assert_eq!(admit(store, &third).await, Receipt::Accepted(1), "its id was free");
 
     let (updates, head) =

@@ -1,4 +1,9 @@
-//! The cases of a store that keeps its destinations' logs, and so is their broker.
+//! Cases for the [`EventLog`] port, through which consumers read events without a broker.
+//!
+//! The store under test (`subject`) keeps one log for each destination. A `Worker` plays the
+//! relay: it *opens* a batch of one *lane* (a partition's share of the outbox), and then *settles*
+//! it, which adds the events to the log. The number passed to `open`, `settle_into_log` and
+//! `publish` is the batch's id. `subject.pass` simulates elapsed time.
 
 use super::helpers::{LEASE, Stored, Worker, commit, commit_one, event_details, open, settle};
 use super::{Append, StoreSubject};
@@ -14,6 +19,10 @@ const DESTINATION: &str = "shop-events";
 const UNLIMITED: ReadLimit = ReadLimit { records: 1_000, bytes: usize::MAX };
 const DAY: Duration = Duration::from_secs(86_400);
 
+/// Two processes that compete for a consumer group's lease.
+const FIRST_READER: ClaimToken = ClaimToken::from_random([1; 16]);
+const SECOND_READER: ClaimToken = ClaimToken::from_random([2; 16]);
+
 /// An opened batch is not visible. A settled one has the stored envelope, key and headers.
 pub async fn a_log_gains_a_batch_only_when_it_settles(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
@@ -28,6 +37,7 @@ pub async fn a_log_gains_a_batch_only_when_it_settles(subject: &dyn StoreSubject
         panic!("expected one record: {page:?}");
     };
 
+    // A log appears as a topic with one partition, named `@` and the destination.
     assert_eq!((&*record.topic, record.partition, record.offset), ("@shop-events", 0, 0));
     assert_eq!(record.value[..], stored.envelope[..]);
     assert_eq!(record.key.as_deref(), Some(stored.key.as_bytes()));
@@ -44,7 +54,7 @@ pub async fn a_repeated_settlement_is_logged_once(subject: &dyn StoreSubject) {
     publish(&worker, 1, &event).await;
 
     assert_eq!(worker.write_one(settle_into_log(1, &event)).await, WriteOutcome::Done);
-    assert_eq!(end(subject).await, 1);
+    assert_eq!(end_offset(subject).await, 1);
 }
 
 /// Neither a batch whose opening a failover has undone nor one whose lease has expired is
@@ -52,12 +62,14 @@ pub async fn a_repeated_settlement_is_logged_once(subject: &dyn StoreSubject) {
 pub async fn a_late_or_unopened_batch_is_not_logged(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
     let event = commit_one(subject, Append::order("order-1")).await;
+    // Batch 1 was never opened.
     worker.write_one(settle_into_log(1, &event)).await;
 
+    // Batch 2 is settled after the lease has expired.
     worker.write_one(open(2, &worker.read(event.lane).await, &[event.position])).await;
     subject.pass(2 * LEASE).await;
     assert_eq!(worker.write_one(settle_into_log(2, &event)).await, WriteOutcome::Fenced);
-    assert_eq!(end(subject).await, 0);
+    assert_eq!(end_offset(subject).await, 0);
 
     worker.lease(&[]).await;
     publish(&worker, 3, &event).await;
@@ -67,6 +79,7 @@ pub async fn a_late_or_unopened_batch_is_not_logged(subject: &dyn StoreSubject) 
 /// Offsets follow the order of settlement, and another destination's log stays empty.
 pub async fn lanes_share_their_destinations_log_in_settlement_order(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
+    // Enough orders to reach two lanes.
     let appends = Vec::from_iter((0..20).map(|number| Append::order(&format!("order-{number}"))));
     let events = commit(subject, &appends).await;
     let first = &events[0];
@@ -94,8 +107,11 @@ pub async fn a_read_obeys_its_limits_and_always_advances(subject: &dyn StoreSubj
 
     for Case { first, limit, count, next } in [
         Case { first: 0, limit: ReadLimit { records: 3, ..UNLIMITED }, count: 3, next: 3 },
+        // One event is returned even if it exceeds the byte limit.
         Case { first: 1, limit: ReadLimit { bytes: 1, ..UNLIMITED }, count: 1, next: 2 },
+        // The event that crosses the byte limit is included.
         Case { first: 0, limit: ReadLimit { bytes: size + 1, ..UNLIMITED }, count: 2, next: 2 },
+        // At the end of the log, and beyond it.
         Case { first: 4, limit: UNLIMITED, count: 0, next: 4 },
         Case { first: 9, limit: UNLIMITED, count: 0, next: 9 },
     ] {
@@ -104,14 +120,14 @@ pub async fn a_read_obeys_its_limits_and_always_advances(subject: &dyn StoreSubj
     }
 }
 
-/// A reader passes deleted events, also at the log's end.
+/// A reader skips events that retention has deleted, also at the log's end.
 pub async fn deleted_events_leave_gaps_and_no_offset_recurs(subject: &dyn StoreSubject) {
     publish_orders(subject, 0..3).await;
     subject.pass(400 * DAY).await;
     let retention = Retention { older_than: DAY, limit: 100 };
     assert_eq!(super::remove_old(subject.operator(), &retention).await.expect("store call"), 3);
 
-    assert_eq!(end(subject).await, 3);
+    assert_eq!(end_offset(subject).await, 3);
     assert_eq!(read(subject, 0, UNLIMITED).await, LogPage { records: Vec::new(), next: 3 });
 
     let later = publish_orders(subject, 3..4).await;
@@ -125,11 +141,12 @@ pub async fn finds_the_first_offset_at_a_time(subject: &dyn StoreSubject) {
         subject.pass(DAY).await;
     }
 
+    // A second before a record selects it, and a second after it selects the next offset.
     let records = read(subject, 0, UNLIMITED).await.records;
     for record in records {
         let millis = record.timestamp.expect("a time");
-        for (shift, expected) in [(-1_000, record.offset), (1_000, record.offset + 1)] {
-            let time = DatabaseInstant::from_epoch_micros((millis + shift) * 1_000);
+        for (shift_millis, expected) in [(-1_000, record.offset), (1_000, record.offset + 1)] {
+            let time = DatabaseInstant::from_epoch_micros((millis + shift_millis) * 1_000);
             let found = log(subject).offset_at(DESTINATION, time).await.expect("store call");
             assert_eq!(found, expected);
         }
@@ -138,43 +155,40 @@ pub async fn finds_the_first_offset_at_a_time(subject: &dyn StoreSubject) {
 
 /// A renewal extends the lease, and another token gets it only once it has expired.
 pub async fn one_token_holds_a_groups_lease(subject: &dyn StoreSubject) {
-    assert!(lease(subject, "billing", 1).await);
-    assert!(!lease(subject, "billing", 2).await);
-    assert!(lease(subject, "shipping", 2).await);
+    assert!(gets_lease(subject, "billing", FIRST_READER).await);
+    assert!(!gets_lease(subject, "billing", SECOND_READER).await);
+    assert!(gets_lease(subject, "shipping", SECOND_READER).await);
 
+    // The renewed lease outlasts the original one.
     subject.pass(LOG_LEASE * 3 / 4).await;
-    assert!(lease(subject, "billing", 1).await);
+    assert!(gets_lease(subject, "billing", FIRST_READER).await);
     subject.pass(LOG_LEASE / 3).await;
-    assert!(!lease(subject, "billing", 2).await);
+    assert!(!gets_lease(subject, "billing", SECOND_READER).await);
 
     subject.pass(LOG_LEASE).await;
-    assert!(lease(subject, "billing", 2).await);
-    assert!(!lease(subject, "billing", 1).await);
+    assert!(gets_lease(subject, "billing", SECOND_READER).await);
+    assert!(!gets_lease(subject, "billing", FIRST_READER).await);
 }
 
 /// A process that has lost its lease cannot end its successor's.
 pub async fn only_its_holder_releases_a_lease(subject: &dyn StoreSubject) {
-    assert!(lease(subject, "billing", 1).await);
-    log(subject).release("billing", token(2)).await.expect("store call");
-    assert!(!lease(subject, "billing", 2).await);
+    assert!(gets_lease(subject, "billing", FIRST_READER).await);
+    log(subject).release("billing", SECOND_READER).await.expect("store call");
+    assert!(!gets_lease(subject, "billing", SECOND_READER).await);
 
-    log(subject).release("billing", token(1)).await.expect("store call");
-    assert!(lease(subject, "billing", 2).await);
+    log(subject).release("billing", FIRST_READER).await.expect("store call");
+    assert!(gets_lease(subject, "billing", SECOND_READER).await);
 }
 
 fn log(subject: &dyn StoreSubject) -> &dyn EventLog {
     subject.event_log().expect("the store keeps logs")
 }
 
-fn token(number: u8) -> ClaimToken {
-    ClaimToken::from_random([number; 16])
+async fn gets_lease(subject: &dyn StoreSubject, group: &str, reader: ClaimToken) -> bool {
+    log(subject).lease(group, reader).await.expect("store call") == LeaseOutcome::Granted
 }
 
-async fn lease(subject: &dyn StoreSubject, group: &str, holder: u8) -> bool {
-    log(subject).lease(group, token(holder)).await.expect("store call") == LeaseOutcome::Granted
-}
-
-async fn end(subject: &dyn StoreSubject) -> i64 {
+async fn end_offset(subject: &dyn StoreSubject) -> i64 {
     log(subject).ends(&[DESTINATION.to_owned()]).await.expect("store call")[0]
 }
 
@@ -188,7 +202,7 @@ async fn entries(subject: &dyn StoreSubject, first: i64) -> Vec<(i64, String)> {
     records.map(|record| (record.offset, record.headers.id.unwrap_or_default())).collect()
 }
 
-/// A settlement as [`LogProducer`] causes it.
+/// A settlement as [`LogProducer`] causes it. Its offsets are -1, because the store assigns them.
 fn settle_into_log(batch: u8, event: &Stored) -> LaneWrite {
     let mut write = settle(batch, event.lane, &[event.position]);
     if let LaneWrite::Settle { producer, offsets, .. } = &mut write {
@@ -205,7 +219,7 @@ async fn publish(worker: &Worker<'_>, batch: u8, event: &Stored) {
     }
 }
 
-/// Appends and publishes one event of each order.
+/// Appends and publishes one event for each number, which is also the id of its batch.
 async fn publish_orders(subject: &dyn StoreSubject, numbers: std::ops::Range<u8>) -> Vec<Stored> {
     let worker = Worker::alone(subject).await;
     let mut events = Vec::new();

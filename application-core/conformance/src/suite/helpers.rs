@@ -1,5 +1,9 @@
 //! Helpers for the store cases. [`Worker`] performs the relay's steps one call at a time, so that a
 //! case can act between any two of them.
+//!
+//! The relay leases *lanes*, each of which holds the pending events of one partition by *position*
+//! (their number in the outbox). It fetches events, *opens* a batch before sending them, and
+//! *settles* the batch with the result. A *disposition* is an operator's decision about an event.
 
 use super::{Append, StoreSubject};
 use application_core::operator::ports::{
@@ -22,12 +26,23 @@ use std::time::Duration;
 /// The duration of every lease in these cases.
 pub(super) const LEASE: Duration = Duration::from_secs(60);
 
+/// A fetch limit that no case reaches.
+const FETCH_LIMIT: u32 = 1_000;
+/// The revision of an empty fetch. No lane has it, so a write that is based on it is stale.
+const NO_REVISION: Revision = Revision { acts: -1, last: (0, 0) };
+/// The broker offset at which every batch is reported to start.
+const FIRST_OFFSET: i64 = 100;
+/// Enough ordering keys for one of them to hash to any given lane.
+const CANDIDATE_KEYS: u32 = 400;
+
+/// A relay worker on the store under test.
 pub(super) struct Worker<'s> {
     pub(super) subject: &'s dyn StoreSubject,
     pub(super) token: ClaimToken,
 }
 
 impl<'s> Worker<'s> {
+    /// A worker without a lease. Its token and name are derived from `number`.
     pub(super) fn new(subject: &'s dyn StoreSubject, number: u8) -> Self {
         let token = ClaimToken::from_random([number; 16]);
         Self { subject, token }
@@ -44,13 +59,16 @@ impl<'s> Worker<'s> {
         format!("worker-{}", self.token.as_bytes()[0])
     }
 
-    /// Renews the lease and returns the lanes now held.
+    /// Renews the lease and returns the lanes now held. `busy` lanes have a batch in flight.
     pub(super) async fn lease(&self, busy: &[i32]) -> BTreeSet<i32> {
-        self.request_lease(busy, false).await
+        let leaving = false;
+        self.request_lease(busy, leaving).await
     }
 
+    /// Gives up every lane that is not `busy`, as at shutdown.
     pub(super) async fn leave(&self, busy: &[i32]) -> BTreeSet<i32> {
-        self.request_lease(busy, true).await
+        let leaving = true;
+        self.request_lease(busy, leaving).await
     }
 
     async fn request_lease(&self, busy: &[i32], leaving: bool) -> BTreeSet<i32> {
@@ -68,9 +86,10 @@ impl<'s> Worker<'s> {
 
     /// Fetches a lane's pending events. The result is empty if there are none.
     pub(super) async fn read(&self, lane: i32) -> FetchedLane {
-        self.read_excluding(lane, &[], 1_000).await
+        self.read_excluding(lane, &[], FETCH_LIMIT).await
     }
 
+    /// Fetches at most `records` pending events, other than those at the `in_flight` positions.
     pub(super) async fn read_excluding(
         &self,
         lane: i32,
@@ -90,7 +109,7 @@ impl<'s> Worker<'s> {
         reads.into_iter().next().unwrap_or(FetchedLane {
             rest: Vec::new(),
             lane,
-            revision: Revision { acts: -1, last: (0, 0) },
+            revision: NO_REVISION,
             events: Vec::new(),
         })
     }
@@ -107,8 +126,8 @@ impl<'s> Worker<'s> {
     }
 
     /// Opens a batch of these events and settles it as acknowledged.
-    pub(super) async fn deliver(&self, number: u8, read: &FetchedLane, positions: &[i64]) {
-        let entries = [open(number, read, positions), settle(number, read.lane, positions)];
+    pub(super) async fn deliver(&self, batch: u8, read: &FetchedLane, positions: &[i64]) {
+        let entries = [open(batch, read, positions), settle(batch, read.lane, positions)];
         assert_eq!(self.write(&entries).await, [WriteOutcome::Done; 2]);
     }
 
@@ -120,26 +139,29 @@ impl<'s> Worker<'s> {
     }
 }
 
-pub(super) fn open(number: u8, read: &FetchedLane, positions: &[i64]) -> LaneWrite {
+/// A write that opens a batch of fetched events. Its id is derived from `batch`.
+pub(super) fn open(batch: u8, read: &FetchedLane, positions: &[i64]) -> LaneWrite {
     LaneWrite::Open {
-        batch_id: [number; 16],
+        batch_id: [batch; 16],
         lane: read.lane,
         revision: read.revision,
         positions: positions.to_vec(),
     }
 }
 
-pub(super) fn settle(number: u8, lane: i32, positions: &[i64]) -> LaneWrite {
+/// A write that ends the batch, with the events at `positions` acknowledged by the broker.
+pub(super) fn settle(batch: u8, lane: i32, positions: &[i64]) -> LaneWrite {
     LaneWrite::Settle {
-        batch_id: [number; 16],
+        batch_id: [batch; 16],
         lane,
         positions: positions.to_vec(),
-        offsets: (100..).take(positions.len()).collect(),
+        offsets: (FIRST_OFFSET..).take(positions.len()).collect(),
         producer: "producer-1".into(),
         failure: None,
     }
 }
 
+/// A write that fails an event, because the broker has rejected it.
 pub(super) fn exhaust(read: &FetchedLane, position: i64) -> LaneWrite {
     LaneWrite::Trouble {
         lane: read.lane,
@@ -150,6 +172,7 @@ pub(super) fn exhaust(read: &FetchedLane, position: i64) -> LaneWrite {
     }
 }
 
+/// A write that sets events aside, because a failed event or a pause blocks their ordering key.
 pub(super) fn park(read: &FetchedLane, positions: &[i64]) -> LaneWrite {
     LaneWrite::Park { lane: read.lane, revision: read.revision, positions: positions.to_vec() }
 }
@@ -193,7 +216,7 @@ pub(super) async fn commit_one(subject: &dyn StoreSubject, append: Append) -> St
 
 /// Commits an event with another ordering key in the same lane.
 pub(super) async fn other_key_in_lane(subject: &dyn StoreSubject, event: &Stored) -> Stored {
-    for number in 0..400 {
+    for number in 0..CANDIDATE_KEYS {
         let other = commit_one(subject, Append::order(&format!("neighbour-{number}"))).await;
         if other.lane == event.lane {
             return other;
@@ -214,6 +237,7 @@ pub(super) async fn event_details(subject: &dyn StoreSubject, id: &EventId) -> E
     details.expect("the event is committed")
 }
 
+/// The operator `ada`, with a reason and an approval.
 pub(super) fn action_context() -> ActionContext {
     ActionContext {
         operator: OperatorId::parse("ada").expect("valid"),
@@ -241,6 +265,7 @@ pub(super) async fn request(
     }
 }
 
+/// Applies a disposition, and returns the event's new status.
 pub(super) async fn dispose(
     subject: &dyn StoreSubject,
     event: &Stored,
@@ -265,6 +290,8 @@ pub(super) async fn perform(
 ) -> Result<ActionOutcome, Refusal> {
     let done = subject.operator().perform(&command(), &action_context(), action).await;
     let done = done.expect("store call");
-    assert!(done.as_ref().is_ok_and(|done| !done.again) || done.is_err());
+    if let Ok(outcome) = &done {
+        assert!(!outcome.again, "a new command id must not be taken for a repetition");
+    }
     done
 }

@@ -1,5 +1,8 @@
 //! The conformance suites, and the traits through which an implementation is tested.
 //!
+//! A *case* is a test of a *port*, one of the traits that an adapter implements. The *subject* is
+//! the adapter under test, and the macros below generate one `#[test]` for each case.
+//!
 //! Invariant: a case uses only these traits and the ports, so it runs unchanged against a fake, a
 //! file and a server.
 
@@ -70,7 +73,8 @@ pub trait StoreSubject: Send + Sync {
         None
     }
 
-    /// Whether the store has a single lane and allows only one writing transaction at a time.
+    /// Whether the store has a single lane (queue of pending events) instead of one per partition,
+    /// and allows only one writing transaction at a time.
     fn one_lane(&self) -> bool {
         false
     }
@@ -92,7 +96,7 @@ pub trait Writer: Send {
 /// The arguments of an append. Any others take their defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
-    /// The contract.
+    /// The name of the contract, which is the event's type.
     pub contract: String,
     /// Its version.
     pub version: u32,
@@ -100,7 +104,7 @@ pub struct Append {
     pub aggregate_id: String,
     /// The payload.
     pub payload: String,
-    /// The aggregate's version. Defaults to the event's position.
+    /// The aggregate's version. Defaults to the event's number in the outbox.
     pub sequence: Option<i64>,
     /// The event's index within that version.
     pub event_index: i32,
@@ -373,12 +377,12 @@ pub async fn remove_old(
     store: &dyn OperatorStore,
     retention: &Retention,
 ) -> Result<u64, StoreError> {
-    let mut left = *retention;
+    let mut remaining = *retention;
     loop {
-        let step = store.retention_step(&left).await?;
-        left.limit -= u32::try_from(step.removed).expect("at most the limit");
-        if left.limit == 0 || !step.more {
-            return Ok(u64::from(retention.limit - left.limit));
+        let step = store.retention_step(&remaining).await?;
+        remaining.limit -= u32::try_from(step.removed).expect("at most the limit");
+        if remaining.limit == 0 || !step.more {
+            return Ok(u64::from(retention.limit - remaining.limit));
         }
     }
 }

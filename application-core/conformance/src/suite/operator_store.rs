@@ -1,6 +1,14 @@
 //! Store cases for operator actions: state transitions, pauses, freezes, changes of authority and
 //! retention. `subject.acts()` counts the audit log's rows, and `subject.pass()` simulates elapsed
 //! time.
+//!
+//! A *disposition* is an operator's decision about one event: hold, requeue, skip or compensate. It
+//! names the event's *generation*, which each requeue increments, and its row version. A *pause*
+//! stops delivery, and a *freeze* rejects appends. The *authority* is the system that publishes:
+//! the relay (`PollingV2`) or Debezium (`Cdc`). Each change of it starts a new *epoch*.
+//!
+//! A `Worker` plays the relay. It reads a *lane* (one partition's pending events), *opens* and
+//! *settles* numbered batches, and *parks* the events that a failed event or a pause blocks.
 
 mod audit;
 mod bulk;
@@ -24,7 +32,8 @@ use super::helpers::{
 };
 use super::{Append, AppendError, StoreSubject};
 use application_core::operator::ports::{
-    ActionContext, DeliveryStatus, OperatorAction, PauseTarget, Refusal, Retention,
+    ActionContext, DeliveryStatus, DispositionRequest, OperatorAction, PauseTarget, Refusal,
+    Retention,
 };
 use application_core::relay::ports::WriteOutcome;
 use domain_core::authority::{Authority, Epoch};
@@ -35,7 +44,11 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// Commits an event and brings it to `state` through the ports.
+/// A timeout for waiting on open transactions that no case reaches.
+const LONG_WAIT: Duration = Duration::from_secs(20);
+
+/// Commits an event and brings it to `state` through the ports. `number` identifies its aggregate
+/// and its batch, so it must be unique within a case.
 async fn event_in(subject: &dyn StoreSubject, number: u8, state: State) -> Stored {
     let event = commit_one(subject, Append::order(&format!("a-{number}"))).await;
     let worker = Worker::alone(subject).await;
@@ -89,24 +102,29 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
             let other = compensation(subject, &event).await;
             request.compensating_event = Some(other.clone());
 
-            let (before, acts) = (event_details(subject, &event.id).await, subject.acts().await);
+            let (before, audit_rows) =
+                (event_details(subject, &event.id).await, subject.acts().await);
             let disposed = perform(subject, &OperatorAction::Dispose(request.clone())).await;
             let after = event_details(subject, &event.id).await;
             let step = format!("{disposition} of an event in {state}");
             let Some(expected) = state.after(*disposition) else {
                 assert_eq!(disposed, Err(Refusal::State(state)), "{step}");
                 assert_eq!(after, before, "{step}");
-                assert_eq!(subject.acts().await, acts, "{step}");
+                assert_eq!(subject.acts().await, audit_rows, "{step}");
                 continue;
             };
 
-            let requeued = i64::from(*disposition == Disposition::Requeue);
+            let expected_generation = match disposition {
+                Disposition::Requeue => request.generation + 1,
+                _ => request.generation,
+            };
             let outcome = disposed.expect("the transition is allowed").outcome;
             let outcome: serde_json::Value = serde_json::from_str(&outcome).expect("JSON");
             let mut wanted =
                 request.outcome(before.delivery, after.delivery, before.failure.as_ref());
-            wanted["contract"] = before.contract.0.as_str().into();
-            wanted["version"] = before.contract.1.into();
+            let (contract, version) = &before.contract;
+            wanted["contract"] = contract.as_str().into();
+            wanted["version"] = (*version).into();
             wanted["destination"] = before.destination.as_str().into();
             wanted["recordKey"] = before.key.as_str().into();
 
@@ -114,9 +132,9 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
             wanted["schemaSha256"] = outcome["schemaSha256"].clone();
             assert_eq!(outcome, wanted, "{step}");
             assert_eq!(after.delivery.state, expected, "{step}");
-            assert_eq!(after.delivery.generation, request.generation + requeued, "{step}");
+            assert_eq!(after.delivery.generation, expected_generation, "{step}");
             assert_ne!(after.delivery.row_version, request.row_version, "{step}");
-            assert_eq!(subject.acts().await, acts + 1, "{step}");
+            assert_eq!(subject.acts().await, audit_rows + 1, "{step}");
         }
     }
 }
@@ -151,62 +169,67 @@ pub async fn details_show_state_failure_and_blocked_count(subject: &dyn StoreSub
 pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
     let status = event_details(subject, &event.id).await.delivery;
-    let acts = subject.acts().await;
-    let valid = request(subject, &event, Disposition::Compensate).await;
+    let audit_rows = subject.acts().await;
+    let assert_rejected =
+        async |request: DispositionRequest, context: &ActionContext, refusal: Refusal| {
+            let action = OperatorAction::Dispose(request);
+            let disposed = subject.operator().perform(&command(), context, &action).await;
+            assert_eq!(disposed.expect("store call"), Err(refusal), "{action:?}");
+        };
+    let approved = action_context();
     let unapproved = ActionContext { approval: None, ..action_context() };
-    let mut cases = vec![(valid.clone(), action_context(), Refusal::NoCompensation)];
-    let mut changed = valid.clone();
-    changed.compensating_event = Some(event.id.clone());
-    cases.push((changed.clone(), action_context(), Refusal::NoCompensation));
-    changed.compensating_event = EventId::parse("nobody").ok();
-    cases.push((changed.clone(), action_context(), Refusal::NoCompensation));
+    let unknown = EventId::parse("nobody").expect("valid");
 
+    // A compensating event must exist, name this event as its cause, and have the same tenant.
     let mut foreign = Append::order("foreign");
     foreign.causation_id = Some(event.id.to_string());
     foreign.tenant_id = Some("acme".to_owned());
-    changed.compensating_event = Some(commit_one(subject, foreign).await.id);
-    cases.push((changed.clone(), action_context(), Refusal::NoCompensation));
-    let unrelated = commit_one(subject, Append::order("other")).await;
-    changed.compensating_event = Some(unrelated.id);
-    cases.push((changed, action_context(), Refusal::NoCompensation));
-
-    let mut changed = valid.clone();
-    changed.disposition = Disposition::Skip;
-    cases.push((changed.clone(), unapproved, Refusal::NoApproval));
-    changed.row_version += 1;
-    cases.push((changed.clone(), action_context(), Refusal::Changed(status)));
-    changed.row_version -= 1;
-    changed.generation += 1;
-    cases.push((changed.clone(), action_context(), Refusal::Changed(status)));
-    changed.event_id = EventId::parse("nobody").expect("valid");
-    cases.push((changed, action_context(), Refusal::NoEvent));
-
-    for (request, context, refusal) in cases {
-        let action = OperatorAction::Dispose(request);
-        let disposed = subject.operator().perform(&command(), &context, &action).await;
-        assert_eq!(disposed.expect("store call"), Err(refusal), "{action:?}");
+    let of_other_tenant = commit_one(subject, foreign).await.id;
+    let unrelated = commit_one(subject, Append::order("other")).await.id;
+    let itself = event.id.clone();
+    let compensate = request(subject, &event, Disposition::Compensate).await;
+    for compensating_event in
+        [None, Some(itself), Some(unknown.clone()), Some(of_other_tenant), Some(unrelated)]
+    {
+        let invalid = DispositionRequest { compensating_event, ..compensate.clone() };
+        assert_rejected(invalid, &approved, Refusal::NoCompensation).await;
     }
 
+    let skip = DispositionRequest { disposition: Disposition::Skip, ..compensate };
+    assert_rejected(skip.clone(), &unapproved, Refusal::NoApproval).await;
+
+    let wrong_version = DispositionRequest { row_version: skip.row_version + 1, ..skip.clone() };
+    assert_rejected(wrong_version, &approved, Refusal::Changed(status)).await;
+
+    let wrong_generation = DispositionRequest { generation: skip.generation + 1, ..skip };
+    assert_rejected(wrong_generation.clone(), &approved, Refusal::Changed(status)).await;
+
+    let wrong_event = DispositionRequest { event_id: unknown, ..wrong_generation };
+    assert_rejected(wrong_event, &approved, Refusal::NoEvent).await;
+
+    // The fixture's contracts allow a requeue for seven days after the append.
     subject.pass(DAY * 8).await;
     let late = dispose(subject, &event, Disposition::Requeue).await;
     assert_eq!(late, Err(Refusal::HorizonPassed));
     assert_eq!(event_details(subject, &event.id).await.delivery, status);
-    assert_eq!(subject.acts().await, acts);
+    assert_eq!(subject.acts().await, audit_rows);
 }
 
 /// Of several distinct requests for the same generation, one starts the next generation and the
 /// others are rejected.
 pub async fn one_of_several_concurrent_requeues_wins(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
-    let acts = subject.acts().await;
+    let audit_rows = subject.acts().await;
     let requeue = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
-    let results = futures_util::future::join_all((0..8).map(|_| perform(subject, &requeue))).await;
+    let requests = 8;
+    let results =
+        futures_util::future::join_all((0..requests).map(|_| perform(subject, &requeue))).await;
 
     let status = event_details(subject, &event.id).await.delivery;
     assert_eq!((status.state, status.generation), (State::Ready, 2));
     let rejections: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-    assert_eq!(rejections, vec![Refusal::Changed(status); 7]);
-    assert_eq!(subject.acts().await, acts + 1);
+    assert_eq!(rejections, vec![Refusal::Changed(status); requests - 1]);
+    assert_eq!(subject.acts().await, audit_rows + 1);
 
     let read = Worker::alone(subject).await.read(event.lane).await;
     assert_eq!(positions(&read), [event.position]);
@@ -227,6 +250,7 @@ pub async fn rejects_actions_on_in_flight_events(subject: &dyn StoreSubject) {
         assert!(matches!(held, Err(Refusal::InFlight(_))), "{held:?}");
     }
 
+    // The broker acknowledges only the first event, so the second is pending again.
     let settled = worker.write_one(settle(1, read.lane, &[events[0].position])).await;
     assert_eq!(settled, WriteOutcome::Done);
     let recorded = dispose(subject, &events[0], Disposition::Hold).await;
@@ -262,23 +286,24 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
 
     let destination = LogicalDestinationId::parse("shop-events").expect("valid");
-    for one in [PauseTarget::Everything, PauseTarget::Destination(destination)] {
+    for target in [PauseTarget::Everything, PauseTarget::Destination(destination)] {
         let read = worker.read(events[0].lane).await;
-        let acts = subject.acts().await;
-        assert_eq!(pause(subject, &one).await, Ok(()));
-        assert_eq!(pause(subject, &one).await, Err(Refusal::Unchanged));
-        assert_eq!(subject.acts().await, acts + 1);
+        let audit_rows = subject.acts().await;
+        assert_eq!(pause(subject, &target).await, Ok(()));
+        assert_eq!(pause(subject, &target).await, Err(Refusal::Unchanged));
+        assert_eq!(subject.acts().await, audit_rows + 1);
 
         let status = subject.view().outbox(1).await.expect("store call");
-        assert_eq!(status.pauses, std::slice::from_ref(&one));
-        assert_eq!(paused_by(subject, &events[0].id).await, Some(one.clone()));
+        assert_eq!(status.pauses, std::slice::from_ref(&target));
+        assert_eq!(paused_by(subject, &events[0].id).await, Some(target.clone()));
 
+        // The worker can neither send what it fetched before the pause, nor fetch or keep the lane.
         let opened = worker.write_one(open(9, &read, &positions(&read))).await;
-        assert_eq!(opened, WriteOutcome::Stale, "{one:?}");
-        assert!(worker.read(events[0].lane).await.events.is_empty(), "{one:?}");
-        assert!(!worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
-        assert_eq!(resume(subject, &one).await, Ok(()));
-        assert!(worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
+        assert_eq!(opened, WriteOutcome::Stale, "{target:?}");
+        assert!(worker.read(events[0].lane).await.events.is_empty(), "{target:?}");
+        assert!(!worker.lease(&[]).await.contains(&events[0].lane), "{target:?}");
+        assert_eq!(resume(subject, &target).await, Ok(()));
+        assert!(worker.lease(&[]).await.contains(&events[0].lane), "{target:?}");
     }
 
     // A misspelled destination is rejected, because it would pause nothing.
@@ -289,6 +314,8 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
 
     let refused = perform(subject, &OperatorAction::Rebind { destination }).await;
     assert_eq!(refused, Err(Refusal::NoDestination));
+
+    // Pausing the order `a` leaves the order `b` running. `system` stands for no tenant.
     let key = PartitionKey::derive("system", "shop-events", "order", "a");
     let ordering_key = PauseTarget::Aggregate(key);
     assert_eq!(pause(subject, &ordering_key).await, Ok(()));
@@ -330,7 +357,7 @@ pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     assert_eq!(timed_out, Err(Refusal::Busy), "an open transaction has appended");
     assert!(!epoch(subject).await.frozen);
 
-    let patient = freeze(subject, Duration::from_secs(20));
+    let patient = freeze(subject, LONG_WAIT);
     let (frozen, committed) = futures_util::future::join(patient, transaction.commit()).await;
     committed.expect("it had appended before");
     assert_eq!(frozen, Ok(()));
@@ -341,11 +368,13 @@ pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     assert_eq!(refused, Err(AppendError::Frozen));
 
     transaction.rollback().await;
+
+    // The relay still delivers while appends are frozen.
     let event = super::helpers::find(subject, &id).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(event.lane).await;
     worker.deliver(1, &read, &[event.position]).await;
-    let resumed = unfreeze(subject, Duration::from_secs(20)).await;
+    let resumed = unfreeze(subject, LONG_WAIT).await;
     assert_eq!(resumed, Ok(()));
 
     commit_one(subject, Append::order("b")).await;
@@ -355,11 +384,9 @@ pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
 /// gets no lanes until it passes back.
 pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     let switch = async |expected, authority| {
-        let wait = Duration::from_secs(20);
-        let action = OperatorAction::Epoch { expected, authority, wait };
+        let action = OperatorAction::Epoch { expected, authority, wait: LONG_WAIT };
         perform(subject, &action).await.map(|_| ())
     };
-    let patient = Duration::from_secs(20);
     let worker = Worker::alone(subject).await;
     let first = epoch(subject).await;
     assert_eq!((first.authority, first.frozen), (Authority::PollingV2, false));
@@ -367,7 +394,7 @@ pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     let early = switch(first.number, Authority::Cdc).await;
     assert_eq!(early, Err(Refusal::NotDrained), "appends are not frozen");
     let event = commit_one(subject, Append::order("a")).await;
-    assert_eq!(freeze(subject, patient).await, Ok(()));
+    assert_eq!(freeze(subject, LONG_WAIT).await, Ok(()));
 
     let first = epoch(subject).await;
     let early = switch(first.number, Authority::Cdc).await;
@@ -387,7 +414,7 @@ pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     assert_eq!((second.number, second.authority), (first.number + 1, Authority::Cdc));
     assert!(worker.lease(&[]).await.is_empty());
     assert_eq!(switch(second.number, Authority::PollingV2).await, Ok(()));
-    assert_eq!(unfreeze(subject, patient).await, Ok(()));
+    assert_eq!(unfreeze(subject, LONG_WAIT).await, Ok(()));
 
     let event = commit_one(subject, Append::order("a")).await;
     worker.lease(&[]).await;
@@ -405,16 +432,11 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
         perform(subject, &action).await.map(drop)
     };
 
-    let mut events = Vec::new();
-    for (number, state) in (1..).zip([
-        State::DeliveryRecorded,
-        State::Skipped,
-        State::DeliveryRecorded,
-        State::Exhausted,
-        State::Ready,
-    ]) {
-        events.push(event_in(subject, number, state).await);
-    }
+    let legally_held = event_in(subject, 1, State::DeliveryRecorded).await;
+    let skipped = event_in(subject, 2, State::Skipped).await;
+    let delivered = event_in(subject, 3, State::DeliveryRecorded).await;
+    let failed = event_in(subject, 4, State::Exhausted).await;
+    let pending = event_in(subject, 5, State::Ready).await;
 
     let retention = Retention { older_than: DAY * 3, limit: 1 };
     let remove =
@@ -422,20 +444,26 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
     assert_eq!(remove().await, 0, "no event is old enough");
 
     subject.pass(DAY * 4).await;
-    assert_eq!(place_legal_hold(&events[0].id).await, Ok(()));
-    assert_eq!(place_legal_hold(&events[0].id).await, Err(Refusal::Unchanged));
+    assert_eq!(place_legal_hold(&legally_held.id).await, Ok(()));
+    assert_eq!(place_legal_hold(&legally_held.id).await, Err(Refusal::Unchanged));
 
     let unknown = EventId::parse("nobody").expect("valid");
     assert_eq!(place_legal_hold(&unknown).await, Err(Refusal::NoEvent));
-    let acts = subject.acts().await;
+    let audit_rows = subject.acts().await;
+    // Two events can be deleted, and the limit allows one in each run.
     assert_eq!((remove().await, remove().await, remove().await), (1, 1, 0));
-    assert_eq!(subject.acts().await, acts, "audit rows outlive their events");
+    assert_eq!(subject.acts().await, audit_rows, "audit rows outlive their events");
 
-    for (number, stays) in [true, false, false, true, true].into_iter().enumerate() {
-        let details = subject.view().event_details(&events[number].id).await.expect("store call");
-        assert_eq!(details.is_some(), stays, "event {number}");
+    let is_stored = async |event: &Stored| {
+        subject.view().event_details(&event.id).await.expect("store call").is_some()
+    };
+    for kept in [&legally_held, &failed, &pending] {
+        assert!(is_stored(kept).await, "{kept:?}");
     }
-    assert_eq!(remove_legal_hold(&events[0].id).await, Ok(()));
+    for deleted in [&skipped, &delivered] {
+        assert!(!is_stored(deleted).await, "{deleted:?}");
+    }
+    assert_eq!(remove_legal_hold(&legally_held.id).await, Ok(()));
 
     // A store may recheck the three events that it has kept in rotation, one in each run.
     assert_eq!(remove().await + remove().await + remove().await + remove().await, 1);

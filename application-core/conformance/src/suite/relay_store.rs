@@ -1,6 +1,14 @@
-//! Cases for the relay's store: leases, fetches and writes. A write is `Fenced` if its worker has
-//! lost the lease, and `Stale` if the lane has changed since the fetch. The number passed to
-//! `open`, `settle` and `deliver` is a batch id, and `settle` reports offsets from 100.
+//! Cases for the relay's store: leases, fetches and writes.
+//!
+//! A `Worker` plays the relay on the store under test (`subject`). It leases *lanes*, each holding
+//! one partition's pending events by *position* (their number in the outbox), and names as *busy*
+//! those with a batch in flight. It *opens* a batch before sending it, and *settles* it with the
+//! acknowledged events. It *exhausts* (fails) an event that it gives up, and *parks* the later
+//! events of that ordering key. A write is `Fenced` if the worker has lost the lease, and `Stale`
+//! if an operator or another worker has changed the lane since the fetch.
+//!
+//! The number passed to `open`, `settle` and `deliver` is a batch id. `Append::order("a")` is an
+//! event with the ordering key of the order `a`, and `subject.pass` simulates elapsed time.
 
 use super::helpers::{
     LEASE, Worker, commit, commit_one, dispose, event_details, exhaust, find, open,
@@ -15,7 +23,10 @@ use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use std::time::Duration;
 
-const ONE_MORE: Duration = Duration::from_secs(1);
+/// Added to `LEASE`, so that the lease has certainly expired.
+const MARGIN: Duration = Duration::from_secs(1);
+/// The broker offset that `settle` reports for a batch's first event.
+const FIRST_OFFSET: i64 = 100;
 
 /// Lanes are divided evenly among the workers, and no lane has two owners.
 pub async fn shares_lanes_fairly(subject: &dyn StoreSubject) {
@@ -23,10 +34,12 @@ pub async fn shares_lanes_fairly(subject: &dyn StoreSubject) {
     let all = first.lease(&[]).await;
     assert_eq!(all.len() == 1, subject.one_lane());
     assert!(second.lease(&[]).await.is_empty(), "leased lanes are not reassigned");
+
     let kept = first.lease(&[]).await;
     assert_eq!(kept.len(), all.len().div_ceil(2), "a surplus is given back");
     let taken = second.lease(&[]).await;
     assert_eq!(taken, &all - &kept);
+
     assert!(first.leave(&[]).await.is_empty());
     assert_eq!(second.lease(&[]).await, all, "it is the only live worker");
 }
@@ -37,10 +50,14 @@ pub async fn does_not_reassign_a_busy_lane(subject: &dyn StoreSubject) {
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     let all = first.lease(&[]).await;
     second.lease(&[]).await;
+
+    // The first worker is told to read only its share, but keeps the leases of all busy lanes.
     let busy: Vec<_> = all.iter().copied().collect();
     let kept = first.lease(&busy).await;
     assert_eq!(kept.len(), all.len().div_ceil(2), "the others are not read");
     assert!(second.lease(&[]).await.is_empty());
+
+    // The other lanes' batches have ended, so the second worker gets them.
     let busy: Vec<_> = kept.iter().copied().collect();
     assert_eq!(first.lease(&busy).await, kept);
     assert_eq!(second.lease(&[]).await, &all - &kept);
@@ -56,6 +73,8 @@ pub async fn leaving_worker_keeps_only_busy_lanes(subject: &dyn StoreSubject) {
     assert_eq!(second.lease(&[]).await, &all - &[busy].into());
     assert!(first.leave(&[]).await.is_empty());
     assert_eq!(second.lease(&[]).await, all);
+
+    // When the first worker returns, the second gives up half of the lanes.
     first.lease(&[]).await;
     let half = all.len() / 2..=all.len().div_ceil(2);
     assert!(half.contains(&second.lease(&[]).await.len()));
@@ -68,7 +87,7 @@ pub async fn fetch_is_stale_after_another_worker_held_the_lane(subject: &dyn Sto
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     first.lease(&[]).await;
     let read = first.read(event.lane).await;
-    subject.pass(LEASE + ONE_MORE).await;
+    subject.pass(LEASE + MARGIN).await;
     assert!(second.lease(&[]).await.contains(&event.lane));
     second.leave(&[]).await;
     assert!(first.lease(&[]).await.contains(&event.lane));
@@ -83,7 +102,7 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
     let read = first.read(event.lane).await;
     assert_eq!(first.write_one(open(1, &read, &[event.position])).await, WriteOutcome::Done);
 
-    subject.pass(LEASE + ONE_MORE).await;
+    subject.pass(LEASE + MARGIN).await;
     let late = [
         settle(1, event.lane, &[event.position]),
         open(2, &read, &[event.position]),
@@ -131,6 +150,7 @@ pub async fn only_its_own_token_renews_a_lease(subject: &dyn StoreSubject) {
     let held = subject.relay().lease(&namesake, None).await;
     assert_eq!(held.expect("store call").lanes, []);
 
+    // With the earlier two thirds, more than a lease has passed since the owner's renewal.
     subject.pass(LEASE / 2).await;
     let settled = owner.write_one(settle(1, event.lane, &[event.position]));
     assert_eq!(settled.await, WriteOutcome::Fenced);
@@ -150,6 +170,7 @@ pub async fn age_counts_from_the_append(subject: &dyn StoreSubject) {
 /// A fetch returns the envelope exactly as it was committed.
 pub async fn fetch_returns_the_exact_envelope(subject: &dyn StoreSubject) {
     let mut append = Append::order("a");
+    // Parsing and rewriting the JSON would change the spaces, the trailing zero and the escape.
     append.payload = r#"{ "total" : 1.50, "customer":"Ada \u00e9" }"#.to_owned();
     append.sequence = Some(17);
     append.event_index = 3;
@@ -214,19 +235,23 @@ pub async fn never_fetches_a_rolled_back_event(subject: &dyn StoreSubject) {
 /// Settling a batch removes exactly the acknowledged events from the lane.
 pub async fn settles_only_acknowledged_events(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 4].map(Append::order)).await;
-    let at = |number: usize| events[number].position;
+    let position_of = |number: usize| events[number].position;
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
-    assert_eq!(positions(&read), [at(0), at(1), at(2), at(3)], "in the order of the appends");
+    assert_eq!(
+        positions(&read),
+        [position_of(0), position_of(1), position_of(2), position_of(3)],
+        "in the order of the appends"
+    );
 
-    worker.deliver(1, &read, &[at(1), at(2)]).await;
-    assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
-    assert_eq!(event_details(subject, &events[1].id).await.offset, Some(100));
-    assert_eq!(event_details(subject, &events[2].id).await.offset, Some(101));
+    worker.deliver(1, &read, &[position_of(1), position_of(2)]).await;
+    assert_eq!(positions(&worker.read(read.lane).await), [position_of(0), position_of(3)]);
+    assert_eq!(event_details(subject, &events[1].id).await.offset, Some(FIRST_OFFSET));
+    assert_eq!(event_details(subject, &events[2].id).await.offset, Some(FIRST_OFFSET + 1));
 
     // A batch without acknowledgements is settled too, and removes no event.
     worker.deliver(2, &read, &[]).await;
-    assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
+    assert_eq!(positions(&worker.read(read.lane).await), [position_of(0), position_of(3)]);
 }
 
 /// After a failover or restore, the store can reuse positions that a relay still has in flight.
@@ -243,14 +268,16 @@ pub async fn unopened_batch_settles_no_event(subject: &dyn StoreSubject) {
 /// A fetch excludes in-flight events and respects its record limit.
 pub async fn fetch_skips_in_flight_events_and_obeys_its_limit(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 5].map(Append::order)).await;
-    let at = |number: usize| events[number].position;
+    let position_of = |number: usize| events[number].position;
     let worker = Worker::alone(subject).await;
-    let read = worker.read_excluding(events[0].lane, &[at(0), at(2)], 2).await;
-    assert_eq!(positions(&read), [at(1), at(3)]);
+    let (in_flight, limit) = ([position_of(0), position_of(2)], 2);
+    let read = worker.read_excluding(events[0].lane, &in_flight, limit).await;
+    assert_eq!(positions(&read), [position_of(1), position_of(3)]);
 }
 
 /// Many large events are split across fetches.
 pub async fn fetch_is_bounded_in_bytes(subject: &dyn StoreSubject) {
+    // Together 16 MB, which is more than a store may return in one fetch.
     const EVENTS: usize = 160;
     let mut large = Append::order("a");
     large.payload = format!(r#"{{"text":"{}"}}"#, "x".repeat(100_000));
@@ -322,22 +349,21 @@ pub async fn failed_event_blocks_only_its_key(subject: &dyn StoreSubject) {
     let worker = Worker::alone(subject).await;
     worker.mark_exhausted(events[0].lane, events[0].position).await;
 
-    let blocked = |read: &FetchedLane| {
-        let events = read.events.iter();
-        Vec::from_iter(events.map(|pending| (pending.event.position, pending.blocked)))
+    // `None` if the fetch does not include the event.
+    let is_blocked = |read: &FetchedLane, position: i64| {
+        let found = read.events.iter().find(|pending| pending.event.position == position);
+        found.map(|pending| pending.blocked)
     };
     let read = worker.read(other.lane).await;
-    let mut expected = vec![(events[1].position, true), (other.position, false)];
-    expected.retain(|(position, _)| positions(&read).contains(position));
-    assert_eq!(expected.len(), 2);
-    assert!(expected.iter().all(|one| blocked(&read).contains(one)), "{:?}", blocked(&read));
+    assert_eq!(is_blocked(&read, events[1].position), Some(true));
+    assert_eq!(is_blocked(&read, other.position), Some(false));
     assert_eq!(worker.write_one(park(&read, &[events[1].position])).await, WriteOutcome::Done);
 
     let newer = commit_one(subject, Append::order("a")).await;
     let read = worker.read(other.lane).await;
     assert!(!positions(&read).contains(&events[1].position), "it is parked");
-    assert!(blocked(&read).contains(&(newer.position, true)));
-    assert!(blocked(&read).contains(&(other.position, false)));
+    assert_eq!(is_blocked(&read, newer.position), Some(true));
+    assert_eq!(is_blocked(&read, other.position), Some(false));
 }
 
 /// A failed event of an unordered contract blocks no other event.
@@ -356,11 +382,14 @@ pub async fn failed_unordered_event_blocks_no_other(subject: &dyn StoreSubject) 
 /// After a requeue, the key's events are fetched first and in order, and their age is reset.
 pub async fn requeued_key_is_sent_first_and_in_order(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 4].map(Append::order)).await;
-    let at = |number: usize| events[number].position;
+    let position_of = |number: usize| events[number].position;
     let worker = Worker::alone(subject).await;
-    worker.mark_exhausted(events[0].lane, at(0)).await;
+    worker.mark_exhausted(events[0].lane, position_of(0)).await;
     let read = worker.read(events[0].lane).await;
-    assert_eq!(worker.write_one(park(&read, &[at(1), at(2)])).await, WriteOutcome::Done);
+    assert_eq!(
+        worker.write_one(park(&read, &[position_of(1), position_of(2)])).await,
+        WriteOutcome::Done
+    );
 
     let held = dispose(subject, &events[2], Disposition::Hold).await;
     assert_eq!(held.expect("a parked event can be held").state, State::Hold);
@@ -369,21 +398,22 @@ pub async fn requeued_key_is_sent_first_and_in_order(subject: &dyn StoreSubject)
 
     dispose(subject, &events[0], Disposition::Requeue).await.expect("the event has failed");
     let read = worker.read(events[0].lane).await;
-    assert_eq!(positions(&read), [at(0), at(1), at(3)]);
+    assert_eq!(positions(&read), [position_of(0), position_of(1), position_of(3)]);
 
     let free: Vec<_> = read.events.iter().map(|pending| !pending.blocked).collect();
     assert_eq!(free, [true, true, false], "the third is held, so the fourth waits for it");
     assert!(read.events[..2].iter().all(|pending| pending.age < LEASE));
-    worker.deliver(1, &read, &[at(0), at(1)]).await;
+    worker.deliver(1, &read, &[position_of(0), position_of(1)]).await;
 
     dispose(subject, &events[2], Disposition::Skip).await.expect("the event has failed");
     let read = worker.read(events[0].lane).await;
-    assert_eq!(positions(&read), [at(3)]);
+    assert_eq!(positions(&read), [position_of(3)]);
     assert!(!read.events[0].blocked);
 }
 
-/// A requeued event may have been sent before, so it keeps its original horizon. Events that were
-/// only parked behind it have their age reset.
+/// An event may be resent only until its requeue horizon, `HORIZON` after its append. A requeued
+/// event may have been sent before, so it keeps that deadline. Events that were only parked behind
+/// it have their age reset.
 pub async fn requeued_event_keeps_its_horizon(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 2].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
@@ -395,10 +425,13 @@ pub async fn requeued_event_keeps_its_horizon(subject: &dyn StoreSubject) {
 
     dispose(subject, &events[0], Disposition::Requeue).await.expect("its horizon has not passed");
     let read = worker.read(events[0].lane).await;
+
+    // The relay gives up at this fraction of the horizon. The age must leave it no more than the
+    // tenth of the horizon that remains.
     let (numerator, denominator) = GIVE_UP_AFTER;
-    let left = HORIZON * numerator / denominator - read.events[0].age;
-    assert!(left <= HORIZON / 10, "{left:?}");
-    assert!(left > HORIZON / 10 - LEASE, "{left:?}");
+    let time_left = HORIZON * numerator / denominator - read.events[0].age;
+    assert!(time_left <= HORIZON / 10, "{time_left:?}");
+    assert!(time_left > HORIZON / 10 - LEASE, "{time_left:?}");
     assert!(read.events[1].age < LEASE);
 }
 
@@ -409,7 +442,7 @@ pub async fn late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
     let read = worker.read(event.lane).await;
     assert_eq!(worker.write_one(open(1, &read, &[event.position])).await, WriteOutcome::Done);
 
-    subject.pass(LEASE + ONE_MORE).await;
+    subject.pass(LEASE + MARGIN).await;
     let held = dispose(subject, &event, Disposition::Hold).await;
     assert_eq!(held.expect("no batch is in flight").state, State::Hold);
 
@@ -418,7 +451,7 @@ pub async fn late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
     assert_eq!(worker.write_one(late).await, WriteOutcome::Fenced);
 
     let details = event_details(subject, &event.id).await;
-    assert_eq!((details.delivery.state, details.offset), (State::Hold, Some(100)));
+    assert_eq!((details.delivery.state, details.offset), (State::Hold, Some(FIRST_OFFSET)));
 }
 
 /// The entries of one write share a transaction but have separate outcomes.
@@ -427,14 +460,20 @@ pub async fn write_entries_have_separate_outcomes(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
-    let at = |number: usize| events[number].position;
+    let position_of = |number: usize| events[number].position;
+    // `acts` counts the lane's changes, so another value makes the write stale.
     let mut revision = read.revision;
     revision.acts += 1;
 
-    let stale =
-        LaneWrite::Open { batch_id: [2; 16], lane: read.lane, revision, positions: vec![at(1)] };
-    let entries = [open(1, &read, &[at(0)]), stale, settle(1, read.lane, &[at(0)])];
+    let stale = LaneWrite::Open {
+        batch_id: [2; 16],
+        lane: read.lane,
+        revision,
+        positions: vec![position_of(1)],
+    };
+    let entries =
+        [open(1, &read, &[position_of(0)]), stale, settle(1, read.lane, &[position_of(0)])];
     let expected = [WriteOutcome::Done, WriteOutcome::Stale, WriteOutcome::Done];
     assert_eq!(worker.write(&entries).await, expected);
-    assert_eq!(positions(&worker.read(read.lane).await), [at(1)]);
+    assert_eq!(positions(&worker.read(read.lane).await), [position_of(1)]);
 }

@@ -1,5 +1,9 @@
 //! Cases for unverified events, which were appended while another authority published. The store
 //! keeps them until an operator accepts them as published, or requeues them for the relay.
+//!
+//! The *authority* is the system that publishes the outbox: the relay (`PollingV2`), Debezium
+//! (`Cdc`) or an earlier poller (`LegacyPolling`). Only the relay records proof of publication.
+//! `subject` is the store under test, and a `Worker` plays the relay.
 
 use super::helpers::{
     Stored, Worker, action_context, command, commit_one, dispose, event_details, perform,
@@ -16,26 +20,30 @@ use domain_core::bulk::BulkStep;
 use domain_core::delivery::{Disposition, State};
 use std::time::Duration;
 
-const KEEP: Duration = Duration::from_secs(3_600);
+const RETENTION_PERIOD: Duration = Duration::from_secs(3_600);
+/// A limit on counted, listed or processed events that no case reaches.
+const NO_LIMIT: u32 = 100;
+/// The broker offset that `Worker::deliver` reports for a batch's first event.
+const FIRST_OFFSET: i64 = 100;
 const UNVERIFIED: State = State::LegacyRecordedUnverified;
 
 /// Retention deletes an unverified event only after an operator has accepted it.
 pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject) {
     let first = append_under(subject, Authority::Cdc).await;
     let second = append_under(subject, Authority::LegacyPolling).await;
-    assert_eq!(expire(subject).await, 0);
+    assert_eq!(run_retention(subject).await, 0);
 
-    let backlog = subject.view().outbox(100).await.expect("status").backlog;
+    let backlog = subject.view().outbox(NO_LIMIT.into()).await.expect("status").backlog;
     let appended = event_details(subject, &first.id).await.created_at;
     assert_eq!((backlog.unresolved, backlog.oldest), (2, Some(appended)));
 
-    let page = subject.view().events(&Filter::default(), 0, 10).await.expect("a page");
+    let page = subject.view().events(&Filter::default(), 0, NO_LIMIT).await.expect("a page");
     let listed: Vec<_> =
         page.events.iter().map(|event| (&event.event_id, event.delivery.state)).collect();
     assert_eq!(listed, [(&first.id, UNVERIFIED), (&second.id, UNVERIFIED)]);
 
     dispose(subject, &first, Disposition::AcceptLegacy).await.expect("accepted");
-    assert_eq!(expire(subject).await, 1);
+    assert_eq!(run_retention(subject).await, 1);
     assert_eq!(event_details(subject, &second.id).await.delivery.state, UNVERIFIED);
 }
 
@@ -48,8 +56,10 @@ pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSu
 
     let later = append_under(subject, Authority::PollingV2).await;
     let after = dispose(subject, &event, Disposition::Requeue).await.expect("requeued");
-    assert_eq!((after.state, after.generation, after.row_version), (State::Ready, 2, 1));
-    assert_eq!(expire(subject).await, 0);
+    assert_eq!(after.state, State::Ready);
+    assert_eq!(after.generation, 2, "a requeue starts the next delivery generation");
+    assert_eq!(after.row_version, 1, "this is the event's first change");
+    assert_eq!(run_retention(subject).await, 0);
 
     // From here on it behaves like any pending event.
     dispose(subject, &event, Disposition::Hold).await.expect("held");
@@ -63,15 +73,16 @@ pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSu
     let sent = event_details(subject, &event.id).await;
     assert_eq!(
         (sent.delivery.state, sent.lane, sent.offset),
-        (State::DeliveryRecorded, later.lane, Some(100))
+        (State::DeliveryRecorded, later.lane, Some(FIRST_OFFSET))
     );
 
     let history = subject.view().history(&event.id).await.expect("history");
     assert_eq!(history.attempts.len(), 1);
-    assert_eq!(expire(subject).await, 2);
+    assert_eq!(run_retention(subject).await, 2);
 }
 
-/// Past the requeue horizon an approval is required, and the delivery deadline starts again.
+/// Past the requeue horizon, the time for which an event may normally be resent, a requeue needs an
+/// approval. The event's age, by which the relay gives up, then starts again.
 pub async fn late_requeue_of_unverified_event_needs_approval(subject: &dyn StoreSubject) {
     let event = append_under(subject, Authority::Cdc).await;
     subject.pass(HORIZON * 2).await;
@@ -107,7 +118,7 @@ pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn Sto
         subject.operator().perform(&bulk, &action_context(), &select(Some(UNVERIFIED))).await;
     selected.expect("an answer").expect("selected");
     perform(subject, &OperatorAction::Bulk { bulk, step }).await.expect("started");
-    assert_eq!(subject.operator().advance(10).await.expect("an answer"), 1);
+    assert_eq!(subject.operator().advance(NO_LIMIT).await.expect("an answer"), 1);
     assert_eq!(event_details(subject, &event.id).await.delivery.state, State::Ready);
 }
 
@@ -122,8 +133,8 @@ async fn append_under(subject: &dyn StoreSubject, authority: Authority) -> Store
 }
 
 /// Lets the retention period pass and returns how many events are deleted.
-async fn expire(subject: &dyn StoreSubject) -> u64 {
-    subject.pass(KEEP * 2).await;
-    let retention = Retention { older_than: KEEP, limit: 100 };
+async fn run_retention(subject: &dyn StoreSubject) -> u64 {
+    subject.pass(RETENTION_PERIOD * 2).await;
+    let retention = Retention { older_than: RETENTION_PERIOD, limit: NO_LIMIT };
     super::remove_old(subject.operator(), &retention).await.expect("retention runs")
 }

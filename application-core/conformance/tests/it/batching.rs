@@ -1,5 +1,6 @@
-//! A lane may send a second batch before the first is acknowledged. In a worker with more than 16
-//! lanes, it does so only with a backlog, because many small batches would queue at the broker.
+//! A lane (the relay's queue for one partition) may send a second batch before the first is
+//! acknowledged. In a worker with more than 16 lanes, it does so only with a backlog, because many
+//! small batches would queue at the broker.
 
 use crate::times::relay;
 use application_core::relay::ports::Activity;
@@ -23,6 +24,16 @@ use futures_util::future::BoxFuture;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
+
+const FEW_LANES: usize = 16;
+const MANY_LANES: usize = FEW_LANES + 1;
+/// The batch limit of the test relay.
+const FULL_BATCH: usize = 10;
+const SMALL_BURST: usize = 3;
+/// More events than two full batches hold.
+const BACKLOG: usize = 25;
+/// Enough polls for the relay to fetch a burst and send what it can.
+const POLLS_PER_BURST: usize = 20;
 
 /// Records the size of each batch, and acknowledges none.
 #[derive(Default)]
@@ -60,8 +71,11 @@ impl RelayObserver for UnresponsiveBroker {
     fn observe(&self, _: Observation) {}
 }
 
-/// Grants only so many of the store's last lanes, which include those of the orders.
-struct LaneLimitedStore(Arc<dyn RelayStore>, usize);
+/// Grants only the store's last `lanes` lanes, which include those of the orders.
+struct LaneLimitedStore {
+    inner: Arc<dyn RelayStore>,
+    lanes: usize,
+}
 
 #[async_trait::async_trait]
 impl RelayStore for LaneLimitedStore {
@@ -70,8 +84,8 @@ impl RelayStore for LaneLimitedStore {
         request: &LeaseRequest,
         routes: Option<&Routes>,
     ) -> Result<Leased, StoreError> {
-        let mut leased = self.0.lease(request, routes).await?;
-        leased.lanes.drain(..leased.lanes.len() - self.1);
+        let mut leased = self.inner.lease(request, routes).await?;
+        leased.lanes.drain(..leased.lanes.len() - self.lanes);
         Ok(leased)
     }
 
@@ -80,7 +94,7 @@ impl RelayStore for LaneLimitedStore {
         requests: &[FetchRequest],
         activity: Activity,
     ) -> Result<Fetched, StoreError> {
-        self.0.read(requests, activity).await
+        self.inner.read(requests, activity).await
     }
 
     async fn write(
@@ -88,16 +102,16 @@ impl RelayStore for LaneLimitedStore {
         token: ClaimToken,
         writes: &[LaneWrite],
     ) -> Result<Vec<WriteOutcome>, StoreError> {
-        self.0.write(token, writes).await
+        self.inner.write(token, writes).await
     }
 }
 
-/// The batches in flight after three bursts of one aggregate's events. A full batch has ten events.
+/// The batches in flight after three bursts of one aggregate's events.
 fn batch_sizes_in_flight(lanes: usize, burst: usize) -> Vec<usize> {
     let (time, broker) = (Arc::new(ManualTime::default()), Arc::new(UnresponsiveBroker::default()));
     let store = FakeStore::new(time.clone(), None);
     let mut relay = relay(&time, broker.clone(), broker.clone());
-    relay.store = Arc::new(LaneLimitedStore(store.clone(), lanes));
+    relay.store = Arc::new(LaneLimitedStore { inner: store.clone(), lanes });
 
     let mut run = pin!(relay.run(pending()));
     for _ in 0..3 {
@@ -106,7 +120,7 @@ fn batch_sizes_in_flight(lanes: usize, burst: usize) -> Vec<usize> {
             writer.append(&Append::order("order-1")).expect("appended");
         }
         writer.commit().expect("committed");
-        for _ in 0..20 {
+        for _ in 0..POLLS_PER_BURST {
             assert!(run.as_mut().now_or_never().is_none());
         }
     }
@@ -115,11 +129,11 @@ fn batch_sizes_in_flight(lanes: usize, burst: usize) -> Vec<usize> {
 
 #[test]
 fn one_of_few_lanes_sends_a_second_batch() {
-    assert_eq!(batch_sizes_in_flight(16, 3), [3, 3]);
+    assert_eq!(batch_sizes_in_flight(FEW_LANES, SMALL_BURST), [SMALL_BURST; 2]);
 }
 
 #[test]
 fn one_of_many_lanes_sends_a_second_batch_only_with_a_backlog() {
-    assert_eq!(batch_sizes_in_flight(17, 3), [3]);
-    assert_eq!(batch_sizes_in_flight(17, 25), [10, 10]);
+    assert_eq!(batch_sizes_in_flight(MANY_LANES, SMALL_BURST), [SMALL_BURST]);
+    assert_eq!(batch_sizes_in_flight(MANY_LANES, BACKLOG), [FULL_BATCH; 2]);
 }

@@ -1,7 +1,12 @@
 //! A consumer holds or dead-letters a record that fails by itself, and continues with other keys.
-//! During an outage that affects every record, it waits and holds nothing. `event(id, key, offset)`
-//! builds a record; the fake handler fails on the ids in `bad()`, transiently (`Later`) if they
-//! start with `late`.
+//! During an outage that affects every record, it waits and holds nothing.
+//!
+//! A *held* record is stored, with the later records of its key behind it, until an operator
+//! *releases* it for another attempt. `effects()` lists the ids that the fake handler has applied.
+//!
+//! `event(id, key, offset)` builds a record, and its id selects its behavior. The handler fails on
+//! the ids in `bad()`: transiently (`Later`) if they start with `late`, and otherwise permanently.
+//! The consumer does not subscribe to `other`, and `tag…` has a second contract (event type).
 
 use application_core::BrokerError;
 use application_core::inbox::consume::{Consume, DeadLetters, Observation, Observer, Reading};
@@ -40,15 +45,19 @@ impl DeadLetters for DeadLetterTopic {
     fn failing(&self, _record: &Record) {}
 }
 
-/// Counts how often a partition waited, and how often all fetched records were processed.
 #[derive(Default)]
-struct Waits(AtomicU32, AtomicU32);
+struct Counts {
+    /// How often the partition waited.
+    waits: AtomicU32,
+    /// How often all fetched records were processed.
+    passes: AtomicU32,
+}
 
-impl Observer for Waits {
+impl Observer for Counts {
     fn observe(&self, observation: Observation<'_>) {
         match observation {
-            Observation::Waits(..) => self.0.fetch_add(1, Ordering::Relaxed),
-            Observation::Passed(_) => self.1.fetch_add(1, Ordering::Relaxed),
+            Observation::Waits(..) => self.waits.fetch_add(1, Ordering::Relaxed),
+            Observation::Passed(_) => self.passes.fetch_add(1, Ordering::Relaxed),
             _ => 0,
         };
     }
@@ -56,9 +65,10 @@ impl Observer for Waits {
 
 struct ConsumeHarness {
     inboxes: Arc<FakeInboxes>,
-    letters: Arc<DeadLetterTopic>,
-    waits: Arc<Waits>,
-    passed: AtomicI64,
+    dead_letter_topic: Arc<DeadLetterTopic>,
+    counts: Arc<Counts>,
+    /// The offset that the consumer would commit.
+    next_offset: AtomicI64,
     consume: Consume,
 }
 
@@ -69,7 +79,7 @@ impl ConsumeHarness {
     }
 
     fn with_dead_letters(mut self) -> Self {
-        self.consume.dead_letters = Some(self.letters.clone() as Arc<dyn DeadLetters>);
+        self.consume.dead_letters = Some(self.dead_letter_topic.clone() as Arc<dyn DeadLetters>);
         self
     }
 
@@ -78,23 +88,23 @@ impl ConsumeHarness {
         let inboxes = FakeInboxes::new(time.clone());
         inboxes.bad().insert("bad".to_owned());
 
-        let letters = Arc::new(DeadLetterTopic::default());
-        let waits = Arc::new(Waits::default());
+        let dead_letter_topic = Arc::new(DeadLetterTopic::default());
+        let counts = Arc::new(Counts::default());
         let consume = Consume {
             inbox: Arc::new(inboxes.inbox(&consumer("a"), most_stored)),
             reader: Arc::new(read),
             dead_letters: None,
             tries: Tries::DEFAULT,
             timer: time,
-            observer: waits.clone(),
+            observer: counts.clone(),
         };
-        Self { inboxes, letters, waits, passed: AtomicI64::new(0), consume }
+        Self { inboxes, dead_letter_topic, counts, next_offset: AtomicI64::new(0), consume }
     }
 
     fn process(&self, events: impl IntoIterator<Item = Received>) -> Result<(), StoreError> {
         let records = events.into_iter().map(|event| event.record).collect();
         block_on(self.consume.take(records, &|next| {
-            let before = self.passed.swap(next, Ordering::Relaxed);
+            let before = self.next_offset.swap(next, Ordering::Relaxed);
             assert!(before <= next, "{before} came before {next}");
         }))
     }
@@ -107,11 +117,22 @@ impl ConsumeHarness {
             row_version: held.row_version,
             how: Resume::Retry,
         };
-        self.inboxes.resume(&retry, false).expect("released");
+        let approved = false;
+        self.inboxes.resume(&retry, approved).expect("released");
+    }
+
+    /// Attempts the released records once, and returns whether that made progress.
+    fn apply_released(&self) -> bool {
+        let partition = 0;
+        block_on(self.consume.released("shop.events", partition)).expect("an answer")
+    }
+
+    fn waits(&self) -> u32 {
+        self.counts.waits.load(Ordering::Relaxed)
     }
 
     fn next_offset(&self) -> i64 {
-        self.passed.load(Ordering::Relaxed)
+        self.next_offset.load(Ordering::Relaxed)
     }
 }
 
@@ -166,21 +187,21 @@ fn unsubscribed_records_count_as_progress() {
     let harness = ConsumeHarness::new();
     harness.process([event("other", "l", 1)]).expect("taken");
     assert_eq!(harness.next_offset(), 2);
-    assert_eq!(harness.waits.1.load(Ordering::Relaxed), 1);
+    assert_eq!(harness.counts.passes.load(Ordering::Relaxed), 1);
 }
 
 #[test]
 fn commits_past_a_dead_letter_only_after_its_acknowledgement() {
     let harness = ConsumeHarness::new().with_dead_letters();
-    harness.letters.failures.store(3, Ordering::Relaxed);
+    harness.dead_letter_topic.failures.store(3, Ordering::Relaxed);
     let batch = [event("bad", "k", 1), event("e-2", "k", 2), malformed("k", 3)];
     harness.process(batch).expect("taken");
-    assert_eq!(*harness.letters.sent.lock().expect("fine"), [1, 3]);
-    assert_eq!(harness.waits.0.load(Ordering::Relaxed), 3);
+    assert_eq!(*harness.dead_letter_topic.sent.lock().expect("fine"), [1, 3]);
+    assert_eq!(harness.waits(), 3, "one wait for each failed send");
     assert_eq!(harness.inboxes.effects(), ["e-2"]);
 
     // If the dead letter is never acknowledged, the record is held instead.
-    harness.letters.failures.store(u32::MAX, Ordering::Relaxed);
+    harness.dead_letter_topic.failures.store(u32::MAX, Ordering::Relaxed);
     harness.process([malformed("l", 4)]).expect("taken");
     let holds = harness.inboxes.holds(None);
     assert_eq!(holds.len(), 1);
@@ -193,7 +214,7 @@ fn waits_for_an_unavailable_store_without_holding_records() {
     // The next 50 calls find the database unavailable.
     harness.inboxes.go_away(50);
     harness.process([event("e-1", "k", 1), event("e-2", "k", 2)]).expect("taken");
-    assert_eq!(harness.waits.0.load(Ordering::Relaxed), 50);
+    assert_eq!(harness.waits(), 50);
     assert_eq!(harness.inboxes.effects(), ["e-1", "e-2"]);
     assert!(harness.inboxes.holds(None).is_empty());
 }
@@ -215,6 +236,7 @@ fn holds_no_record_while_every_record_fails_transiently() {
 fn one_postponed_event_does_not_block_others() {
     let harness = ConsumeHarness::new();
     harness.inboxes.bad().insert("late-1".to_owned());
+    // The keys cycle, so offsets 4 and 8 share `k0` with the failing event and wait behind it.
     let others =
         (2..=8).map(|offset| event(&format!("e-{offset}"), &format!("k{}", offset % 4), offset));
     let first = event("late-1", "k0", 1);
@@ -230,7 +252,8 @@ fn one_postponed_event_does_not_block_others() {
 /// Several keys can keep returning `Later`, each for its own reason.
 #[test]
 fn several_postponed_events_do_not_block_others() {
-    for good in [2, 26] {
+    // Of the 26 healthy events, two or all have the contract of the failing ones.
+    for same_contract in [2, 26] {
         let harness = ConsumeHarness::new();
         let late = [("late-1", "k", 1), ("late-2", "l", 2), ("late-3", "m", 3)];
         let late = late.map(|(id, key, offset)| event(id, key, offset));
@@ -240,7 +263,7 @@ fn several_postponed_events_do_not_block_others() {
 
         // The first ones are of the same contract, the rest of another.
         let others = (4..30).map(|offset| {
-            let kind = if offset < 4 + good { "e" } else { "tag" };
+            let kind = if offset < 4 + same_contract { "e" } else { "tag" };
             event(&format!("{kind}-{offset}"), &format!("o{offset}"), offset)
         });
         harness.process(late.into_iter().chain(others)).expect("taken");
@@ -256,7 +279,7 @@ fn several_postponed_events_do_not_block_others() {
 #[test]
 fn success_of_another_contract_causes_no_hold() {
     let harness = ConsumeHarness::new();
-    let late = ["late-1", "late-2"].map(|id| event(id, id, if id == "late-1" { 1 } else { 2 }));
+    let late = [event("late-1", "late-1", 1), event("late-2", "late-2", 2)];
     for event in &late {
         harness.inboxes.bad().insert(event.event_id.to_string());
     }
@@ -266,7 +289,8 @@ fn success_of_another_contract_causes_no_hold() {
     let all: Vec<_> = late.into_iter().chain(others).collect();
     std::thread::scope(|scope| {
         let taking = scope.spawn(|| harness.process(all));
-        while harness.waits.0.load(Ordering::Relaxed) < 50 {
+        // The dependency returns only after the consumer has waited many times.
+        while harness.waits() < 50 {
             assert!(!taking.is_finished(), "{:?}", harness.inboxes.holds(None));
             std::thread::yield_now();
         }
@@ -274,7 +298,7 @@ fn success_of_another_contract_causes_no_hold() {
         taking.join().expect("no panic").expect("taken");
     });
     assert!(harness.inboxes.holds(None).is_empty());
-    assert_eq!(harness.inboxes.effects().len(), 19);
+    assert_eq!(harness.inboxes.effects().len(), 19, "offsets 1 to 19 are all applied");
 }
 
 /// After a crash or during a replay, a record can arrive that precedes a held one.
@@ -287,7 +311,7 @@ fn earlier_record_arriving_after_a_hold_does_not_block() {
     }
     harness.inboxes.bad().clear();
     harness.release();
-    block_on(harness.consume.released("shop.events", 0)).expect("an answer");
+    harness.apply_released();
     assert_eq!(harness.inboxes.effects(), ["bad", "e-1"]);
 }
 
@@ -314,9 +338,13 @@ fn released_records_wait_for_an_unavailable_dependency() {
     harness.inboxes.be_late(20);
     harness.release();
 
-    let poll = || block_on(harness.consume.released("shop.events", 0)).expect("an answer");
-    let polls = std::iter::repeat_with(poll).take(30);
-    assert_eq!(polls.filter(|done| *done).count(), 1, "a failure is not progress");
+    // The first 20 polls fail, the next applies all records, and the rest find none.
+    let polls = std::iter::repeat_with(|| harness.apply_released()).take(30);
+    assert_eq!(
+        polls.filter(|made_progress| *made_progress).count(),
+        1,
+        "a failure is not progress"
+    );
     assert!(harness.inboxes.holds(None).is_empty());
     assert_eq!(harness.inboxes.effects(), ["bad", "e-2", "e-3", "e-4", "e-5"]);
 }
@@ -327,6 +355,7 @@ fn released_records_wait_for_an_unavailable_dependency() {
 fn blocked_records_do_not_count_as_progress() {
     let harness = ConsumeHarness::new();
     harness.inboxes.bad().insert("late-1".to_owned());
+    // The other keys' successes show that there is no outage, so `late-1` is held.
     let others = [
         event("e-2", "k", 2),
         event("e-3", "l", 3),
@@ -338,6 +367,5 @@ fn blocked_records_do_not_count_as_progress() {
     harness.process([event("late-1", "k", 1)].into_iter().chain(others)).expect("taken");
 
     harness.release();
-    let done = block_on(harness.consume.released("shop.events", 0)).expect("an answer");
-    assert!(!done, "the partition would spin during the outage");
+    assert!(!harness.apply_released(), "the partition would spin during the outage");
 }

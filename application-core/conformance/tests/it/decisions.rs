@@ -1,5 +1,6 @@
 //! A running relay must respect operator actions: a requeued event gets both of its attempts again,
-//! and an event that was held while its batch was being opened is not sent.
+//! and an event that was held while its batch was being opened is not sent. The relay *opens* a
+//! batch in the store before sending it, and *settles* it there with the result.
 
 use crate::times::relay;
 use application_core::operator::ports::{
@@ -30,20 +31,21 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-/// Rejects every batch until its topic has been checked `until` times.
+/// Rejects every batch until its topic has been checked `rejects_until_checks` times.
 struct RejectingBroker {
     checks: AtomicU32,
-    until: u32,
+    rejects_until_checks: u32,
 }
 
 #[async_trait::async_trait]
 impl RelayBroker for RejectingBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        let published = if self.checks.load(Ordering::Relaxed) < self.until {
+        let published = if self.checks.load(Ordering::Relaxed) < self.rejects_until_checks {
             let class = FailureClass::RecordTooLarge;
             let failure = Failure::new(Certainty::NotAccepted, class, "too large");
             PublishResult::nothing(BatchOutcome::Refused(failure))
         } else {
+            // -1 stands for an offset that the broker did not report.
             let offsets = vec![-1; batch.events.len()];
             PublishResult { offsets, ..PublishResult::nothing(BatchOutcome::Complete) }
         };
@@ -72,12 +74,19 @@ impl RelayBroker for RejectingBroker {
     }
 }
 
-/// Collects the id of each failed event, and `None` for each recorded delivery.
+#[derive(Debug, Clone, PartialEq)]
+enum Outcome {
+    Failed { event_id: String },
+    Delivered,
+}
+
+/// The outcomes that the relay has reported, in order.
 #[derive(Default)]
-struct Outcomes(Mutex<Vec<Option<String>>>);
+struct Outcomes(Mutex<Vec<Outcome>>);
 
 impl Outcomes {
-    async fn wait_for(&self, count: usize) -> Option<String> {
+    /// Waits until there are `count` outcomes, and returns the last of them.
+    async fn wait_for(&self, count: usize) -> Outcome {
         std::future::poll_fn(|_| {
             let outcomes = self.0.lock().expect("one thread");
             outcomes.get(count - 1).cloned().map_or(Poll::Pending, Poll::Ready)
@@ -89,8 +98,8 @@ impl Outcomes {
 impl RelayObserver for Outcomes {
     fn observe(&self, observation: Observation) {
         let outcome = match observation {
-            Observation::Trouble { event_id, .. } => Some(event_id),
-            Observation::Recorded { .. } => None,
+            Observation::Trouble { event_id, .. } => Outcome::Failed { event_id },
+            Observation::Recorded { .. } => Outcome::Delivered,
             _ => return,
         };
         self.0.lock().expect("one thread").push(outcome);
@@ -108,7 +117,7 @@ async fn apply_operator_action(store: &FakeStore, event: &EventId, disposition: 
         compensating_event: None,
     });
 
-    let act = ActionContext {
+    let context = ActionContext {
         operator: OperatorId::parse("ada").expect("valid"),
         permission: "outbox:disposition",
         reason_code: ReasonCode::parse("test").expect("valid"),
@@ -118,7 +127,7 @@ async fn apply_operator_action(store: &FakeStore, event: &EventId, disposition: 
     };
 
     let command = CommandId::parse("command-1").expect("valid");
-    let done = store.perform(&command, &act, &action).await;
+    let done = store.perform(&command, &context, &action).await;
     done.expect("an answer").expect("allowed");
 }
 
@@ -133,14 +142,16 @@ fn a_requeued_event_has_both_tries_again() {
     writer.commit().expect("committed");
 
     // The event fails after two checks. The third check is the first after its requeue.
-    let broker = RejectingBroker { checks: AtomicU32::new(0), until: 3 };
+    let broker = RejectingBroker { checks: AtomicU32::new(0), rejects_until_checks: 3 };
     let outcomes = Arc::new(Outcomes::default());
     let mut relay = relay(&time, Arc::new(broker), outcomes.clone());
     relay.store = store.clone();
 
     let operator = async {
-        let given_up = outcomes.wait_for(1).await.expect("it is refused twice");
-        let given_up = EventId::parse(given_up).expect("valid");
+        let Outcome::Failed { event_id } = outcomes.wait_for(1).await else {
+            panic!("it is refused twice");
+        };
+        let given_up = EventId::parse(event_id).expect("valid");
         apply_operator_action(&store, &given_up, Disposition::Requeue).await;
     };
     let settled = async {
@@ -148,7 +159,7 @@ fn a_requeued_event_has_both_tries_again() {
     };
     futures_executor::block_on(join(relay.run(settled), operator));
     let outcomes = outcomes.0.lock().expect("one thread");
-    assert!(matches!(outcomes[..], [Some(_), None]), "{outcomes:?}");
+    assert!(matches!(outcomes[..], [Outcome::Failed { .. }, Outcome::Delivered]), "{outcomes:?}");
 }
 
 /// Commits the first write, but withholds the response until the lease has expired and an operator
@@ -170,8 +181,12 @@ impl RelayStore for LostReplyStore {
         self.store.lease(lease, routes).await
     }
 
-    async fn read(&self, asks: &[FetchRequest], activity: Activity) -> Result<Fetched, StoreError> {
-        self.store.read(asks, activity).await
+    async fn read(
+        &self,
+        requests: &[FetchRequest],
+        activity: Activity,
+    ) -> Result<Fetched, StoreError> {
+        self.store.read(requests, activity).await
     }
 
     async fn write(
@@ -197,9 +212,9 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
     let event = writer.append(&order).expect("appended");
     writer.commit().expect("committed");
 
-    let takes_all = RejectingBroker { checks: AtomicU32::new(0), until: 0 };
+    let accepting_broker = RejectingBroker { checks: AtomicU32::new(0), rejects_until_checks: 0 };
     let outcomes = Arc::new(Outcomes::default());
-    let mut relay = relay(&time, Arc::new(takes_all), outcomes.clone());
+    let mut relay = relay(&time, Arc::new(accepting_broker), outcomes.clone());
     let lossy_store = Arc::new(LostReplyStore {
         store: store.clone(),
         time,
@@ -211,6 +226,6 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
     // The relay runs one turn before it sees the stop signal, and finishes the work that it began.
     futures_executor::block_on(relay.run(std::future::ready(())));
     assert_eq!(lossy_store.writes.load(Ordering::Relaxed), 3, "opened twice, and settled");
-    assert_eq!(*outcomes.0.lock().expect("one thread"), []);
+    assert_eq!(*outcomes.0.lock().expect("one thread"), Vec::<Outcome>::new());
     assert_eq!(store.in_flight(), 0);
 }

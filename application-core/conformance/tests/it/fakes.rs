@@ -110,6 +110,7 @@ impl BrokerSubject for FakeCluster {
 fn run_broker(_: &str, case: BrokerCase) {
     for seed in 0..50 {
         let cluster = Cluster::new(Arc::new(ManualTime::default()), seed);
+        // The coprime moduli combine the fault rates in many ways. A rate of 0 disables its fault.
         cluster.set_faults(Faults {
             lost_one_in: seed % 7 * 5,
             late_one_in: seed % 5 * 10,

@@ -1,5 +1,5 @@
-//! The fakes pass the suites, and the shipped relay runs on them through thousands of seeded
-//! histories.
+//! Tests of the relay and the consumer on in-memory fakes: the fakes' own conformance, scripted
+//! scenarios, and seeded simulations with injected faults.
 #![forbid(unsafe_code)]
 
 mod batching;

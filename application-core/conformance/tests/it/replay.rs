@@ -1,6 +1,6 @@
-//! A replay first counts the matching records, and after an operator begins it, applies exactly
-//! those. It is cancelled (`Lost`) if its records are deleted or its topic is recreated. The tests
-//! run the use case on an in-memory topic and the fake inbox.
+//! A replay reads part of a topic again for one consumer. It first counts the matching records, and
+//! after an operator begins it, applies exactly those. It is cancelled (`Lost`) if its records are
+//! deleted or its topic is recreated. The tests run it on an in-memory topic and the fake inbox.
 
 use application_core::BrokerError;
 use application_core::clock::Clock as _;
@@ -32,6 +32,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const TOPIC: &str = "shop.events";
+/// The offsets that the topic holds at the start of each test.
+const LOG: std::ops::Range<i64> = 2..10;
+/// The offset of the one event whose contract (event type) the consumer does not subscribe to.
+const UNSUBSCRIBED_OFFSET: i64 = 5;
+/// All records of `LOG` but the unsubscribed one.
+const SUBSCRIBED_EVENTS: u64 = 7;
+const NO_RATE_LIMIT: u32 = 0;
 
 /// The store and the broker. The topic has one partition, where event `eN` has offset N and was
 /// written at time N.
@@ -52,21 +59,25 @@ struct State {
     consuming: bool,
     replay: Option<Replay>,
     filter: Option<ContractFilter>,
+    /// The topic's identity when the replay first saw it, by which a recreation is detected.
     pinned: Option<TopicIdentity>,
     reports: Vec<ReplayReport>,
     failures: Vec<String>,
 }
 
-struct FakeSession<'w>(&'w ReplayHarness, ReplaySelection);
+/// One replay's connection to the broker.
+struct FakeSession<'w> {
+    harness: &'w ReplayHarness,
+    selection: ReplaySelection,
+}
 
 fn record(offset: i64) -> Record {
     event(&format!("e{offset}"), "key", offset).record
 }
 
-/// The consumer does not subscribe to the contract of `e5`.
 fn reader() -> Arc<Reader> {
     Arc::new(|record| match record.offset {
-        5 => Reading::NotSubscribed(record),
+        UNSUBSCRIBED_OFFSET => Reading::NotSubscribed(record),
         offset => Reading::Event(Arc::new(event(&format!("e{offset}"), "key", offset))),
     })
 }
@@ -89,7 +100,7 @@ fn records_left(records: u64, problem: Option<&str>) -> ReplayReport {
 }
 
 impl ReplayHarness {
-    /// A requested replay of a topic that holds offsets 2 to 9.
+    /// A requested replay that has not been counted yet.
     fn new(selection: ReplaySelection) -> Self {
         let time = Arc::new(ManualTime::default());
         let replay = Replay {
@@ -97,7 +108,7 @@ impl ReplayHarness {
             consumer: consumer("revenue"),
             topic: TOPIC.to_owned(),
             selection,
-            rate: 0,
+            rate: NO_RATE_LIMIT,
             parts: None,
             is_finished: false,
         };
@@ -105,7 +116,7 @@ impl ReplayHarness {
         Self {
             inboxes: FakeInboxes::new(time.clone()),
             time,
-            state: Mutex::new(State { log: 2..10, replay: Some(replay), ..State::default() }),
+            state: Mutex::new(State { log: LOG, replay: Some(replay), ..State::default() }),
         }
     }
 
@@ -139,7 +150,7 @@ impl ReplayHarness {
         self.state().reports.remove(0)
     }
 
-    /// Counts the replay and starts it, at `rate` records a second or without a limit for 0.
+    /// Counts the replay and starts it, at `rate` records a second.
     fn begin(&self, rate: u32) {
         let ReplayReport::Counted { parts, .. } = self.next_report() else {
             panic!("not counted");
@@ -153,7 +164,10 @@ impl ReplayHarness {
 #[test]
 fn counts_subscribed_events_in_the_time_range_without_applying_them() {
     let harness = ReplayHarness::new(between(4, 7));
-    // Operators compare this hash between counts, so its definition is fixed.
+    // The range covers offsets 4 to 6, of which 5 is unsubscribed. Operators compare the hash
+    // between counts, so its definition is fixed: a chain over each offset and value, prefixed with
+    // the partition's number.
+    let partition = 0_i32.to_be_bytes();
     let chain = [4_i64, 6].iter().fold(Sha256Digest::of(b""), |chain, at| {
         let value = Sha256Digest::of(&record(*at).value);
         Sha256Digest::of(&[&chain.as_bytes()[..], &at.to_be_bytes(), value.as_bytes()].concat())
@@ -162,8 +176,9 @@ fn counts_subscribed_events_in_the_time_range_without_applying_them() {
     let expected = ReplayReport::Counted {
         parts: vec![range(4, 7)],
         matched: 2,
+        // The fake store says that the consumer has received neither.
         fates: Fates { undelivered: 2, ..Fates::default() },
-        sha256: Sha256Digest::of(&[&[0; 4][..], chain.as_bytes()].concat()),
+        sha256: Sha256Digest::of(&[&partition[..], chain.as_bytes()].concat()),
         lost: None,
     };
     assert_eq!(harness.next_report(), expected);
@@ -172,7 +187,10 @@ fn counts_subscribed_events_in_the_time_range_without_applying_them() {
 
 #[test]
 fn counts_only_the_filtered_contract() {
-    for (version, expected) in [(None, 7), (Some(1), 7), (Some(2), 0)] {
+    // Every event has version 1.
+    for (version, expected) in
+        [(None, SUBSCRIBED_EVENTS), (Some(1), SUBSCRIBED_EVENTS), (Some(2), 0)]
+    {
         let harness = ReplayHarness::new(ReplaySelection::default());
         let contract = ContractId::parse("shop.order.placed").unwrap();
         harness.state().filter = Some(ContractFilter { contract, version });
@@ -186,6 +204,7 @@ fn counts_only_the_filtered_contract() {
 
 #[test]
 fn warns_if_records_since_the_start_time_may_be_deleted() {
+    // The topic starts at offset 2, so only offsets 2 and 3 match.
     let report = ReplayHarness::new(between(0, 4)).next_report();
     assert!(
         matches!(&report, ReplayReport::Counted { matched: 2, lost: Some(warning), .. } if warning.contains("partition 0")),
@@ -211,7 +230,7 @@ fn reports_a_broker_error_and_counts_again() {
     assert!(matches!(report, ReplayReport::Uncounted(reason) if reason.ends_with("timed out")));
     harness.state().broker_error = None;
     let report = harness.next_report();
-    assert!(matches!(report, ReplayReport::Counted { matched: 7, .. }));
+    assert!(matches!(report, ReplayReport::Counted { matched: SUBSCRIBED_EVENTS, .. }));
 }
 
 #[test]
@@ -219,7 +238,8 @@ fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
     let events = ["e3", "e7", "e11"].map(|id| EventId::parse(id).unwrap());
     let harness =
         ReplayHarness::new(ReplaySelection { events: events.into(), ..ReplaySelection::default() });
-    harness.begin(0);
+    harness.begin(NO_RATE_LIMIT);
+    // `e11` arrives after the count, so it must not be applied.
     harness.state().log.end = 14;
 
     harness.run_until(|state| {
@@ -237,21 +257,24 @@ fn limits_the_rate() {
         let harness = ReplayHarness::new(ReplaySelection::default());
         harness.begin(rate);
         let start = harness.time.now();
-        harness.run_until(|state| state.committed == Some(10));
+        harness.run_until(|state| state.committed == Some(LOG.end));
         start.until(harness.time.now())
     };
-    assert!(duration(0) < Duration::from_secs(6));
-    // Batches of two: the last one starts after six records.
+    assert!(duration(NO_RATE_LIMIT) < Duration::from_secs(6));
+    // Eight records go in batches of two. At one a second, the last batch starts after six seconds.
     assert!(duration(1) >= Duration::from_secs(6));
 }
 
 #[test]
 fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
     let harness = ReplayHarness::new(ReplaySelection::default());
-    harness.begin(0);
+    harness.begin(NO_RATE_LIMIT);
+
+    // The replay stalls at offset 4, with offsets 4 to 9 left.
     harness.state().stall = Some("database unavailable");
     harness.state().committed = Some(4);
     assert_eq!(harness.next_report(), records_left(6, Some("database unavailable")));
+
     harness.state().log.start = 5;
     let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Lost { running: true, .. }));
@@ -260,7 +283,7 @@ fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
 #[test]
 fn cancels_a_replay_whose_topic_was_recreated() {
     let harness = ReplayHarness::new(ReplaySelection::default());
-    harness.begin(0);
+    harness.begin(NO_RATE_LIMIT);
     harness.state().topic_id = "recreated";
     let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Lost { running: true, .. }));
@@ -272,24 +295,26 @@ fn cancels_a_replay_whose_topic_was_recreated() {
 impl ReplayBroker for ReplayHarness {
     async fn identify(&self, _: &str) -> Result<TopicIdentity, BrokerError> {
         let state = self.state();
-        state.broker_error.map_or(Ok(()), |error| Err(BrokerError::new(error)))?;
+        if let Some(error) = state.broker_error {
+            return Err(BrokerError::new(error));
+        }
         Ok(TopicIdentity { cluster_id: None, topic_id: Some(state.topic_id.to_owned()) })
     }
 
     fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, BrokerError> {
-        Ok(Box::new(FakeSession(self, replay.selection.clone())))
+        Ok(Box::new(FakeSession { harness: self, selection: replay.selection.clone() }))
     }
 }
 
 #[async_trait::async_trait]
 impl Session for FakeSession<'_> {
     async fn bounds(&self) -> Result<Vec<Bounds>, BrokerError> {
-        let log = self.0.state().log.clone();
+        let log = self.harness.state().log.clone();
         let offset_at = |time: DatabaseInstant| time.epoch_micros().clamp(log.start, log.end);
         Ok(vec![Bounds {
             log: range(log.start, log.end),
-            since: self.1.since.map(offset_at),
-            until: self.1.until.map(offset_at),
+            since: self.selection.since.map(offset_at),
+            until: self.selection.until.map(offset_at),
         }])
     }
 
@@ -300,7 +325,7 @@ impl Session for FakeSession<'_> {
     }
 
     async fn consume(&self, plan: Arc<Plan>, stop: Stop<'_>) -> Result<(), BrokerError> {
-        let harness = self.0;
+        let harness = self.harness;
         let observed = harness.identify(TOPIC).await?;
         pin_topic(harness, plan.id(), &observed, Stage::Running)
             .await
@@ -332,16 +357,16 @@ impl Session for FakeSession<'_> {
     }
 
     fn stall_reasons(&self) -> Vec<String> {
-        Vec::from_iter(self.0.state().stall.map(str::to_owned))
+        Vec::from_iter(self.harness.state().stall.map(str::to_owned))
     }
 
     async fn committed(&self, _: Vec<i32>) -> Result<BTreeMap<i32, i64>, BrokerError> {
-        let committed = self.0.state().committed;
+        let committed = self.harness.state().committed;
         Ok(committed.map(|next| (0, next)).into_iter().collect())
     }
 
     async fn log_start(&self, _: i32) -> Result<i64, BrokerError> {
-        Ok(self.0.state().log.start)
+        Ok(self.harness.state().log.start)
     }
 }
 

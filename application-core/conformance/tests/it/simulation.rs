@@ -12,7 +12,12 @@ use std::collections::BTreeMap;
 /// Every injected bug must be detected within this many histories.
 const SEEDS_FOR_A_BUG: u64 = 200;
 
-/// The situations that a run must cover to be meaningful.
+/// A run with fewer histories than this need not reach every situation.
+const SEEDS_FOR_COVERAGE: usize = 100;
+
+/// The situations that a run must cover to be meaningful, by the labels under which `sim` counts
+/// them. A "window" is a batch, a "reading" is a fetch, and a "fence" is an operator's pause. A
+/// "fenced write" has lost its lease, and a "stale write" is based on an outdated fetch.
 const REQUIRED_COVERAGE: [&str; 22] = [
     "commit without an answer",
     "crash",
@@ -50,18 +55,18 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
 
 #[test]
 fn nothing_is_lost_invented_stuck_or_out_of_order() {
-    let seeds = seeds(250).count();
-    let mut met = BTreeMap::new();
-    for seed in self::seeds(250) {
-        for (what, times) in assert_passes(Plan::with_faults(seed)) {
-            *met.entry(what).or_insert(0) += times;
+    let histories = seeds(250).count();
+    let mut covered = BTreeMap::new();
+    for seed in seeds(250) {
+        for (situation, times) in assert_passes(Plan::with_faults(seed)) {
+            *covered.entry(situation).or_insert(0) += times;
         }
     }
 
-    println!("{seeds} histories: {met:?}");
+    println!("{histories} histories: {covered:?}");
     let missing: Vec<_> =
-        REQUIRED_COVERAGE.iter().filter(|what| !met.contains_key(*what)).collect();
-    assert!(seeds < 100 || missing.is_empty(), "never met: {missing:?}");
+        REQUIRED_COVERAGE.iter().filter(|situation| !covered.contains_key(*situation)).collect();
+    assert!(histories < SEEDS_FOR_COVERAGE || missing.is_empty(), "never met: {missing:?}");
 }
 
 /// With one record per batch there are enough batches that one is opened by an indeterminate commit
@@ -73,29 +78,29 @@ fn invariants_hold_with_single_record_batches() {
     }
 }
 
-/// The log is in the store, so a failover can take back what the relay has published.
+/// When a log in the database replaces the broker, a failover can take back published events.
 #[test]
 fn a_log_keeps_every_event_in_order_through_failovers() {
     let mut failovers = 0;
     for seed in seeds(120) {
-        let records = [1, 8][usize::from(seed % 2 == 1)];
-        let met = assert_passes(Plan { uses_log: true, records, ..Plan::with_faults(seed) });
-        failovers += met.get("failover").unwrap_or(&0);
+        let records = if seed.is_multiple_of(2) { 1 } else { 8 };
+        let covered = assert_passes(Plan { uses_log: true, records, ..Plan::with_faults(seed) });
+        failovers += covered.get("failover").unwrap_or(&0);
     }
     assert!(failovers > 0);
 }
 
-/// There is only one relay, because another would take over the lanes of one that hangs.
+/// There is only one relay, because another would take over the work of one that hangs.
 #[test]
 fn resumes_after_store_calls_have_waited_for_each_other() {
     let mut slow_calls = 0;
     for seed in seeds(25) {
-        let met = assert_passes(Plan {
+        let covered = assert_passes(Plan {
             relays: 1,
             longest_store_delay: 3 * LEASE,
             ..Plan::with_faults(seed)
         });
-        slow_calls += met.get("slow store call").unwrap_or(&0);
+        slow_calls += covered.get("slow store call").unwrap_or(&0);
     }
     assert!(slow_calls > 0);
 }
@@ -104,27 +109,28 @@ fn resumes_after_store_calls_have_waited_for_each_other() {
 #[test]
 fn sends_every_event_once_without_faults() {
     for seed in 0..50 {
-        let met = assert_passes(Plan { fault_free: true, ..Plan::with_faults(seed) });
-        assert_eq!(met.get("repeated record"), None, "seed {seed}: {met:?}");
+        let covered = assert_passes(Plan { fault_free: true, ..Plan::with_faults(seed) });
+        assert_eq!(covered.get("repeated record"), None, "seed {seed}: {covered:?}");
         // Fetches are bounded by the number of batches, plus an allowance for idle polls.
-        assert!(met["reading"] < 3 * met["window"] + 3_000, "seed {seed}: {met:?}");
+        assert!(covered["reading"] < 3 * covered["window"] + 3_000, "seed {seed}: {covered:?}");
     }
 }
 
-/// Runs a history that must pass. A failure prints its last steps.
+/// Runs a history that must pass, and returns how often each situation occurred. A failure is run
+/// again with tracing, to print its last steps.
 fn assert_passes(plan: Plan) -> BTreeMap<&'static str, u64> {
     let report = play(plan);
     let Some(finding) = report.finding else {
         return report.counts;
     };
 
-    let again = play(Plan { traced: true, ..plan });
-    for step in &again.steps {
+    let replayed = play(Plan { traced: true, ..plan });
+    for step in &replayed.steps {
         eprintln!("{step}");
     }
 
     let seed = plan.seed;
-    assert_eq!(again.finding.as_ref(), Some(&finding), "seed {seed} does not replay");
+    assert_eq!(replayed.finding.as_ref(), Some(&finding), "seed {seed} does not replay");
     panic!(
         "seed {seed}: {finding}; COUNTERSIGN_SIM_FIRST={seed} COUNTERSIGN_SIM_SEEDS=1 replays it"
     );

@@ -1,6 +1,9 @@
 //! The relay attributes an event's latency to the right phase, and reports a lane as stalled until
 //! a batch is acknowledged. With a slow store or busy lanes, it still renews its lease, bounds its
 //! transactions and shares lanes with a new relay.
+//!
+//! A lane is the relay's queue for one partition, which it owns under a lease. Time is manual: a
+//! sleep advances the clock and yields. An offset of -1 means that the broker reported none.
 
 use application_core::clock::{Clock as _, Timer as _};
 use application_core::relay::ports::Activity;
@@ -26,7 +29,9 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
+/// How long the event is pending before the relay starts.
 const WAITED: Duration = Duration::from_secs(3);
+/// The broker client's time to send a batch, and then to get its acknowledgement.
 const SEND: Duration = Duration::from_millis(5);
 const ACKNOWLEDGE: Duration = Duration::from_millis(70);
 /// How long the relay is busy before it sees the acknowledgement.
@@ -120,13 +125,13 @@ pub(crate) fn relay(
 fn reports_wait_send_acknowledge_and_record_times() {
     futures_executor::block_on(async {
         let time = Arc::new(ManualTime::default());
-        let notes = Arc::new(RecordedTimes::default());
-        let relay = relay(&time, Arc::new(SlowBroker(time.clone())), notes.clone());
+        let recorded_times = Arc::new(RecordedTimes::default());
+        let relay = relay(&time, Arc::new(SlowBroker(time.clone())), recorded_times.clone());
         time.pass(WAITED);
         let begun = time.now();
         relay.run(std::future::ready(())).await;
 
-        let times = notes.0.lock().expect("one thread").clone();
+        let times = recorded_times.0.lock().expect("one thread").clone();
         let [times] = times[..] else { panic!("{times:?}") };
         assert_eq!((times.send, times.acknowledge), (SEND, ACKNOWLEDGE));
         assert_eq!(times.wait, WAITED);
@@ -138,22 +143,26 @@ fn reports_wait_send_acknowledge_and_record_times() {
     });
 }
 
-/// A broker that does not acknowledge the first batches.
+const TIMED_OUT_BATCHES: u32 = 3;
+
+/// A broker that acknowledges only the batch after the first `TIMED_OUT_BATCHES`.
 struct TimingOutBroker {
     time: Arc<ManualTime>,
-    windows: AtomicU32,
+    batches_sent: AtomicU32,
 }
 
 #[async_trait::async_trait]
 impl RelayBroker for TimingOutBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        let (time, batch_id) = (self.time.clone(), self.windows.fetch_add(1, Ordering::Relaxed));
+        let (time, earlier_batches) =
+            (self.time.clone(), self.batches_sent.fetch_add(1, Ordering::Relaxed));
         Box::pin(async move {
+            // Many short sleeps let the relay run while the batch is in flight.
             for _ in 0..100 {
                 time.sleep(SEND).await;
             }
 
-            if batch_id == 3 {
+            if earlier_batches == TIMED_OUT_BATCHES {
                 let offsets = vec![-1; batch.events.len()];
                 return PublishResult { offsets, ..PublishResult::nothing(BatchOutcome::Complete) };
             }
@@ -188,7 +197,7 @@ impl RelayBroker for TimingOutBroker {
     }
 }
 
-/// The observations reported for the lane.
+/// The lane's reports: that it has stalled (waits), has resumed (goes), or has recorded a delivery.
 #[derive(Default)]
 struct LaneObservations(Mutex<Vec<&'static str>>);
 
@@ -207,9 +216,9 @@ impl RelayObserver for LaneObservations {
 #[test]
 fn stall_ends_on_an_acknowledgement_not_on_a_resend() {
     let time = Arc::new(ManualTime::default());
-    let mute = TimingOutBroker { time: time.clone(), windows: AtomicU32::new(0) };
+    let broker = TimingOutBroker { time: time.clone(), batches_sent: AtomicU32::new(0) };
     let observed = Arc::new(LaneObservations::default());
-    let relay = relay(&time, Arc::new(mute), observed.clone());
+    let relay = relay(&time, Arc::new(broker), observed.clone());
 
     let recorded = std::future::poll_fn(|_| {
         if observed.0.lock().expect("one thread").contains(&"recorded") {
@@ -241,11 +250,16 @@ impl RelayStore for SlowStore {
         self.store.lease(lease, routes).await
     }
 
-    async fn read(&self, asks: &[FetchRequest], activity: Activity) -> Result<Fetched, StoreError> {
+    async fn read(
+        &self,
+        requests: &[FetchRequest],
+        activity: Activity,
+    ) -> Result<Fetched, StoreError> {
+        // Two leases in all, in steps between which the relay can renew.
         for _ in 0..4 {
             self.time.sleep(Duration::from_secs(30)).await;
         }
-        self.store.read(asks, activity).await
+        self.store.read(requests, activity).await
     }
 
     async fn write(
@@ -260,7 +274,7 @@ impl RelayStore for SlowStore {
     }
 }
 
-/// Counts what was recorded, and what was given up.
+/// Counts the delivered batches and the failed events.
 #[derive(Default)]
 pub(crate) struct Counts {
     recorded: AtomicU32,
@@ -278,10 +292,15 @@ impl RelayObserver for Counts {
     }
 }
 
-/// Runs a relay on a slow store with `orders` events of age `after`, until it has recorded a batch
-/// or failed them all, or a day has passed. Returns the recorded batches, the failed events, and
-/// the most that failed in one transaction.
-fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
+struct SlowRun {
+    recorded_batches: u32,
+    failed_events: u32,
+    most_failed_at_once: u32,
+}
+
+/// Runs a relay on a slow store with `orders` events of this age, until it has recorded a batch or
+/// failed them all, or a day has passed.
+fn run_on_slow_store(orders: u32, age: Duration) -> SlowRun {
     let (time, counts) = (Arc::new(ManualTime::default()), Arc::new(Counts::default()));
     let store = FakeStore::new(time.clone(), None);
     let mut writer = store.begin();
@@ -291,17 +310,20 @@ fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
     }
 
     writer.commit().expect("committed");
-    time.pass(after);
+    time.pass(age);
     let until = time.now().plus(Duration::from_hours(24));
     let broker = Arc::new(SlowBroker(time.clone()));
     let mut relay = relay(&time, broker, counts.clone());
-    let busy =
+    let slow_store =
         Arc::new(SlowStore { store, time: time.clone(), most_failed_at_once: AtomicU32::new(0) });
-    (relay.store, relay.settings.limits.records) = (busy.clone(), 10_000);
+    relay.store = slow_store.clone();
+    // One fetch can return every event.
+    relay.settings.limits.records = 10_000;
 
     let done = std::future::poll_fn(|_| {
-        let counted = [&counts.recorded, &counts.given_up].map(|one| one.load(Ordering::Relaxed));
-        if counted[0] > 0 || counted[1] >= orders || time.now() > until {
+        let has_recorded = counts.recorded.load(Ordering::Relaxed) > 0;
+        let have_all_failed = counts.given_up.load(Ordering::Relaxed) >= orders;
+        if has_recorded || have_all_failed || time.now() > until {
             Poll::Ready(())
         } else {
             Poll::Pending
@@ -309,24 +331,29 @@ fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
     });
     futures_executor::block_on(relay.run(done));
 
-    let [recorded, given_up, at_once] =
-        [&counts.recorded, &counts.given_up, &busy.most_failed_at_once]
-            .map(|one| one.load(Ordering::Relaxed));
-    (recorded, given_up, at_once)
+    SlowRun {
+        recorded_batches: counts.recorded.load(Ordering::Relaxed),
+        failed_events: counts.given_up.load(Ordering::Relaxed),
+        most_failed_at_once: slow_store.most_failed_at_once.load(Ordering::Relaxed),
+    }
 }
 
 /// Otherwise the lease would expire during every fetch, and no event would ever be sent.
 #[test]
 fn renews_the_lease_during_a_slow_fetch() {
-    let (recorded, given_up, _) = run_on_slow_store(1, Duration::ZERO);
-    assert_eq!((recorded, given_up), (1, 0));
+    let run = run_on_slow_store(1, Duration::ZERO);
+    assert_eq!(run.recorded_batches, 1);
+    assert_eq!(run.failed_events, 0);
 }
 
 /// A single transaction for all of them might always time out, so each fails at most 500.
 #[test]
 fn fails_many_expired_events_in_several_transactions() {
-    let (recorded, given_up, at_once) = run_on_slow_store(1_200, Duration::from_hours(24 * 365));
-    assert_eq!((recorded, given_up, at_once), (0, 1_200, 500));
+    let year = Duration::from_hours(24 * 365);
+    let run = run_on_slow_store(1_200, year);
+    assert_eq!(run.recorded_batches, 0);
+    assert_eq!(run.failed_events, 1_200);
+    assert_eq!(run.most_failed_at_once, 500);
 }
 
 /// Otherwise adding relays would not help under load, when every lane is busy.
@@ -341,24 +368,26 @@ fn new_relay_gets_lanes_while_all_are_busy() {
     }
 
     writer.commit().expect("committed");
-    let counts = [(); 2].map(|()| Arc::new(Counts::default()));
-    let [first, second] = [1, 2].map(|number: u8| {
-        let counts = counts[usize::from(number) - 1].clone();
+
+    let create_relay = |number: u8, counts: Arc<Counts>| {
         let mut relay = relay(&time, Arc::new(SlowBroker(time.clone())), counts);
         (relay.store, relay.worker) = (store.clone(), format!("worker-{number}"));
         relay.token = ClaimToken::from_random([number; 16]);
         relay.settings.lease = Duration::from_secs(5);
         relay
-    });
+    };
+    let second_counts = Arc::new(Counts::default());
+    let first = create_relay(1, Arc::default());
+    let second = create_relay(2, second_counts.clone());
 
     let until = time.now().plus(Duration::from_hours(1));
     let done = || {
         std::future::poll_fn(|_| {
-            let took_part = counts[1].recorded.load(Ordering::Relaxed) > 0;
+            let took_part = second_counts.recorded.load(Ordering::Relaxed) > 0;
             if took_part || time.now() > until { Poll::Ready(()) } else { Poll::Pending }
         })
     };
     let both = futures_util::future::join(first.run(done()), second.run(done()));
     futures_executor::block_on(both);
-    assert!(counts[1].recorded.load(Ordering::Relaxed) > 0);
+    assert!(second_counts.recorded.load(Ordering::Relaxed) > 0);
 }

@@ -1,4 +1,5 @@
 //! A job that appends events wakes the relay, and an idle relay tells the store that it is idle.
+//! The relay starts with one pending event, and each of its cycles reads the store once.
 
 use crate::times::{Counts, SlowBroker, relay};
 use application_core::clock::Timer;
@@ -21,6 +22,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// A timer that never fires, so that only a wake-up can start a cycle.
 struct StoppedTimer;
 
 #[async_trait::async_trait]
@@ -30,6 +32,7 @@ impl Timer for StoppedTimer {
     }
 }
 
+/// Records the activity that the relay declares with each read.
 struct RecordingStore {
     store: Arc<dyn RelayStore>,
     reads: Mutex<Vec<&'static str>>,
@@ -91,6 +94,7 @@ fn wake_ups_start_one_cycle_unless_the_poll_interval_is_fixed() {
         let appended = Signal::default();
         let mut running = pin!(relay.run_watched(polling, &liveness, &appended, pending()));
 
+        // The relay reads at startup, and then waits.
         assert!(!store.reads_of(running.as_mut()).is_empty());
         assert!(store.reads_of(running.as_mut()).is_empty());
 

@@ -2,6 +2,9 @@
 //! 600 s here. It rejects an invalid invocation before it stores or publishes anything. `start`
 //! always uses the same key, `inspect` asks each of a crew's three peers, and times are virtual
 //! milliseconds.
+//!
+//! The completion mode says which results decide an operation; `Mode::None` awaits none. A request
+//! is published as an `ask`. `set_crew(peers, revoked)` replaces the peers of the crew `north`.
 
 use crate::checker::Checker;
 use crate::contract::inspect;
@@ -12,10 +15,16 @@ use domain_core::interaction::{CompletionMode as Mode, Quorum};
 use serde_json::json;
 use std::sync::atomic::Ordering::Relaxed;
 
+const RETENTION_MS: u64 = 600_000;
+/// The retention period, and enough time for the next purge.
+const UNTIL_PURGED_MS: u64 = RETENTION_MS + 70_000;
+
 #[test]
 fn a_key_names_one_operation_until_retention_ends() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     let id = harness.start("inspect", site_input());
+
+    // The same input, in any field order, returns the operation, although the crew is now empty.
     harness.set_crew(&[], &[]);
     assert_eq!(harness.start("inspect", json!({"site": "hall 7", "crew": "north"})), id);
     assert!(
@@ -24,9 +33,11 @@ fn a_key_names_one_operation_until_retention_ends() {
             .starts_with("RUN_KEY_REUSED")
     );
     assert!(harness.rejection("notify", site_input()).starts_with("RUN_KEY_REUSED"));
-    assert_eq!(harness.show_after(590_000, &id).state(), "SUCCEEDED");
 
-    harness.pass(80_000);
+    let almost_retention_ms = RETENTION_MS - 10_000;
+    assert_eq!(harness.show_after(almost_retention_ms, &id).state(), "SUCCEEDED");
+
+    harness.pass(UNTIL_PURGED_MS - almost_retention_ms);
     assert!(harness.call(async move |executor| executor.show(&id).await).unwrap().is_none());
 }
 
@@ -39,9 +50,11 @@ fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
         for id in ids {
             assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
         }
-        assert_eq!(["ask", "record"].map(|kind| harness.published(kind).len()), [3 * round, round]);
-        harness.pass(670_000);
-        // The checker knows one operation per id.
+        assert_eq!(harness.published("ask").len(), CREW.len() * round);
+        assert_eq!(harness.published("record").len(), round);
+
+        harness.pass(UNTIL_PURGED_MS);
+        // The checker knows one operation per id, and the next round reuses the ids.
         let mut checker = lock(&harness.shared.checker);
         assert!(checker.violations.is_empty());
         *checker = Checker::new(inspect(Mode::None).rule);
@@ -51,7 +64,7 @@ fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
 #[test]
 fn invalid_invocations_are_rejected_and_leave_nothing() {
     let mut harness = ExecutorHarness::new(inspect(Mode::Quorum(Quorum::Count(3))));
-    let deep = (0..100).fold(json!(0), |inner, _| json!([inner]));
+    let deeply_nested = (0..100).fold(json!(0), |inner, _| json!([inner]));
 
     for (name, input, expected) in [
         (
@@ -69,7 +82,11 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
             json!({"crew": "north", "site": "", "operationId": ""}),
             "RUN_INPUT: unknown argument",
         ),
-        ("inspect", json!({"crew": "north", "site": deep}), "RUN_INPUT: the input exceeds"),
+        (
+            "inspect",
+            json!({"crew": "north", "site": deeply_nested}),
+            "RUN_INPUT: the input exceeds",
+        ),
         (
             "inspect",
             json!({"crew": "south", "site": ""}),
@@ -81,11 +98,15 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
         assert!(message.starts_with(expected), "{message}");
     }
 
+    // An audience may have at most 1,024 peers.
     let many: Vec<_> = (0..1025).map(|n| format!("p{n}")).collect();
     for (crew, revoked, expected) in [
+        // Neither a duplicate nor the sender, `planner`, counts towards the quorum of three.
         (&["ada", "bob", "bob", "planner"][..], &[][..], "RUN_QUORUM"),
         (&CREW, &["bob"], "RUN_QUORUM"),
+        // The sender itself is revoked.
         (&CREW, &["planner"], "RUN_AUDIENCE"),
+        // A peer's name must be in lower case.
         (&["ada", "bob", "Cyd"], &[], "RUN_INPUT: cannot build the request for peer \"Cyd\""),
         (
             &many.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -98,10 +119,12 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
         assert!(message.starts_with(expected), "{message}");
     }
 
+    // The evidence of the peers' NATS permissions has expired.
     harness.set_crew(&CREW, &[]);
     harness.shared.attested.store(false, Relaxed);
     assert!(harness.rejection("inspect", site_input()).starts_with("RUN_EVIDENCE"));
 
+    // Executor 0 restarts without the plug-in that verifies results.
     harness.setup.adapters.verifiers.clear();
     harness.restart(0);
     assert!(
@@ -109,5 +132,7 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
             .rejection("inspect", site_input())
             .starts_with("RUN_UNSUPPORTED: adapter version `accept.v1`")
     );
-    assert_eq!((harness.published("ask").len(), lock(&harness.shared.checker).commits), (0, 0));
+
+    assert!(harness.published("ask").is_empty());
+    assert_eq!(lock(&harness.shared.checker).commits, 0);
 }

@@ -1,5 +1,9 @@
 //! A model of NATS: one deduplicating stream, shared pull consumers with redelivery, and Core
 //! subscriptions.
+//!
+//! The executors under test send requests to *peers*, which the test plays, on the subjects
+//! `crew.PEER.KIND`. A consumer is named after the kind that it reads. `shared.fault(n)` is true in
+//! `n` percent of calls while faults are enabled.
 
 use crate::harness::{Bug, Shared};
 use crate::scheduler::lock;
@@ -13,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const ACK_WAIT_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 20;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Message {
@@ -43,12 +48,15 @@ pub(crate) struct Broker {
     pub(crate) messages: Vec<Message>,
     /// The payload that each message id was first published with, whether or not it was stored.
     attempted: BTreeMap<String, String>,
+    /// The message ids by which the stream deduplicates.
     stored: BTreeSet<String>,
+    /// The peers that are not pulling from their consumers.
     pub(crate) offline: BTreeSet<String>,
     pub(crate) down: bool,
     pub(crate) reconnections: u64,
     /// No peer pulls before this time, because peers reconnect later than the executors.
     pub(crate) peers_return_ms: u64,
+    /// The reply to every Core request. With `None`, requests time out.
     pub(crate) response: Option<Response>,
     pub(crate) publish_calls: usize,
 }
@@ -87,25 +95,29 @@ impl Transport for Client {
 
         let publish = |message: &Outgoing| {
             let mut broker = lock(&shared.broker);
-            let first = broker
+            let first_payload = broker
                 .attempted
                 .entry(message.message_id.clone())
                 .or_insert_with(|| message.payload.clone());
-            lock(&shared.checker).require(*first == message.payload, "one payload per message id");
+            lock(&shared.checker)
+                .require(*first_payload == message.payload, "one payload per message id");
             if !reached || shared.fault(10) {
                 return Published::Refused("the stream is full".into());
             }
 
-            let unknown = shared.fault(15);
-            if !(unknown && shared.time.chance(50)) {
-                let new = broker.stored.insert(message.message_id.clone());
+            // Without an acknowledgement, the message is as likely lost as stored.
+            let is_unacknowledged = shared.fault(15);
+            let is_lost = is_unacknowledged && shared.time.chance(50);
+            if !is_lost {
+                let is_new = broker.stored.insert(message.message_id.clone());
                 drop(broker);
-                if new || message.stream.is_none() || shared.bug == Some(Bug::NoMessageId) {
+                // Core NATS, which has no stream, does not deduplicate.
+                if is_new || message.stream.is_none() || shared.bug == Some(Bug::NoMessageId) {
                     shared.send(&message.subject, &message.payload);
                 }
             }
 
-            if unknown {
+            if is_unacknowledged {
                 Published::Unknown("no acknowledgement".into())
             } else {
                 Published::Acknowledged
@@ -168,6 +180,7 @@ struct Reader {
     kind: String,
     /// A Core subscription's position.
     cursor: Option<usize>,
+    /// The indexes of the delivered messages that await their acknowledgement.
     batch: Vec<usize>,
 }
 
@@ -178,26 +191,28 @@ impl Reader {
         let available = |(_, message): &(usize, &mut Message)| {
             message.visible_ms.is_some_and(|visible| visible <= now) && message.kind() == self.kind
         };
-        let core = self.cursor.is_some();
+        let is_core = self.cursor.is_some();
         let messages = broker.messages.iter_mut().enumerate().skip(self.cursor.unwrap_or(0));
 
         let mut incoming = Vec::new();
         self.batch.clear();
 
         for (index, message) in messages.filter(available).take(limit) {
-            if core {
+            if is_core {
                 self.cursor = Some(index + 1);
             } else {
+                // The bug acknowledges the message as soon as it is delivered.
                 message.visible_ms =
                     (shared.bug != Some(Bug::AcknowledgeBeforeCommit)).then_some(now + ACK_WAIT_MS);
                 self.batch.push(index);
             }
 
+            // Some planted bugs change what the executor sees.
             let (subject, payload) = shared.distort(message);
             incoming.push(Incoming {
                 subject,
                 payload: payload.into_bytes(),
-                stored_ms: (!core).then_some(message.at_ms),
+                stored_ms: (!is_core).then_some(message.at_ms),
             });
         }
         incoming
@@ -207,7 +222,7 @@ impl Reader {
 #[async_trait]
 impl Subscription for Reader {
     async fn next(&mut self, limit: usize) -> Result<Vec<Incoming>, Cause> {
-        self.shared.time.pass(20).await;
+        self.shared.time.pass(POLL_INTERVAL_MS).await;
         if lock(&self.shared.broker).down {
             return Err("NATS is unreachable".into());
         }

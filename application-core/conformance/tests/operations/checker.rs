@@ -1,7 +1,10 @@
 //! The invariants of NATS operations, checked against the simulated broker's log after every
 //! commit. An operation sends requests (branches) to peers, and is decided once by their results
 //! (votes), counted per unit: a peer or a branch. A fence is a number that rises with each attempt
-//! of a branch.
+//! of a branch. A pipeline is an operation that runs steps in sequence.
+//!
+//! On the broker, an `ask` is a request, an `answer` is a peer's result, and a `notice` or `record`
+//! is the output of a pipeline's last step.
 
 use crate::broker::Message;
 use crate::contract::SETTLEMENT_MS;
@@ -47,59 +50,76 @@ impl Checker {
         self.require(first, "one decision per operation");
     }
 
-    pub(crate) fn committed(&mut self, now: Operation, messages: &[Message]) {
-        let before = self.operations.insert(now.id.clone(), now.clone());
-        let decision =
-            |it: &Operation| (it.outcome, it.decided_ms, it.output.clone(), it.votes.clone());
+    /// Checks an operation's new state against its previous one.
+    pub(crate) fn committed(&mut self, current: Operation, messages: &[Message]) {
+        let before = self.operations.insert(current.id.clone(), current.clone());
+        let decision = |operation: &Operation| {
+            (
+                operation.outcome,
+                operation.decided_ms,
+                operation.output.clone(),
+                operation.votes.clone(),
+            )
+        };
         match before.as_ref().filter(|before| before.outcome.is_some()) {
             Some(before) => {
-                self.require(decision(before) == decision(&now), "one decision per operation")
+                self.require(decision(before) == decision(&current), "one decision per operation")
             }
-            None => self.check_votes(&now),
+            None => self.check_votes(&current),
         }
 
-        for (index, branch) in now.branches.iter().enumerate() {
+        for (index, branch) in current.branches.iter().enumerate() {
             let old = before.as_ref().and_then(|before| before.branches.get(index));
             if let Some(old) = old {
-                self.require(old.fence <= branch.fence, "fences only grow");
-                let lost_lease = old.state == BranchState::Dispatched
-                    && matches!(
-                        branch.state,
-                        BranchState::Waiting | BranchState::Claimed | BranchState::Exhausted
-                    );
-                self.require(
-                    !(lost_lease && self.has_reliable_peers),
-                    "a peer that returns within a lease keeps its job",
-                );
-
-                let same = (old.state, &old.result, old.fence)
-                    == (branch.state, &branch.result, branch.fence);
-                self.require(old.state.is_open() || same, "a terminal branch never changes");
+                self.check_branch_change(old, branch);
             }
-
-            if let Some(result) =
-                branch.result.as_ref().filter(|_| old.is_none_or(|old| old.result.is_none()))
-            {
-                // `serial` is the answer's position in the broker's log.
-                let sent = &messages[result["serial"].as_u64().expect("a serial") as usize];
-                let answer = sent.json();
-                self.require(
-                    answer["attempt"] == branch.attempt && answer["fence"] == branch.fence,
-                    "no stale vote",
-                );
-
-                self.require(
-                    sent.peer() == branch.peer && answer["branch"] == branch.id,
-                    "no forged vote",
-                );
-
-                self.require(Some(sent.at_ms) <= now.deadline_ms, "no late vote");
-                self.require(
-                    (branch.state == BranchState::Succeeded) == (answer["approved"] == true),
-                    "a vote is what the peer said",
-                );
+            if old.is_none_or(|old| old.result.is_none()) {
+                self.check_new_result(branch, current.deadline_ms, messages);
             }
         }
+    }
+
+    fn check_branch_change(&mut self, old: &BranchView, new: &BranchView) {
+        self.require(old.fence <= new.fence, "fences only grow");
+
+        let lost_lease = old.state == BranchState::Dispatched
+            && matches!(
+                new.state,
+                BranchState::Waiting | BranchState::Claimed | BranchState::Exhausted
+            );
+        self.require(
+            !(lost_lease && self.has_reliable_peers),
+            "a peer that returns within a lease keeps its job",
+        );
+
+        let same = (old.state, &old.result, old.fence) == (new.state, &new.result, new.fence);
+        self.require(old.state.is_open() || same, "a terminal branch never changes");
+    }
+
+    /// Compares the result that a branch has just accepted, if any, with the message behind it.
+    fn check_new_result(
+        &mut self,
+        branch: &BranchView,
+        deadline_ms: Option<u64>,
+        messages: &[Message],
+    ) {
+        let Some(result) = &branch.result else {
+            return;
+        };
+
+        // `serial` is the answer's position in the broker's log.
+        let sent = &messages[result["serial"].as_u64().expect("a serial") as usize];
+        let answer = sent.json();
+        self.require(
+            answer["attempt"] == branch.attempt && answer["fence"] == branch.fence,
+            "no stale vote",
+        );
+        self.require(sent.peer() == branch.peer && answer["branch"] == branch.id, "no forged vote");
+        self.require(Some(sent.at_ms) <= deadline_ms, "no late vote");
+        self.require(
+            (branch.state == BranchState::Succeeded) == (answer["approved"] == true),
+            "a vote is what the peer said",
+        );
     }
 
     /// Recounts the votes of an operation that is undecided, or was decided by this commit.
@@ -153,65 +173,71 @@ impl Checker {
     /// Checks a finished history of durable operations.
     pub(crate) fn finished(&mut self, messages: &[Message]) {
         let parsed: Vec<_> = messages.iter().map(|message| (message, message.json())).collect();
-        let mut seen = BTreeSet::new();
+        let mut published_once = BTreeSet::new();
         for (message, value) in &parsed {
             match message.kind() {
                 "ask" => {
                     let attempt =
                         format!("{} {} {}", value["op"], value["branch"], value["attempt"]);
-                    self.require(seen.insert(attempt), "one request per attempt");
+                    self.require(published_once.insert(attempt), "one request per attempt");
                 }
-                "notice" | "record" => {
-                    self.require(seen.insert(value["run"].to_string()), "no step runs twice")
-                }
+                "notice" | "record" => self
+                    .require(published_once.insert(value["run"].to_string()), "no step runs twice"),
                 _ => {}
             }
         }
 
         for operation in self.operations.clone().values() {
             self.require(operation.settled, "every operation settles");
-            if let [first, rest @ ..] = &operation.steps[..] {
-                let published = seen.contains(&Value::from(operation.id.as_str()).to_string());
-                self.require(
-                    published || operation.outcome != Some(Outcome::Succeeded),
-                    "a confirmed step was published",
-                );
-
-                let child = first
-                    .operation
-                    .as_ref()
-                    .and_then(|id| self.operations.get(id))
-                    .and_then(|child| child.outcome);
-                self.require(
-                    rest.is_empty() || child == Some(Outcome::Succeeded),
-                    "only success continues a pipeline",
-                );
-            }
-
-            let limit = operation
-                .deadline_ms
-                .min(operation.decided_ms.map(|decided| decided + SETTLEMENT_MS));
-
-            let answered = |branch: &BranchView| {
-                parsed.iter().any(|(message, value)| {
-                    message.kind() == "answer"
-                        && (message.peer(), &value["peer"])
-                            == (branch.peer.as_str(), &branch.peer.as_str().into())
-                        && value["op"] == operation.id
-                        && value["branch"] == branch.id
-                        && value["fence"] == branch.fence
-                        && value["approved"].is_boolean()
-                        && Some(message.at_ms) < limit
-                })
-            };
-
-            let abandoned = operation
-                .branches
-                .iter()
-                .filter(|branch| branch.state == BranchState::Indeterminate);
-            let lost =
-                self.rule.mode != CompletionMode::None && abandoned.into_iter().any(answered);
-            self.require(!lost, "no timely vote is lost");
+            self.check_pipeline(operation, &published_once);
+            self.check_no_vote_is_lost(operation, &parsed);
         }
+    }
+
+    /// `published` includes the id, as JSON, of each pipeline whose last step was published.
+    fn check_pipeline(&mut self, operation: &Operation, published: &BTreeSet<String>) {
+        let [first, rest @ ..] = &operation.steps[..] else {
+            return;
+        };
+
+        let is_published = published.contains(&Value::from(operation.id.as_str()).to_string());
+        self.require(
+            is_published || operation.outcome != Some(Outcome::Succeeded),
+            "a confirmed step was published",
+        );
+
+        let first_outcome = first
+            .operation
+            .as_ref()
+            .and_then(|id| self.operations.get(id))
+            .and_then(|child| child.outcome);
+        self.require(
+            rest.is_empty() || first_outcome == Some(Outcome::Succeeded),
+            "only success continues a pipeline",
+        );
+    }
+
+    /// A branch must not end as indeterminate if its peer's valid answer was stored in time: before
+    /// the deadline, and within the grace period after the decision.
+    fn check_no_vote_is_lost(&mut self, operation: &Operation, messages: &[(&Message, Value)]) {
+        let grace_end_ms = operation.decided_ms.map(|decided| decided + SETTLEMENT_MS);
+        let limit_ms = operation.deadline_ms.min(grace_end_ms);
+        let is_answered = |branch: &BranchView| {
+            messages.iter().any(|(message, value)| {
+                message.kind() == "answer"
+                    && message.peer() == branch.peer
+                    && value["peer"] == branch.peer
+                    && value["op"] == operation.id
+                    && value["branch"] == branch.id
+                    && value["fence"] == branch.fence
+                    && value["approved"].is_boolean()
+                    && Some(message.at_ms) < limit_ms
+            })
+        };
+
+        let mut abandoned =
+            operation.branches.iter().filter(|branch| branch.state == BranchState::Indeterminate);
+        let is_lost = self.rule.mode != CompletionMode::None && abandoned.any(is_answered);
+        self.require(!is_lost, "no timely vote is lost");
     }
 }

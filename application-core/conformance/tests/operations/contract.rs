@@ -1,6 +1,10 @@
 //! The contract that the NATS executor's simulation runs, modelled on `examples/plant`. Its
 //! interaction `inspect` sends a request (a branch) to each peer of a crew, and counts their
 //! approvals. Tests change it through [`Vary`].
+//!
+//! A *binding* says where a subject token or payload field gets its value. A *fence* is a number
+//! that rises with each attempt, and makes earlier results stale. An *adapter* is a plug-in of the
+//! executor, selected by a name such as `count.v1`.
 
 use application_core::nats::definition::*;
 use application_core::nats::ports::Schemas;
@@ -8,9 +12,13 @@ use domain_core::interaction::{CompletionMode, Quorum, Rule, Unit};
 use domain_core::subject::{Alphabet, Domain, First, Shape};
 use serde_json::{Value, json};
 
+/// How long an operation waits for results.
 pub(crate) const DEADLINE_MS: u64 = 6_000;
+/// How long a timeout waits for results that the stream has stored and not yet delivered.
 pub(crate) const RECOVERY_MS: u64 = 40_000;
+/// How long open branches may still finish after the decision.
 pub(crate) const SETTLEMENT_MS: u64 = 3_000;
+/// How long a peer keeps its branch without pulling.
 pub(crate) const LEASE_MS: u64 = 900;
 pub(crate) const TWO_THIRDS: CompletionMode =
     CompletionMode::Quorum(Quorum::Fraction { numerator: 2, denominator: 3 });
@@ -99,11 +107,12 @@ pub(crate) fn inspect(mode: CompletionMode) -> Interaction {
         ..adapter("count.v1")
     };
 
-    let gathers = mode != CompletionMode::None;
+    let collects_results = mode != CompletionMode::None;
     Interaction {
         request: Some(stored_sender("crew.{peer}.ask", "ask")),
+        // `{1}` is the subject's second token, so each peer's consumer has the peer's name.
         peer_consumer: Some(PeerConsumer { stream: "CREW".into(), name: "{1}".into() }),
-        results: gathers.then_some(results),
+        results: collects_results.then_some(results),
         inputs: [
             ("operationId".into(), Input::Generated),
             ("crew".into(), Input::Token(peer_type())),
@@ -140,11 +149,11 @@ pub(crate) fn inspect(mode: CompletionMode) -> Interaction {
         },
         rule: Rule {
             mode,
-            unit: if gathers { Unit::Peer } else { Unit::Branch },
+            unit: if collects_results { Unit::Peer } else { Unit::Branch },
             partial_on_timeout: false,
         },
         deadline_ms: DEADLINE_MS,
-        aggregation: gathers.then_some(count),
+        aggregation: collects_results.then_some(count),
     }
 }
 
@@ -153,58 +162,65 @@ pub(crate) trait Vary: Sized {
     fn with(self, change: impl FnOnce(&mut Interaction)) -> Interaction;
 
     fn with_results(self, change: impl FnOnce(&mut Results)) -> Interaction {
-        self.with(|it| it.results.iter_mut().next().map(change).unwrap_or_default())
+        self.with(|interaction| {
+            if let Some(results) = &mut interaction.results {
+                change(results);
+            }
+        })
     }
 
     /// A branch is retried if its peer stops pulling for a lease period.
     fn leased(self, max_attempts: u32) -> Interaction {
-        self.with(|it| {
-            it.delivery.ownership = Some(Ownership {
+        self.with(|interaction| {
+            interaction.delivery.ownership = Some(Ownership {
                 adapter: adapter("pulling.v1"),
                 lease_ms: LEASE_MS,
                 renew_every_ms: 300,
             });
-            (it.delivery.max_attempts, it.delivery.retry_backoff_ms) = (max_attempts, 200);
+            (interaction.delivery.max_attempts, interaction.delivery.retry_backoff_ms) =
+                (max_attempts, 200);
         })
     }
 
     /// Asks one peer at a time.
     fn one_eligible(self) -> Interaction {
-        self.leased(3).with(|it| {
-            (it.dispatch, it.rule.unit) = (Dispatch::OneEligible(adapter("least.v1")), Unit::Branch)
+        self.leased(3).with(|interaction| {
+            (interaction.dispatch, interaction.rule.unit) =
+                (Dispatch::OneEligible(adapter("least.v1")), Unit::Branch)
         })
     }
 
     /// The caller lists the branches in the input `work`.
     fn declared(self) -> Interaction {
-        self.with(|it| {
-            it.dispatch = Dispatch::Branches("work".into());
-            it.inputs.insert("work".into(), Input::Value("any".into()));
+        self.with(|interaction| {
+            interaction.dispatch = Dispatch::Branches("work".into());
+            interaction.inputs.insert("work".into(), Input::Value("any".into()));
         })
     }
 
     /// Sends no requests, and only collects results under an id that the caller gives.
     fn gathering(self) -> Interaction {
-        self.declared().with(|it| {
-            (it.dispatch, it.request, it.peer_consumer) =
+        self.declared().with(|interaction| {
+            (interaction.dispatch, interaction.request, interaction.peer_consumer) =
                 (Dispatch::None("work".into()), None, None);
-            it.inputs.insert("operationId".into(), Input::Value("string".into()));
+            interaction.inputs.insert("operationId".into(), Input::Value("string".into()));
         })
     }
 
     /// Peers with open branches are asked to stop, and confirm it.
     fn cooperative(self) -> Interaction {
         let (request, result) = (stored_sender("crew.{peer}.cancel", "any"), receiver("cancelled"));
-        self.with_results(|it| {
-            it.cancellation = Some(Cancellation { request, result, timeout_ms: 2_500 })
+        self.with_results(|results| {
+            results.cancellation = Some(Cancellation { request, result, timeout_ms: 2_500 })
         })
     }
 
     /// Uses Core NATS, and keeps no durable state.
     fn in_memory(self) -> Interaction {
-        self.with_results(|it| it.receiver.consumer = None).with(|it| {
-            (it.request, it.peer_consumer) = (Some(core_sender("crew.{peer}.ask", "ask")), None);
-            (it.delivery.durable, it.audience.include_offline) = (false, false);
+        self.with_results(|results| results.receiver.consumer = None).with(|interaction| {
+            (interaction.request, interaction.peer_consumer) =
+                (Some(core_sender("crew.{peer}.ask", "ask")), None);
+            (interaction.delivery.durable, interaction.audience.include_offline) = (false, false);
         })
     }
 }

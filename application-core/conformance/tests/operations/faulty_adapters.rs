@@ -1,6 +1,9 @@
 //! An adapter here is a plug-in that the NATS executor calls, such as an authorizer or a result
 //! verifier. One that panics or hangs for one operation must not keep other operations from
 //! succeeding, before or after a restart.
+//!
+//! The test runs the pipeline `notify`, which asks one peer and then publishes a notice, and so
+//! calls every kind of adapter. Times are virtual milliseconds.
 
 use crate::contract::*;
 use crate::harness::{ExecutorHarness, site_input};
@@ -14,40 +17,47 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-/// The faulty kind of adapter, or the step for an authorizer, and the values of `hangs` to try.
-/// `false` makes it panic.
-const FAULTS: [(&str, &[bool]); 9] = [
-    ("audience", &[false, true]),
-    ("Admit", &[false, true]),
-    ("Dispatch", &[false, true]),
-    ("Result", &[false, true]),
-    ("ownership", &[false, true]),
-    ("selection", &[false]),
-    ("verifier", &[false]),
-    ("aggregation", &[false]),
-    ("transform", &[false]),
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    Panic,
+    Hang,
+}
+
+/// Each place at which an adapter is called, with the faults to try. `Admit`, `Dispatch` and
+/// `Result` are the authorizer's three calls. Only an asynchronous adapter can hang.
+const FAULTS: [(&str, &[Fault]); 9] = [
+    ("audience", &[Fault::Panic, Fault::Hang]),
+    ("Admit", &[Fault::Panic, Fault::Hang]),
+    ("Dispatch", &[Fault::Panic, Fault::Hang]),
+    ("Result", &[Fault::Panic, Fault::Hang]),
+    ("ownership", &[Fault::Panic, Fault::Hang]),
+    ("selection", &[Fault::Panic]),
+    ("verifier", &[Fault::Panic]),
+    ("aggregation", &[Fault::Panic]),
+    ("transform", &[Fault::Panic]),
 ];
 
+/// An adapter that fails at one place, for one operation.
 struct Faulty {
     directory: Arc<Directory>,
     place: &'static str,
-    hangs: bool,
+    fault: Fault,
     /// The first operation that reaches the place.
     victim: OnceLock<String>,
 }
 
 impl Faulty {
-    fn strikes(&self, place: &str, context: &Context) -> bool {
+    fn should_fail(&self, place: &str, context: &Context) -> bool {
         let id = &context.operation_id;
         place == self.place && self.victim.get_or_init(|| id.clone()) == id
     }
 
     fn call(&self, place: &str, context: &Context) {
-        assert!(!self.strikes(place, context), "the adapter panics on purpose");
+        assert!(!self.should_fail(place, context), "the adapter panics on purpose");
     }
 
     async fn call_async(&self, place: &str, context: &Context) {
-        if self.hangs && self.strikes(place, context) {
+        if self.fault == Fault::Hang && self.should_fail(place, context) {
             std::future::pending::<()>().await;
         }
         self.call(place, context);
@@ -89,19 +99,20 @@ impl LeaseRenewer for Faulty {
     }
 }
 
+/// Routes every kind of adapter through `faulty`.
 fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
     let adapters = &mut harness.setup.adapters;
     adapters.audiences.insert("directory.v1".into(), faulty.clone());
     adapters.authorizers.insert("directory.v1".into(), faulty.clone());
     adapters.owners.insert("faulty.v1".into(), faulty.clone());
 
-    let [a, b, c, d] = [(); 4].map(|()| Arc::clone(faulty));
+    let [selector, verifier, aggregator, transform] = [(); 4].map(|()| Arc::clone(faulty));
     let (select, count) =
         (adapters.selectors["least.v1"].clone(), adapters.aggregators["count.v1"].clone());
     adapters.selectors.insert(
         "least.v1".into(),
         Arc::new(move |context, peers, tried| {
-            a.call("selection", context);
+            selector.call("selection", context);
             select(context, peers, tried)
         }),
     );
@@ -109,7 +120,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
     adapters.verifiers.insert(
         "accept.v1".into(),
         Arc::new(move |context, _, _, _| {
-            b.call("verifier", context);
+            verifier.call("verifier", context);
             Verdict::Accept
         }),
     );
@@ -117,7 +128,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
     adapters.aggregators.insert(
         "count.v1".into(),
         Arc::new(move |context, adapter, results| {
-            c.call("aggregation", context);
+            aggregator.call("aggregation", context);
             count(context, adapter, results)
         }),
     );
@@ -125,7 +136,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
     adapters.transforms.insert(
         "same.v1".into(),
         Arc::new(move |context, value| {
-            d.call("transform", context);
+            transform.call("transform", context);
             Ok(value.clone())
         }),
     );
@@ -135,6 +146,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
 }
 
 /// Starts the pipeline, answers its request if one is published, and returns its state after `ms`.
+/// Returns `None` if the fault prevents the start.
 fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
     let asked = harness.published("ask").len();
     let id = match harness.try_start(Invocation::new("notify", key, site_input())) {
@@ -154,17 +166,20 @@ fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
 
 #[test]
 fn a_faulty_adapter_affects_only_its_own_operation() {
-    for (place, ways) in FAULTS {
-        for &hangs in ways {
-            let interaction = inspect(CompletionMode::FirstSuccess).one_eligible().with(|it| {
-                it.delivery.ownership.iter_mut().for_each(|it| it.adapter = adapter("faulty.v1"));
-            });
+    for (place, faults) in FAULTS {
+        for &fault in faults {
+            let interaction =
+                inspect(CompletionMode::FirstSuccess).one_eligible().with(|interaction| {
+                    if let Some(ownership) = &mut interaction.delivery.ownership {
+                        ownership.adapter = adapter("faulty.v1");
+                    }
+                });
 
             let mut harness = ExecutorHarness::seeded(0, None, interaction);
             let faulty = Arc::new(Faulty {
                 directory: harness.directory.clone(),
                 place,
-                hangs,
+                fault,
                 victim: OnceLock::new(),
             });
             install(&mut harness, &faulty);
@@ -172,6 +187,7 @@ fn a_faulty_adapter_affects_only_its_own_operation() {
 
             let victim = run(&mut harness, "victim", 1_000);
             assert!(faulty.victim.get().is_some(), "{place} was not called");
+            // The peer's answer can still complete an operation whose lease renewal fails.
             if place != "ownership" {
                 assert_ne!(victim.as_deref(), Some("SUCCEEDED"), "{place}");
             }
@@ -181,7 +197,7 @@ fn a_faulty_adapter_affects_only_its_own_operation() {
 
             for key in ["beside it", "after a restart"] {
                 let state = run(&mut harness, key, 35_000);
-                assert_eq!(state.as_deref(), Some("SUCCEEDED"), "{place}, hangs: {hangs}, {key}");
+                assert_eq!(state.as_deref(), Some("SUCCEEDED"), "{place}, {fault:?}, {key}");
                 harness.restart(0);
             }
         }

@@ -1,6 +1,10 @@
 //! Runs real NATS executors on a simulated store and broker, in virtual time. Tests start
 //! operations and answer their requests in place of the peers. Every commit goes to the
 //! [`Checker`], and dropping the harness asserts that no invariant was violated.
+//!
+//! An *operation* is one run of an interaction, which sends a request (a *branch*) to each peer of
+//! a crew on the subject `crew.PEER.ask`. A *fence* is a number that rises with each attempt, and
+//! makes earlier answers stale. Executor processes are numbered, and times are in milliseconds.
 
 use crate::broker::{Broker, Client, Message};
 use crate::checker::Checker;
@@ -31,6 +35,7 @@ pub(crate) enum Bug {
     NoMessageId,
 }
 
+/// The simulated world, which all executors and the test share.
 pub(crate) struct Shared {
     pub(crate) time: Arc<Time>,
     pub(crate) broker: Mutex<Broker>,
@@ -44,19 +49,21 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Whether to inject a fault that has this probability.
     pub(crate) fn fault(&self, percent: u64) -> bool {
         self.faulty.load(Relaxed) && self.time.chance(percent)
     }
 
+    /// Network latency: 1 ms, or with faults often tens and rarely hundreds of milliseconds.
     pub(crate) async fn delay(&self) {
-        let longest = if self.fault(3) {
+        let longest_ms = if self.fault(3) {
             600
         } else if self.fault(50) {
             30
         } else {
             1
         };
-        self.time.pass(1 + self.time.below(longest)).await;
+        self.time.pass(1 + self.time.below(longest_ms)).await;
     }
 
     /// The subject and payload that an executor sees, which differ from the real ones under some
@@ -68,11 +75,12 @@ impl Shared {
         {
             subject = format!("crew.{peer}.{}", message.kind());
         } else if self.bug == Some(Bug::NoFenceCheck) {
+            // Every answer gets the current attempt and fence, as if they were not checked.
             let (mut value, checker) = (message.json(), lock(&self.checker));
             let operation = value["op"].as_str().and_then(|id| checker.operations.get(id));
-            if let Some(branch) = operation
-                .and_then(|it| it.branches.iter().find(|branch| value["branch"] == branch.id))
-            {
+            if let Some(branch) = operation.and_then(|operation| {
+                operation.branches.iter().find(|branch| value["branch"] == branch.id)
+            }) {
                 (value["attempt"], value["fence"]) = (branch.attempt.into(), branch.fence.into());
                 payload = value.to_string();
             }
@@ -134,6 +142,7 @@ impl InteractionStore for FaultyStore {
     async fn commit(&self, commit: &Commit) -> Result<Committed, StoreError> {
         let (store, shared) = (self.reach().await?, &self.shared);
         let unknown = || StoreError::OutcomeUnknown("the connection broke".into());
+        // The connection breaks before the commit here, and after it at the end.
         if shared.fault(3) {
             return Err(unknown());
         }
@@ -149,9 +158,9 @@ impl InteractionStore for FaultyStore {
             let (broker, mut checker) = (lock(&shared.broker), lock(&shared.checker));
             checker.commits += 1;
             checker.committed_bytes += commit.entry.len();
-            operation
-                .into_iter()
-                .for_each(|operation| checker.committed(operation, &broker.messages));
+            if let Some(operation) = operation {
+                checker.committed(operation, &broker.messages);
+            }
         }
 
         shared.delay().await;
@@ -198,6 +207,7 @@ pub(crate) struct ExecutorHarness {
 
 pub(crate) const CREW: [&str; 3] = ["ada", "bob", "cyd"];
 
+/// A valid input for the interaction.
 pub(crate) fn site_input() -> Value {
     json!({"crew": "north", "site": "hall 7"})
 }
@@ -228,6 +238,7 @@ impl ExecutorHarness {
         harness
     }
 
+    /// A harness in which no executor runs yet.
     pub(crate) fn seeded(seed: u64, bug: Option<Bug>, mut interaction: Interaction) -> Self {
         let time = Arc::new(Time::new(seed));
         let shared = Arc::new(Shared {
@@ -281,6 +292,7 @@ impl ExecutorHarness {
         harness
     }
 
+    /// Replaces the peers of the crew `north`, and the names whose authorization is revoked.
     pub(crate) fn set_crew(&self, peers: &[&str], revoked: &[&str]) {
         let owned =
             |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
@@ -316,6 +328,7 @@ impl ExecutorHarness {
         self.call(async move |executor| executor.start(&invocation).await)
     }
 
+    /// Starts an operation under a fixed idempotency key, and returns its id.
     pub(crate) fn start(&mut self, name: &str, input: Value) -> String {
         self.try_start(Invocation::new(name, "key", input)).expect("admitted")
     }

@@ -2,6 +2,12 @@
 //! decides it once from their valid, timely results. Here `inspect` asks ada, bob and cyd, in
 //! virtual milliseconds. A peer keeps its branch's lease while it pulls; a new attempt raises the
 //! fence, a number that makes earlier results stale.
+//!
+//! `approve_request(n)` answers the `n`th published request, so 0, 1 and 2 are normally ada, bob
+//! and cyd. `states` lists the branches in that order: `Claimed` until the request is stored, then
+//! `Dispatched`, and `Waiting` before a retry. `show_after(ms, id)` lets time pass and reads the
+//! operation. `set_crew(peers, revoked)` changes the audience, and `leased(n)` allows `n` attempts.
+//! The number passed to `restart` and `kill` is an executor process.
 
 use crate::contract::*;
 use crate::harness::{CREW, ExecutorHarness, approval, rejection, site_input, states};
@@ -16,6 +22,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// An input that declares its branches, as pairs of branch id and peer.
 fn with_work(work: &[(&str, &str)]) -> Value {
     let mut input = site_input();
     input["work"] = work
@@ -33,7 +40,7 @@ fn the_memory_store_passes_the_conformance_suite() {
     )));
 }
 
-/// Both deliveries are durable and in-memory. `None` is a peer that never answers.
+/// Each case runs with durable and with in-memory delivery. `None` is a peer that never answers.
 #[test]
 fn each_completion_mode_decides_in_both_deliveries() {
     let (yes, no) = (Some(true), Some(false));
@@ -128,8 +135,9 @@ fn each_completion_mode_decides_in_both_deliveries() {
         },
     ] {
         for interaction in [inspect(mode), inspect(mode).in_memory()] {
-            let mut harness =
-                ExecutorHarness::new(interaction.with(|it| it.rule.partial_on_timeout = partial));
+            let mut harness = ExecutorHarness::new(
+                interaction.with(|interaction| interaction.rule.partial_on_timeout = partial),
+            );
             let id = harness.start("inspect", site_input());
             for (request, answer) in answers.into_iter().enumerate() {
                 match answer {
@@ -170,12 +178,18 @@ fn bad_results_are_counted_and_do_not_vote() {
 
     let shared = harness.shared.clone();
     shared.answer_as("ada", approval(ada));
+    // duplicate: ada has already answered.
     shared.answer_as("ada", rejection(ada));
+    // wrong-peer: ada answers bob's branch, in bob's name and in her own.
     shared.answer_as("ada", approval(bob));
     shared.answer_as("ada", edited("peer", "ada".into()));
+    // stale: the current fence is 1.
     shared.answer_as("bob", edited("fence", 2.into()));
+    // invalid: the schema requires a boolean.
     shared.answer_as("bob", edited("approved", "true".into()));
+    // unknown-branch
     shared.answer_as("bob", edited("branch", "zed".into()));
+    // No operation counts these: an impossible id, excessive nesting and broken JSON.
     shared.answer_as("bob", edited("op", "op\0".into()));
     shared.answer_as("bob", edited("job", (0..120).fold(json!(0), |inner, _| json!([inner]))));
     shared.send("crew.bob.answer", "{");
@@ -193,6 +207,8 @@ fn results_stored_by_the_deadline_count_after_a_long_outage() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).leased(2));
     let id = harness.start("inspect", site_input());
     harness.scheduler.kill(0);
+
+    // While no executor runs, two peers answer just before the deadline and one just after it.
     harness.pass(DEADLINE_MS - 100);
     (0..2).for_each(|request| harness.approve_request(request));
     harness.pass(200);
@@ -210,15 +226,19 @@ fn results_stored_by_the_deadline_count_after_a_long_outage() {
 #[test]
 fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
     let mut harness = ExecutorHarness::new(
-        inspect(Mode::AllSuccessful).leased(2).with(|it| it.deadline_ms = 60_000),
+        inspect(Mode::AllSuccessful).leased(2).with(|interaction| interaction.deadline_ms = 60_000),
     );
     lock(&harness.shared.broker).down = true;
     let id = harness.start("inspect", site_input());
     let waiting = harness.show_after(5_000, &id);
-    assert_eq!((states(&waiting), waiting.last_error.is_some()), (vec![Claimed; 3], true));
+    assert_eq!(states(&waiting), [Claimed; 3]);
+    assert!(waiting.last_error.is_some());
 
     lock(&harness.shared.broker).down = false;
     assert_eq!(states(&harness.show_after(4_000, &id)), [Dispatched; 3]);
+
+    // No answer counts while the store is down, or while the evidence of the peers' NATS
+    // permissions is invalid. None is lost either.
     harness.shared.store_down.store(true, Relaxed);
     harness.approve_request(0);
     harness.pass(10_000);
@@ -241,9 +261,11 @@ fn unconfirmed_dispatch_is_indeterminate() {
 
 #[test]
 fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
-    let direct = inspect(Mode::FirstSuccess)
-        .with(|it| (it.dispatch, it.audience.kind) = (Dispatch::Direct, AudienceKind::Peer));
+    let direct = inspect(Mode::FirstSuccess).with(|interaction| {
+        (interaction.dispatch, interaction.audience.kind) = (Dispatch::Direct, AudienceKind::Peer)
+    });
     let mut harness = ExecutorHarness::new(direct);
+    // For an audience of one peer, the argument `crew` names that peer.
     let id = harness.start("inspect", json!({"crew": "dee", "site": ""}));
     harness.approve_request(0);
     let branches = harness.wait(&id).branches;
@@ -251,7 +273,8 @@ fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
     assert_eq!(harness.published("ask").len(), 1);
 
     let mut harness = ExecutorHarness::new(
-        inspect(Mode::AllSuccessful).with(|it| it.audience.include_offline = false),
+        inspect(Mode::AllSuccessful)
+            .with(|interaction| interaction.audience.include_offline = false),
     );
     harness.set_offline(&["bob"]);
     harness.start("inspect", site_input());
@@ -271,11 +294,14 @@ fn an_expired_lease_moves_the_branch_and_fences_the_old_peer() {
         "a pulling peer keeps its lease"
     );
 
+    // ada stops pulling and bob is revoked, so the branch moves to cyd, and keeps its id.
     harness.set_offline(&["ada"]);
     harness.set_crew(&CREW, &["bob"]);
     let moved = harness.show_after(2 * LEASE_MS, &id).branches.remove(0);
-    assert_eq!((&*moved.id, &*moved.peer, moved.attempt, moved.fence), ("ada", "cyd", 2, 2));
+    assert_eq!((&*moved.id, &*moved.peer), ("ada", "cyd"));
+    assert_eq!((moved.attempt, moved.fence), (2, 2));
 
+    // Request 0 went to ada, and request 1 to cyd.
     harness.approve_request(0);
     assert_eq!(json!(harness.show_after(100, &id).ignored), json!({"stale": 1}));
     harness.approve_request(1);
@@ -299,6 +325,7 @@ fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
     (0..2).for_each(|request| harness.approve_request(request));
     assert_eq!(states(&harness.show_after(100, &id)), [Waiting, Dispatched, Dispatched]);
 
+    // After the backoff, ada's second and last attempt is published as request 3.
     harness.pass(400);
     harness.approve_request(3);
     let operation = harness.show_after(100, &id);
@@ -311,12 +338,15 @@ fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
 #[test]
 fn renewals_do_not_grow_the_log_without_bound() {
     let mut harness = ExecutorHarness::new(
-        inspect(Mode::AllSuccessful).leased(1).with(|it| it.deadline_ms = 600_000),
+        inspect(Mode::AllSuccessful)
+            .leased(1)
+            .with(|interaction| interaction.deadline_ms = 600_000),
     );
     let id = harness.start("inspect", site_input());
     harness.approve_request(0);
     harness.pass(120_000);
 
+    // Each renewal is a commit, but snapshots replace the older entries of the operation's log.
     let stored = block_on(harness.store.load(&id, 0)).unwrap();
     assert!(
         stored.revision > 200 && stored.entries.len() < 30,
@@ -353,10 +383,11 @@ fn revocation_ends_open_branches_and_keeps_accepted_results() {
 fn declared_branches_carry_their_input_and_a_peer_votes_once() {
     let listing = inspect(Mode::Quorum(Quorum::Count(2)))
         .declared()
-        .with(|it| it.aggregation = Some(adapter("list.v1")));
+        .with(|interaction| interaction.aggregation = Some(adapter("list.v1")));
 
     let mut harness = ExecutorHarness::new(listing);
     for (work, expected) in [
+        // No branch, a repeated id, an invalid id, a peer outside the crew, and too few peers.
         (&[][..], "RUN_INPUT"),
         (&[("x", "ada"), ("x", "bob")], "RUN_INPUT: /work/1/branchId"),
         (&[("x\r\n", "ada")], "RUN_INPUT: /work/0/branchId"),
@@ -366,6 +397,7 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
         assert!(harness.rejection("inspect", with_work(work)).starts_with(expected), "{work:?}");
     }
 
+    // ada's two approvals are one vote, so the quorum needs bob. The output is sorted by branch id.
     let id = harness.start("inspect", with_work(&[("z", "ada"), ("y", "ada"), ("x", "bob")]));
     (0..2).for_each(|request| harness.approve_request(request));
     assert_eq!(harness.show_after(200, &id).state(), "RUNNING");
@@ -378,7 +410,14 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
 #[test]
 fn gathering_counts_results_that_arrived_before_it_started() {
     let mut harness = ExecutorHarness::new(inspect(Mode::AllSuccessful).gathering());
-    let result = |branch: &str, peer: &str| json!({"op": "job-1", "branch": branch, "peer": peer, "attempt": 1, "fence": 1, "approved": true});
+    let result = |branch: &str, peer: &str| {
+        json!({
+            "op": "job-1", "branch": branch, "peer": peer,
+            "attempt": 1, "fence": 1, "approved": true,
+        })
+    };
+
+    // Branch `y` will belong to bob, so only the first of these early results counts.
     harness.shared.answer_as("ada", result("x", "ada"));
     harness.shared.answer_as("ada", result("y", "ada"));
     harness.pass(200);
@@ -395,6 +434,8 @@ fn gathering_counts_results_that_arrived_before_it_started() {
 
     harness.shared.answer_as("bob", result("y", "bob"));
     assert_eq!((harness.wait(&id).state(), harness.published("ask").len()), ("SUCCEEDED", 0));
+
+    // An operation id cannot get a second idempotency key, nor a key a second id.
     assert!(matches!(
         harness.try_start(Invocation::new("inspect", "other", input.clone())),
         Err(Error::KeyReused(_))
@@ -406,13 +447,15 @@ fn gathering_counts_results_that_arrived_before_it_started() {
 
 #[test]
 fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
-    let settling =
-        inspect(Mode::FirstSuccess).cooperative().with_results(|it| it.wait_for_settled = true);
+    let settling = inspect(Mode::FirstSuccess)
+        .cooperative()
+        .with_results(|results| results.wait_for_settled = true);
     let mut harness = ExecutorHarness::new(settling);
     let id = harness.start("inspect", site_input());
     harness.approve_request(0);
     harness.pass(300);
 
+    // ada's approval has decided it. bob confirms his cancellation, and cyd cannot.
     let mut requests = harness.published("cancel");
     assert_eq!(
         requests[0],
@@ -468,6 +511,8 @@ fn an_in_memory_operation_is_unknown_after_a_restart() {
 fn an_operation_resumes_only_under_its_own_bundle() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
     let id = harness.start("inspect", site_input());
+
+    // The closure digest identifies the bundle of contract files.
     let original = std::mem::replace(&mut harness.setup.contract.closure_digest, "changed".into());
     harness.restart(0);
     harness.approve_request(0);
@@ -497,7 +542,7 @@ fn stopping_records_what_was_published() {
 
 #[test]
 fn stored_bytes_grow_linearly_with_the_audience() {
-    let cost = |peers: usize| {
+    let stored_bytes = |peers: usize| {
         let mut harness = ExecutorHarness::new(inspect(Mode::AllSuccessful));
         let crew: Vec<_> = (0..peers).map(|n| format!("p{n:04}")).collect();
         harness.set_crew(&crew.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
@@ -512,19 +557,25 @@ fn stored_bytes_grow_linearly_with_the_audience() {
         assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
         assert_eq!(lock(&harness.shared.broker).publish_calls, 1);
 
+        // One commit admits it, one records the dispatch, and one follows each batch of answers.
         let checker = lock(&harness.shared.checker);
         assert!(checker.commits <= 2 + peers / 50, "{} commits", checker.commits);
         checker.committed_bytes
     };
-    let (hundred, thousand) = (cost(100), cost(1000));
+    let (hundred, thousand) = (stored_bytes(100), stored_bytes(1000));
+    // Ten times the peers may cost ten times the bytes, with a margin of a fifth.
     assert!(thousand < 12 * hundred, "{hundred} and {thousand} bytes");
 }
 
 #[test]
 fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices() {
+    // A frozen executor learns of the outage only from its client's count of reconnections. A
+    // running one sees its renewals fail. In both cases the peers return just within a lease.
     for reconnects in [true, false] {
         let mut harness = ExecutorHarness::new(
-            inspect(Mode::FirstSuccess).one_eligible().with(|it| it.deadline_ms = 60_000),
+            inspect(Mode::FirstSuccess)
+                .one_eligible()
+                .with(|interaction| interaction.deadline_ms = 60_000),
         );
         let id = harness.start("inspect", site_input());
         harness.pass(2 * LEASE_MS);
@@ -536,7 +587,10 @@ fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices
 
         harness.pass(3 * LEASE_MS);
         let mut broker = lock(&harness.shared.broker);
-        (broker.down, broker.reconnections) = (false, reconnects.into());
+        broker.down = false;
+        if reconnects {
+            broker.reconnections += 1;
+        }
         broker.peers_return_ms = harness.shared.time.now_ms() + LEASE_MS - 1;
         drop(broker);
         assert_eq!(harness.show_after(4 * LEASE_MS, &id).branches[0].attempt, 1, "{reconnects}");
@@ -547,6 +601,9 @@ fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices
 fn a_result_with_an_integer_beyond_64_bits_is_invalid_instead_of_rounded() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
     let id = harness.start("inspect", site_input());
+
+    // The field is inserted as text, because a `Value` would round it. `serial` tells the checker
+    // the message's position.
     let reply = |harness: &ExecutorHarness, request: usize, total: &str| {
         let request = &harness.published("ask")[request];
         let fields = approval(request).to_string();
@@ -556,6 +613,7 @@ fn a_result_with_an_integer_beyond_64_bits_is_invalid_instead_of_rounded() {
         harness.shared.send(&format!("crew.{peer}.answer"), payload);
     };
 
+    // ada sends 2^70 + 1. bob sends the largest `u64`, a float and a string, which are all valid.
     reply(&harness, 0, "1180591620717411303425");
     reply(&harness, 1, r#"[18446744073709551615, 1.18e21, "1180591620717411303425"]"#);
 

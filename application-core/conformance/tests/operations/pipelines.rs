@@ -2,6 +2,10 @@
 //! across restarts. `notify` runs `inspect`, which asks three peers, and then publishes their
 //! approval count as a notice. `quote` is a single request, which its first response decides; times
 //! are virtual milliseconds.
+//!
+//! `approve_request(n)` answers the `n`th published request (an `ask`), and `show_after(ms, id)`
+//! lets time pass and reads the operation. The number passed to `restart`, `kill` and `spawn` is an
+//! executor process; calls go to process 0. A *transform* plug-in computes a step's input.
 
 use crate::contract::*;
 use crate::harness::{ExecutorHarness, site_input};
@@ -14,6 +18,12 @@ use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// The index of the step of `notify` that publishes the notice.
+const NOTICE_STEP: usize = 1;
+/// How long `quote` waits for its reply.
+const REPLY_TIMEOUT_MS: u64 = 1_000;
+
+/// The states of the steps that have started.
 fn steps(operation: &Operation) -> Vec<&str> {
     operation.steps.iter().map(|step| step.state.as_str()).collect()
 }
@@ -40,8 +50,9 @@ fn a_pipeline_passes_its_output_on_across_a_restart() {
 
 #[test]
 fn a_partial_step_stops_the_pipeline() {
-    let mut harness =
-        ExecutorHarness::new(inspect(TWO_THIRDS).with(|it| it.rule.partial_on_timeout = true));
+    let mut harness = ExecutorHarness::new(
+        inspect(TWO_THIRDS).with(|interaction| interaction.rule.partial_on_timeout = true),
+    );
     let id = harness.start("notify", site_input());
     harness.approve_request(0);
     let done = harness.wait(&id);
@@ -55,10 +66,11 @@ fn a_partial_step_stops_the_pipeline() {
 #[test]
 fn wait_for_settled_delays_the_next_step() {
     let mut harness = ExecutorHarness::new(
-        inspect(Mode::FirstSuccess).with_results(|it| it.wait_for_settled = true),
+        inspect(Mode::FirstSuccess).with_results(|results| results.wait_for_settled = true),
     );
     let id = harness.start("notify", site_input());
     harness.approve_request(0);
+    // The first approval decides `inspect`, but it is settled only when all peers have answered.
     assert_eq!(steps(&harness.show_after(2_000, &id)), ["RUNNING"]);
 
     (1..3).for_each(|request| harness.approve_request(request));
@@ -74,8 +86,10 @@ fn wait_for_settled_delays_the_next_step() {
 fn a_transform_feeds_the_next_step_and_an_invalid_payload_fails_it() {
     for (approvals, state) in [(json!(10), "SUCCEEDED"), (json!("ten"), "FAILED")] {
         let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
-        harness.setup.contract.pipelines.get_mut("notify").unwrap()[1].input_adapter =
+        harness.setup.contract.pipelines.get_mut("notify").unwrap()[NOTICE_STEP].input_adapter =
             Some(adapter("scale.v1"));
+
+        // The pipeline is rejected until the transform is registered.
         harness.restart(0);
         assert!(harness.rejection("notify", site_input()).starts_with("RUN_UNSUPPORTED"));
 
@@ -89,10 +103,10 @@ fn a_transform_feeds_the_next_step_and_an_invalid_payload_fails_it() {
         let id = harness.start("notify", site_input());
         harness.approve_request(0);
         assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED", state]);
-        assert_eq!(
-            harness.published("notice").iter().filter(|it| it["approvals"] == 10).count(),
-            usize::from(state == "SUCCEEDED")
-        );
+        let notices = harness.published("notice");
+        let transformed = notices.iter().filter(|notice| notice["approvals"] == 10);
+        let expected = if state == "SUCCEEDED" { 1 } else { 0 };
+        assert_eq!(transformed.count(), expected);
     }
 }
 
@@ -133,6 +147,7 @@ fn cancelling_a_pipeline_cancels_its_interaction() {
 fn an_in_memory_step_belongs_to_its_process_and_is_never_repeated() {
     for (killed, state) in [(false, "SUCCEEDED"), (true, "INDETERMINATE")] {
         let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess).in_memory());
+        // A second executor runs too, and must not take the step over.
         harness.restart(1);
         let id = harness.start("notify", site_input());
         harness.pass(3_000);
@@ -172,6 +187,8 @@ fn a_request_needs_its_parameters_a_valid_payload_and_evidence() {
         "RUN_INPUT: subject parameter `peer` has no value"
     );
     assert!(harness.rejection("quote", json!(7)).starts_with("RUN_INPUT: the payload is invalid"));
+
+    // The evidence of the NATS permissions has expired.
     harness.shared.attested.store(false, Relaxed);
     assert!(harness.try_start(quote("key")).unwrap_err().to_string().starts_with("RUN_EVIDENCE"));
     assert!(harness.published("quote").is_empty());
@@ -228,8 +245,10 @@ fn a_stopping_executor_finishes_its_in_memory_step_and_leaves_the_next() {
 #[test]
 fn an_executor_without_the_transform_leaves_the_step_to_another() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
-    harness.setup.contract.pipelines.get_mut("notify").unwrap()[1].input_adapter =
+    harness.setup.contract.pipelines.get_mut("notify").unwrap()[NOTICE_STEP].input_adapter =
         Some(adapter("same.v1"));
+
+    // Executor 1 starts without the transform, and executor 0 with it.
     harness.restart(1);
     let transforms = &mut harness.setup.adapters.transforms;
     transforms.insert("same.v1".into(), Arc::new(|_, value| Ok(value.clone())));
@@ -250,6 +269,7 @@ fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
     let contract = &mut harness.setup.contract;
     contract.senders.get_mut("quote").unwrap().payloads.clear();
 
+    // The request's payload reports the time, its own deadline, and the one that the transform saw.
     let bindings = Bindings {
         subject: [("peer".into(), Binding::Literal(json!("ada")))].into(),
         payload: [
@@ -260,7 +280,7 @@ fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
         .into(),
     };
 
-    contract.pipelines.get_mut("notify").unwrap()[1] = Step {
+    contract.pipelines.get_mut("notify").unwrap()[NOTICE_STEP] = Step {
         input_adapter: Some(adapter("deadline.v1")),
         action: Action::Send("quote".into(), bindings),
     };
@@ -273,6 +293,6 @@ fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
     harness.wait(&id);
 
     let sent = harness.published("quote").remove(0);
-    let deadline = json!(sent["now"].as_u64().unwrap() + 1_000);
+    let deadline = json!(sent["now"].as_u64().unwrap() + REPLY_TIMEOUT_MS);
     assert_eq!([&sent["request"], &sent["transform"]], [&deadline; 2]);
 }

@@ -1,4 +1,4 @@
-//! Virtual time and a seeded, single-threaded scheduler.
+//! Virtual time and a seeded, single-threaded scheduler for the NATS simulation.
 
 use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
@@ -12,13 +12,17 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+/// The Unix time at which every run starts. It is arbitrary.
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
+const HOUR_MS: u64 = 3_600_000;
+/// After this many polls without the clock advancing, a task is assumed to be spinning.
+const MAX_POLLS_PER_INSTANT: u32 = 100_000;
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no holder panicked")
 }
 
-/// The clock, the timers and the random numbers of one history.
+/// The clock, the timers and the random numbers of one run.
 #[derive(Default)]
 pub(crate) struct Time {
     elapsed_ms: AtomicU64,
@@ -122,9 +126,11 @@ impl Scheduler {
     pub(crate) fn freeze(&mut self, process: usize, ms: u64) {
         let until = self.time.now_ms() + ms;
         self.frozen_until.insert(process, until);
+        // An empty timer makes the clock stop at the moment when the process resumes.
         lock(&self.time.timers).entry(until).or_default();
     }
 
+    /// Runs all tasks until `future` has finished.
     pub(crate) fn block_on<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> T {
         let output = Rc::new(RefCell::new(None));
         let slot = output.clone();
@@ -137,14 +143,14 @@ impl Scheduler {
             }
 
             let now = self.time.now_ms();
-            assert!(now - started < 3_600_000, "no progress for an hour of simulated time");
-            let runs = |task: &Task| {
+            assert!(now - started < HOUR_MS, "no progress for an hour of simulated time");
+            let is_runnable = |task: &Task| {
                 task.woken.0.load(Relaxed)
                     && self.frozen_until.get(&task.process).is_none_or(|until| *until <= now)
             };
 
             let ready: Vec<_> =
-                (0..self.tasks.len()).filter(|index| runs(&self.tasks[*index])).collect();
+                (0..self.tasks.len()).filter(|index| is_runnable(&self.tasks[*index])).collect();
             if ready.is_empty() {
                 let (time, wakers) = lock(&self.time.timers).pop_first().expect("no deadlock");
                 self.time.elapsed_ms.store(time - EPOCH_MS, Relaxed);
@@ -154,7 +160,7 @@ impl Scheduler {
             }
 
             steps_without_time += 1;
-            assert!(steps_without_time < 100_000, "a task spins");
+            assert!(steps_without_time < MAX_POLLS_PER_INSTANT, "a task spins");
             let index = ready[self.time.below(ready.len() as u64) as usize];
             let task = &mut self.tasks[index];
             task.woken.0.store(false, Relaxed);

@@ -1,6 +1,9 @@
 //! NATS operations must keep the invariants of `checker.rs` in every seeded run (a history). Two
 //! executors run a random contract while they, the store, the broker and the answering peers
 //! misbehave. `COUNTERSIGN_SIM_FIRST` and `COUNTERSIGN_SIM_SEEDS` select the histories.
+//!
+//! An operation sends a request (an `ask`, for one *branch*) to each peer of a crew, and its
+//! completion mode decides it from their answers. It is *settled* when no work remains.
 
 use crate::contract::*;
 use crate::harness::{Bug, CREW, ExecutorHarness, answer, site_input};
@@ -16,54 +19,73 @@ const HISTORIES: u64 = 400;
 const TICK_MS: u64 = 100;
 /// Faults last beyond the deadline, and then end, so that every operation must settle.
 const FAULTY_TICKS: u64 = 90;
+/// During these first ticks, clients call often.
+const STARTUP_TICKS: u64 = 15;
+/// The bounds on the ticks after the faults, in which every operation must settle.
+const MIN_RECOVERY_TICKS: u64 = 40;
+const MAX_RECOVERY_TICKS: u64 = 900;
+const EXECUTORS: usize = 2;
 
-fn random_interaction(dice: &Time) -> Interaction {
+/// A random element. One that is listed several times is more likely.
+fn pick<T: Copy>(random: &Time, choices: &[T]) -> T {
+    choices[random.below(choices.len() as u64) as usize]
+}
+
+/// `Time` is also the source of randomness, and `chance` takes a percentage.
+fn random_interaction(random: &Time) -> Interaction {
+    let two_votes = Mode::Quorum(Quorum::Count(2));
     let modes = [
         Mode::None,
         Mode::FirstSuccess,
         Mode::AllTerminal,
         Mode::AllSuccessful,
         TWO_THIRDS,
-        Mode::Quorum(Quorum::Count(2)),
+        two_votes,
     ];
-    let mode = modes[dice.below(6) as usize];
+    let mode = pick(random, &modes);
 
-    let mut it = match dice.below(4) {
-        0 if mode != modes[5] => inspect(mode).one_eligible(),
+    let mut interaction = match random.below(4) {
+        // Asking one peer at a time can never give two votes.
+        0 if mode != two_votes => inspect(mode).one_eligible(),
         1 => inspect(mode).declared(),
         _ => inspect(mode),
     };
-    if dice.chance(50) {
-        it = it.leased(1 + dice.below(3) as u32);
+    if random.chance(50) {
+        interaction = interaction.leased(1 + random.below(3) as u32);
     }
 
-    if dice.chance(30) {
-        it = it.cooperative();
+    if random.chance(30) {
+        interaction = interaction.cooperative();
     }
-    if dice.chance(30) {
-        it.rule.unit = Unit::Branch;
+    if random.chance(30) {
+        interaction.rule.unit = Unit::Branch;
     }
 
-    it.rule.partial_on_timeout = dice.chance(50);
-    it.with_results(|results| results.wait_for_settled = dice.chance(30))
+    interaction.rule.partial_on_timeout = random.chance(50);
+    interaction.with_results(|results| results.wait_for_settled = random.chance(30))
 }
 
 struct History {
     harness: ExecutorHarness,
-    /// The broker messages that the peers have seen.
-    seen: usize,
+    /// The number of broker messages that the peers have read.
+    messages_read: usize,
     invocations: Vec<Invocation>,
 }
 
 impl History {
+    /// Returns the violated invariants, and the operations in their final state.
     fn run(seed: u64, bug: Option<Bug>) -> (BTreeSet<&'static str>, Vec<Operation>) {
         let interaction = random_interaction(&Time::new(!seed));
         let mut input = site_input();
         if matches!(interaction.dispatch, Dispatch::Branches(_)) {
+            // One peer has several branches, so that counting peers and branches differs.
             let work = ["ada", "ada", "ada", "bob", "cyd"].iter().zip(0..);
-            input["work"] = work.map(|(peer, n)| json!({"branchId": format!("part-{n}"), "peerId": peer, "input": n})).collect();
+            input["work"] = work
+                .map(|(peer, n)| json!({"branchId": format!("part-{n}"), "peerId": peer, "input": n}))
+                .collect();
         }
 
+        // The pipelines `notify` and `record` publish the results, so they need some.
         let names = if interaction.results.is_some() {
             ["inspect", "notify", "record"]
         } else {
@@ -76,11 +98,12 @@ impl History {
 
         let mut history = Self {
             harness: ExecutorHarness::seeded(seed, bug, interaction),
-            seen: 0,
+            messages_read: 0,
             invocations: invocations.collect(),
         };
         history.harness.shared.faulty.store(true, Relaxed);
-        (0..2).for_each(|process| history.harness.restart(process));
+        (0..EXECUTORS).for_each(|process| history.harness.restart(process));
+        // Every fourth history has an outage of NATS.
         if seed % 4 == 3 {
             history.plan_outage();
         }
@@ -95,27 +118,28 @@ impl History {
     /// NATS is down for longer than a lease, and the peers return less than a lease after the
     /// executors.
     fn plan_outage(&mut self) {
-        let (shared, dice) = (self.harness.shared.clone(), self.harness.shared.time.clone());
+        let (shared, random) = (self.harness.shared.clone(), self.harness.shared.time.clone());
         lock(&shared.checker).has_reliable_peers = true;
         self.harness.scheduler.spawn(Scheduler::OUTSIDE, async move {
-            dice.pass(dice.below(2_000)).await;
+            random.pass(random.below(2_000)).await;
             lock(&shared.broker).down = true;
-            dice.pass(LEASE_MS + dice.below(DEADLINE_MS)).await;
+            random.pass(LEASE_MS + random.below(DEADLINE_MS)).await;
             let mut broker = lock(&shared.broker);
             broker.down = false;
             broker.reconnections += 1;
-            broker.peers_return_ms = dice.now_ms() + dice.below(LEASE_MS);
+            broker.peers_return_ms = random.now_ms() + random.below(LEASE_MS);
         });
     }
 
     /// Clients repeat their calls on any executor, and processes and peers come and go.
     fn act(&mut self, tick: u64) {
-        let (dice, harness) = (self.harness.shared.time.clone(), &mut self.harness);
-        let process = dice.below(2) as usize;
+        let (random, harness) = (self.harness.shared.time.clone(), &mut self.harness);
+        let process = random.below(EXECUTORS as u64) as usize;
         let executor = harness.executors[&process].clone();
-        let invocation = self.invocations[dice.below(3) as usize].clone();
-        let peer = CREW[dice.below(3) as usize];
-        if dice.chance(if tick < 15 { 70 } else { 3 }) {
+        let invocation = self.invocations[random.below(3) as usize].clone();
+        let peer = pick(&random, &CREW);
+        let call_percent = if tick < STARTUP_TICKS { 70 } else { 3 };
+        if random.chance(call_percent) {
             let (executor, invocation) = (executor.clone(), invocation.clone());
             harness
                 .scheduler
@@ -123,9 +147,10 @@ impl History {
         }
 
         let has_reliable_peers = lock(&harness.shared.checker).has_reliable_peers;
-        match dice.below(200) {
+        // Each range's width is that incident's chance in 200. `set_crew` revokes its second list.
+        match random.below(200) {
             0..6 => harness.restart(process),
-            6..12 => harness.scheduler.freeze(process, dice.below(3_000)),
+            6..12 => harness.scheduler.freeze(process, random.below(3_000)),
             12..20 if !has_reliable_peers => harness.set_offline(&[peer, CREW[0]]),
             20..24 => harness.set_offline(&[]),
             24 => harness.set_crew(&CREW, &[peer]),
@@ -141,39 +166,47 @@ impl History {
     /// Peers answer new messages: late, twice, never, with garbage or under another peer's name.
     fn tick(&mut self) {
         self.harness.pass(TICK_MS);
-        let new = lock(&self.harness.shared.broker).messages[self.seen..].to_vec();
-        self.seen += new.len();
+        let new = lock(&self.harness.shared.broker).messages[self.messages_read..].to_vec();
+        self.messages_read += new.len();
 
         for message in new.into_iter().filter(|message| matches!(message.kind(), "ask" | "cancel"))
         {
-            let (shared, dice) = (self.harness.shared.clone(), self.harness.shared.time.clone());
+            let (shared, random) = (self.harness.shared.clone(), self.harness.shared.time.clone());
             self.harness.scheduler.spawn(Scheduler::OUTSIDE, async move {
                 let mut request = message.json();
                 if message.kind() == "cancel" {
-                    dice.pass(dice.below(3_000)).await;
+                    random.pass(random.below(3_000)).await;
                     request["state"] =
-                        ["stopped", "already-completed", "unknown"][dice.below(3) as usize].into();
+                        pick(&random, &["stopped", "already-completed", "unknown"]).into();
                     return shared.send(&format!("crew.{}.cancelled", message.peer()), request);
                 }
 
-                for _ in 0..[0, 1, 1, 1, 1, 2, 3][dice.below(7) as usize] {
-                    dice.pass(dice.below([300, 2_500, 7_000][dice.below(3) as usize])).await;
-                    let publisher =
-                        if dice.chance(10) { CREW[dice.below(3) as usize] } else { message.peer() };
-                    let valid = answer(&request, dice.chance(75));
-                    shared
-                        .answer_as(publisher, if dice.chance(5) { request.clone() } else { valid });
+                let answers: u32 = pick(&random, &[0, 1, 1, 1, 1, 2, 3]);
+                for _ in 0..answers {
+                    // The longest of these delays can exceed the deadline.
+                    let longest_delay_ms = pick(&random, &[300, 2_500, 7_000]);
+                    random.pass(random.below(longest_delay_ms)).await;
+
+                    let is_forged = random.chance(10);
+                    let publisher = if is_forged { pick(&random, &CREW) } else { message.peer() };
+                    let approves = random.chance(75);
+                    // An echo of the request lacks the verdict, so it is invalid.
+                    let is_garbage = random.chance(5);
+                    let payload =
+                        if is_garbage { request.clone() } else { answer(&request, approves) };
+                    shared.answer_as(publisher, payload);
                 }
             });
         }
     }
 
+    /// Ends the faults, lets the operations settle, and runs the final checks.
     fn recover(mut self) -> (BTreeSet<&'static str>, Vec<Operation>) {
         let shared = self.harness.shared.clone();
         shared.faulty.store(false, Relaxed);
-        for tick in 0..900 {
+        for tick in 0..MAX_RECOVERY_TICKS {
             self.tick();
-            if tick >= 40
+            if tick >= MIN_RECOVERY_TICKS
                 && lock(&shared.checker).operations.values().all(|operation| operation.settled)
             {
                 break;
@@ -182,13 +215,16 @@ impl History {
 
         let (broker, mut checker) = (lock(&shared.broker), lock(&shared.checker));
         checker.finished(&broker.messages);
+
+        // Without leases, a branch can use up its attempts only if the broker refuses its request.
         if self.harness.setup.contract.interactions["inspect"].delivery.ownership.is_none() {
-            let requests = broker.messages.iter().filter(|it| it.kind() == "ask");
-            for request in requests.map(|it| it.json()) {
+            let requests = broker.messages.iter().filter(|message| message.kind() == "ask");
+            for request in requests.map(|message| message.json()) {
                 let mut branches =
                     checker.operations[request["op"].as_str().expect("an id")].branches.iter();
-                let is_exhausted = branches
-                    .any(|it| request["branch"] == it.id && it.state == BranchState::Exhausted);
+                let is_exhausted = branches.any(|branch| {
+                    request["branch"] == branch.id && branch.state == BranchState::Exhausted
+                });
                 checker.require(!is_exhausted, "a stored request never counts as refused");
             }
         }
@@ -196,14 +232,14 @@ impl History {
     }
 }
 
-fn variable(name: &str) -> Option<u64> {
+fn number_from_env(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
 #[test]
 fn histories_keep_the_invariants() {
-    let first = variable("COUNTERSIGN_SIM_FIRST").unwrap_or(0);
-    let count = variable("COUNTERSIGN_SIM_SEEDS").unwrap_or(HISTORIES);
+    let first = number_from_env("COUNTERSIGN_SIM_FIRST").unwrap_or(0);
+    let count = number_from_env("COUNTERSIGN_SIM_SEEDS").unwrap_or(HISTORIES);
 
     let mut reached = BTreeSet::new();
     for seed in first..first + count {
@@ -223,9 +259,18 @@ fn histories_keep_the_invariants() {
         }
     }
 
-    let expected = "SUCCEEDED,PARTIAL,FAILED,CANCELLED,INDETERMINATE,branch SUCCEEDED,branch UNSUCCESSFUL,branch EXHAUSTED,\
-        branch REVOKED,branch STOPPED,branch INDETERMINATE,invalid,wrong-peer,late,stale,duplicate,branch-ended";
-    let missed: Vec<_> = expected.split(',').filter(|case| !reached.contains(*case)).collect();
+    let outcomes = ["SUCCEEDED", "PARTIAL", "FAILED", "CANCELLED", "INDETERMINATE"];
+    let branch_states = [
+        "branch SUCCEEDED",
+        "branch UNSUCCESSFUL",
+        "branch EXHAUSTED",
+        "branch REVOKED",
+        "branch STOPPED",
+        "branch INDETERMINATE",
+    ];
+    let ignored_results = ["invalid", "wrong-peer", "late", "stale", "duplicate", "branch-ended"];
+    let expected = outcomes.into_iter().chain(branch_states).chain(ignored_results);
+    let missed: Vec<_> = expected.filter(|case| !reached.contains(*case)).collect();
     assert!(count < HISTORIES || missed.is_empty(), "no history reached {missed:?}");
 }
 
@@ -247,11 +292,11 @@ fn planted_bugs_are_caught() {
         (Bug::DeadlineIgnoresBacklog, "no timely vote is lost"),
         (Bug::NoMessageId, "one request per attempt"),
     ] {
-        let caught =
-            (0..HISTORIES).find(|seed| History::run(*seed, Some(bug)).0.contains(invariant));
-        println!(
-            "{bug:?} is caught by seed {}",
-            caught.unwrap_or_else(|| panic!("{bug:?} is not caught"))
-        );
+        let catching_seed = (0..HISTORIES).find(|seed| {
+            let (violations, _) = History::run(*seed, Some(bug));
+            violations.contains(invariant)
+        });
+        let seed = catching_seed.unwrap_or_else(|| panic!("{bug:?} is not caught"));
+        println!("{bug:?} is caught by seed {seed}");
     }
 }

@@ -24,13 +24,17 @@ impl Mapping {
     /// # Errors
     /// Why it may not.
     pub fn check_change(&self, next: &Self, columns: &[String]) -> Result<(), String> {
+        // Everything but the column's name that determines the key's bytes. Without the JSON
+        // converter, a number has the same bytes as its text.
         let format = |key: &Field| Field {
             column: String::new(),
             kind: if key.kind == Kind::Number && !key.json { Kind::Text } else { key.kind },
             ..key.clone()
         };
-        let moved = self.key.column != next.key.column && columns.contains(&self.key.column);
-        if moved || format(&self.key) != format(&next.key) {
+        // If the old column is gone, a new name is a rename and not another key.
+        let uses_other_column =
+            self.key.column != next.key.column && columns.contains(&self.key.column);
+        if uses_other_column || format(&self.key) != format(&next.key) {
             return Err(
                 "the record key cannot change, because that would reorder its events".to_owned()
             );

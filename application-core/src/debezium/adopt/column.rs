@@ -1,5 +1,5 @@
 //! A table's definition, and the Kafka Connect type that Debezium's PostgreSQL connector gives each
-//! column.
+//! column. The relay uses them to reproduce the records of a connector that it replaces.
 
 use super::{Field, Kind};
 use crate::wire::quote;
@@ -92,58 +92,128 @@ pub(super) enum ColumnError {
 }
 
 const EPOCH: &str = "1970-01-01T00:00:00";
+/// The fractional digits of a timestamp whose type has no modifier.
+const DEFAULT_PRECISION: i32 = 6;
+const MILLISECOND_DIGITS: i32 = 3;
+const NANOSECOND_DIGITS: i32 = 9;
+
+/// How Debezium represents a column's type.
+struct Representation {
+    kind: Kind,
+    connect_type: &'static str,
+    /// The logical type's name within its package; empty for a plain type.
+    logical_name: &'static str,
+    /// The value that Debezium substitutes for a default that a function computes.
+    placeholder: &'static str,
+}
+
+impl Representation {
+    fn plain(kind: Kind, connect_type: &'static str, placeholder: &'static str) -> Self {
+        Self { kind, connect_type, logical_name: "", placeholder }
+    }
+
+    fn string(kind: Kind, logical_name: &'static str, placeholder: &'static str) -> Self {
+        Self { kind, connect_type: "string", logical_name, placeholder }
+    }
+
+    /// A date or time that is counted from the Unix epoch.
+    fn since_epoch(kind: Kind, connect_type: &'static str, logical_name: &'static str) -> Self {
+        Self { kind, connect_type, logical_name, placeholder: "0" }
+    }
+}
 
 impl Column {
     /// The column without a converter, and the members of its Connect schema.
     pub(super) fn field(&self, time: TimeMode) -> Result<(Field, String), ColumnError> {
-        let digits = self.precision.unwrap_or(6);
-        // The last part is the value that stands in for a default that a function computes.
-        let (kind, connect_type, name, computed) = match self.type_name.as_str() {
-            _ if self.labels.is_some() => (Kind::Text, "string", "data.Enum", ""),
-            "text" | "varchar" | "bpchar" => (Kind::Text, "string", "", ""),
-            "json" | "jsonb" => (Kind::Text, "string", "data.Json", "{}"),
-            "uuid" => (Kind::Text, "string", "data.Uuid", "00000000-0000-0000-0000-000000000000"),
-            "int2" => (Kind::Number, "int16", "", "0"),
-            "int4" => (Kind::Number, "int32", "", "0"),
-            "int8" => (Kind::Number, "int64", "", "0"),
-            "bool" => (Kind::Boolean, "boolean", "", "false"),
+        let representation = self.representation(time)?;
+        let default = self.default_value(representation.placeholder)?;
+        let schema = self.schema_members(&representation, time, default.as_deref());
+
+        let kind = representation.kind;
+        let field = Field {
+            kind,
+            digits: match (time, kind) {
+                (TimeMode::Nanoseconds, Kind::Micros) => Some(NANOSECOND_DIGITS),
+                _ => self.has_time_zone().then_some(self.fraction_digits()),
+            },
+            // The default replaces nulls, so only a nullable column needs it.
+            default: default.filter(|_| self.nullable),
+            ..Field::text(&self.name)
+        };
+        Ok((field, schema))
+    }
+
+    fn fraction_digits(&self) -> i32 {
+        self.precision.unwrap_or(DEFAULT_PRECISION)
+    }
+
+    fn has_time_zone(&self) -> bool {
+        self.type_name == "timestamptz"
+    }
+
+    fn representation(&self, time: TimeMode) -> Result<Representation, ColumnError> {
+        let (plain, string) = (Representation::plain, Representation::string);
+        let since_epoch = Representation::since_epoch;
+
+        Ok(match self.type_name.as_str() {
+            _ if self.labels.is_some() => string(Kind::Text, "data.Enum", ""),
+            "text" | "varchar" | "bpchar" => plain(Kind::Text, "string", ""),
+            "json" | "jsonb" => string(Kind::Text, "data.Json", "{}"),
+            "uuid" => string(Kind::Text, "data.Uuid", "00000000-0000-0000-0000-000000000000"),
+            "int2" => plain(Kind::Number, "int16", "0"),
+            "int4" => plain(Kind::Number, "int32", "0"),
+            "int8" => plain(Kind::Number, "int64", "0"),
+            "bool" => plain(Kind::Boolean, "boolean", "false"),
             "date" => match time {
-                TimeMode::Connect => (Kind::Date, "int32", "data.Date", "0"),
-                TimeMode::IsoString => (Kind::Zoned, "string", "time.IsoDate", "1970-01-01Z"),
-                _ => (Kind::Date, "int32", "time.Date", "0"),
+                TimeMode::Connect => since_epoch(Kind::Date, "int32", "data.Date"),
+                TimeMode::IsoString => string(Kind::Zoned, "time.IsoDate", "1970-01-01Z"),
+                _ => since_epoch(Kind::Date, "int32", "time.Date"),
             },
             "timestamp" => match time {
-                TimeMode::Connect => (Kind::Millis, "int64", "data.Timestamp", "0"),
+                TimeMode::Connect => since_epoch(Kind::Millis, "int64", "data.Timestamp"),
                 TimeMode::IsoString => {
-                    (Kind::Zoned, "string", "time.IsoTimestamp", "1970-01-01T00:00:00Z")
+                    string(Kind::Zoned, "time.IsoTimestamp", "1970-01-01T00:00:00Z")
                 }
-                TimeMode::Nanoseconds => (Kind::Micros, "int64", "time.NanoTimestamp", "0"),
-                TimeMode::Adaptive if digits <= 3 => (Kind::Millis, "int64", "time.Timestamp", "0"),
-                _ => (Kind::Micros, "int64", "time.MicroTimestamp", "0"),
+                TimeMode::Nanoseconds => since_epoch(Kind::Micros, "int64", "time.NanoTimestamp"),
+                TimeMode::Adaptive if self.fraction_digits() <= MILLISECOND_DIGITS => {
+                    since_epoch(Kind::Millis, "int64", "time.Timestamp")
+                }
+                _ => since_epoch(Kind::Micros, "int64", "time.MicroTimestamp"),
             },
-            "timestamptz" => (Kind::Zoned, "string", "time.ZonedTimestamp", EPOCH),
+            "timestamptz" => string(Kind::Zoned, "time.ZonedTimestamp", EPOCH),
             other => {
                 let column = self.name.clone();
                 let type_name = other.to_owned();
                 return Err(ColumnError::Type { column, type_name });
             }
-        };
+        })
+    }
 
-        let zoned = self.type_name == "timestamptz";
-        let default = match self.default.as_deref().map(parse_default) {
-            None | Some(Default::Null) => None,
-            Some(Default::Computed) if zoned => {
-                let fraction = "0".repeat(usize::try_from(digits).unwrap_or(0));
+    /// The default that Debezium declares for the column.
+    fn default_value(&self, placeholder: &str) -> Result<Option<String>, ColumnError> {
+        Ok(match self.default.as_deref().map(parse_default) {
+            None | Some(ColumnDefault::Null) => None,
+            Some(ColumnDefault::Computed) if self.has_time_zone() => {
+                let fraction = "0".repeat(usize::try_from(self.fraction_digits()).unwrap_or(0));
                 let point = if fraction.is_empty() { "" } else { "." };
-                Some(format!("{computed}{point}{fraction}Z"))
+                Some(format!("{placeholder}{point}{fraction}Z"))
             }
-            Some(Default::Computed) => Some(computed.to_owned()),
-            Some(Default::Literal(_)) if self.is_temporal() => {
+            Some(ColumnDefault::Computed) => Some(placeholder.to_owned()),
+            Some(ColumnDefault::Literal(_)) if self.is_temporal() => {
                 return Err(ColumnError::ConstantDefault(self.name.clone()));
             }
-            Some(Default::Literal(text)) => Some(text),
-        };
+            Some(ColumnDefault::Literal(text)) => Some(text),
+        })
+    }
 
+    /// The members of the column's Connect schema, as JSON without the enclosing braces.
+    fn schema_members(
+        &self,
+        representation: &Representation,
+        time: TimeMode,
+        default: Option<&str>,
+    ) -> String {
+        let Representation { kind, connect_type, logical_name: name, .. } = *representation;
         let mut schema = format!(r#""type":"{connect_type}","optional":{}"#, self.nullable);
         if !name.is_empty() {
             let package = match (time, kind) {
@@ -157,22 +227,12 @@ impl Column {
             schema += &format!(r#","parameters":{{"allowed":{}}}"#, quote(&labels.join(",")));
         }
 
-        match &default {
+        match default {
             Some(text) if kind.is_string() => schema += &format!(r#","default":{}"#, quote(text)),
             Some(text) => schema += &format!(r#","default":{text}"#),
             None => {}
         }
-
-        let field = Field {
-            kind,
-            digits: match (time, kind) {
-                (TimeMode::Nanoseconds, Kind::Micros) => Some(9),
-                _ => zoned.then_some(digits),
-            },
-            default: default.filter(|_| self.nullable),
-            ..Field::text(&self.name)
-        };
-        Ok((field, schema))
+        schema
     }
 
     pub(super) fn is_temporal(&self) -> bool {
@@ -195,14 +255,14 @@ impl Field {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Default {
+enum ColumnDefault {
     Null,
     Computed,
     Literal(String),
 }
 
 /// Reads an expression as `pg_get_expr` prints it.
-fn parse_default(expression: &str) -> Default {
+fn parse_default(expression: &str) -> ColumnDefault {
     let expression = expression.trim_start_matches('(');
     if let Some(quoted) = expression.strip_prefix('\'') {
         // Two quotes stand for one, so the literal ends at the first single one.
@@ -216,13 +276,13 @@ fn parse_default(expression: &str) -> Default {
             text.push('\'');
             rest = after;
         }
-        Default::Literal(text)
+        ColumnDefault::Literal(text)
     } else if expression.starts_with("NULL::") {
-        Default::Null
+        ColumnDefault::Null
     } else if matches!(expression, "true" | "false") || expression.parse::<i64>().is_ok() {
-        Default::Literal(expression.to_owned())
+        ColumnDefault::Literal(expression.to_owned())
     } else {
-        Default::Computed
+        ColumnDefault::Computed
     }
 }
 
@@ -232,16 +292,16 @@ mod tests {
 
     #[test]
     fn reads_default_expressions() {
-        let literal = |text: &str| Default::Literal(text.to_owned());
+        let literal = |text: &str| ColumnDefault::Literal(text.to_owned());
         for (expression, expected) in [
             ("'it''s'::text", literal("it's")),
             ("''::character varying", literal("")),
             ("'-3'::integer", literal("-3")),
             ("3", literal("3")),
-            ("NULL::character varying", Default::Null),
-            ("nextval('outbox_id_seq'::regclass)", Default::Computed),
-            ("CURRENT_TIMESTAMP", Default::Computed),
-            ("(now() AT TIME ZONE 'utc'::text)", Default::Computed),
+            ("NULL::character varying", ColumnDefault::Null),
+            ("nextval('outbox_id_seq'::regclass)", ColumnDefault::Computed),
+            ("CURRENT_TIMESTAMP", ColumnDefault::Computed),
+            ("(now() AT TIME ZONE 'utc'::text)", ColumnDefault::Computed),
         ] {
             assert_eq!(parse_default(expression), expected, "{expression}");
         }

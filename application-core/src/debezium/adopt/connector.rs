@@ -1,4 +1,5 @@
 //! Debezium's source offset for PostgreSQL, which says how far the connector has published.
+//! Positions are WAL positions (LSNs).
 
 use crate::debezium::cutover::StepError;
 use crate::debezium::ports::connect::ConnectError;
@@ -24,9 +25,11 @@ impl Published {
     /// The connector has not finished its snapshot, whose remaining rows are not in the slot.
     pub(crate) fn from_offset(offset: &Map<String, Value>) -> Result<Self, String> {
         let member = |name: &str| offset.get(name).unwrap_or(&Value::Null);
-        if !matches!(member("snapshot"), Value::Null | Value::Bool(false))
-            && member("snapshot") != "INCREMENTAL"
-        {
+
+        // An incremental snapshot runs beside streaming, so its offset is a streaming one.
+        let is_initial_snapshot = !matches!(member("snapshot"), Value::Null | Value::Bool(false))
+            && member("snapshot") != "INCREMENTAL";
+        if is_initial_snapshot {
             if member("snapshot_completed") == true || member("last_snapshot_record") == true {
                 return Ok(Self::default());
             }

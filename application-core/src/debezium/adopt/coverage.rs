@@ -1,8 +1,11 @@
 //! Before the relay replaces a Debezium connector, checks that the connector reads the whole table
 //! and nothing else.
 //!
-//! Invariant: a handover needs a connector that reads all of the table. One that skips rows still
-//! advances its offset, so those rows would count as published.
+//! Each problem is a [`Remark`] on a connector setting. A blocking one prevents the replacement,
+//! which messages call adopting the table.
+//!
+//! Invariant: the connector must read all of the table. One that skips rows still advances its
+//! offset, so those rows would count as published.
 
 use super::route::{Pattern, PatternError};
 use super::settings::has_reference;
@@ -56,7 +59,9 @@ impl TableLists {
 
         let mut warn =
             |text| remarks.push(Remark { blocking: false, ..Remark::blocking(TABLES, text) });
-        if reader.setting(TABLES).replace(r"\.", ".").contains(['*', '+', '?', '[', '|', '\\']) {
+        // An escaped dot is part of a plain name. Any other regular expression syntax is a pattern.
+        let table_list = reader.setting(TABLES).replace(r"\.", ".");
+        if table_list.contains(['*', '+', '?', '[', '|', '\\']) {
             warn(format!(
                 "it can match tables that are created later, but only {} and its partitions are adopted. Adopt each new \
                  table before its first insert; `countersign status` reports those that are left out",
@@ -97,6 +102,7 @@ impl Reader<'_> {
             gaps.push(Remark::blocking(TABLES, text));
         }
 
+        // `c` (create) is Debezium's code for an insert.
         if self.setting("skipped.operations").split(',').any(|operation| operation.trim() == "c") {
             gaps.push(Remark::blocking(
                 "skipped.operations",
@@ -131,6 +137,7 @@ impl Reader<'_> {
         Ok(extras)
     }
 
+    /// Whether the connector publishes logical decoding messages other than its own heartbeats.
     async fn forwards_messages(&self, has_topic: bool) -> bool {
         if !self.setting(MESSAGES).is_empty() {
             return true;
@@ -151,6 +158,7 @@ impl Reader<'_> {
 
     /// Whether a table holds the connector's signals or heartbeats.
     fn is_own_table(&self, name: &str) -> bool {
+        // The heartbeat's table is the first word after INSERT INTO or UPDATE.
         let query = self.setting("heartbeat.action.query").replace('"', "").replace('(', " ");
         let is_keyword =
             |word: &&str| ["insert", "into", "update"].contains(&word.to_lowercase().as_str());
@@ -169,6 +177,7 @@ impl Reader<'_> {
         self.replication.coverage(self.table, &self.source.publication, &schemas, &tables).await
     }
 
+    /// Translates the settings `KIND.include.list` and `KIND.exclude.list`.
     fn filter(&self, kind: &str) -> Result<Filter, Remark> {
         let expression = |name: &str, former: &str| {
             let mut key = format!("{kind}.{name}.list");
@@ -216,6 +225,7 @@ fn any_of(list: &str) -> Result<String, PatternError> {
     Ok(format!("^(?:{})$", Pattern::translate(&entries.join("|"))?.text))
 }
 
+/// Names for a message, shortened to the first few.
 fn list(names: &[String]) -> String {
     match names.split_at_checked(LISTED_NAMES) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),

@@ -1,10 +1,13 @@
 //! Plans the takeover (adoption) of an existing outbox table from its connector's settings, and
 //! changes nothing. The plan maps rows to records and lists the topics. Each difference from the
 //! connector's output is a remark.
+//!
+//! Each topic gets a *destination*, the relay's name for it, and a *contract*, the event type under
+//! which the table's rows are appended.
 
 use super::coverage::{Reader, TABLES};
 use super::translate::Translation;
-use super::{Connector, Plan, Remark, Settings, translate};
+use super::{Connector, Plan, Remark, Settings, Table, translate};
 use crate::debezium::adopt::Replication;
 use crate::debezium::ports::connect::ConnectorConfig;
 use crate::store::StoreError;
@@ -17,6 +20,8 @@ pub const CONTRACT_PREFIX: &str = "adopted.";
 const MAX_TOPIC_BYTES: usize = 249;
 /// How much of a topic's name its destination keeps, which leaves room for a hash.
 const DESTINATION_STEM_BYTES: usize = 72;
+/// The hexadecimal digits of that hash.
+const HASH_DIGITS: usize = 8;
 
 /// Plans adoptions.
 pub struct Planner<'a> {
@@ -76,67 +81,34 @@ pub enum PlanError {
 
 impl Planner<'_> {
     /// Plans an adoption.
-    pub async fn plan(&self, request: Request) -> Result<Draft, PlanError> {
+    pub async fn plan(&self, mut request: Request) -> Result<Draft, PlanError> {
         let table = self.tables.describe(&request.table).await?;
         if let Some(invalid) = request.topics.iter().find(|topic| !is_topic(topic)) {
             return Err(PlanError::Topic(invalid.clone()));
         }
 
-        let mut topics: BTreeSet<_> = request.topics.into_iter().collect();
-        let (mut plan, remarks) = match request.previous {
+        let mut topics: BTreeSet<_> = request.topics.iter().cloned().collect();
+        let (mut plan, remarks) = match request.previous.take() {
             Some(plan) if request.config.0.is_empty() => (plan, Vec::new()),
             previous => {
-                let table = table.ok_or(PlanError::NoTable(request.table))?;
-                let config = &request.config;
-
-                let mut translation = translate(&table, Settings::new(config.clone()));
-                self.check_source(&table.name, config, &request.active_topics, &mut translation)
-                    .await?;
-
-                let had_source = previous.as_ref().is_some_and(|plan| plan.source.is_some());
-                if had_source && translation.source.is_none() {
-                    translation.remarks.push(Remark {
-                        setting: "connector.class".to_owned(),
-                        blocking: true,
-                        text: "the earlier plan has a connector's settings, \
-                               which would be lost; pass --connector again"
-                            .to_owned(),
-                    });
-                }
-
-                for remark in &mut translation.remarks {
-                    remark.blocking &= !request.ignored.contains(&remark.setting);
-                }
-
+                let table = table.ok_or_else(|| PlanError::NoTable(request.table.clone()))?;
+                let translation =
+                    self.translate_settings(&table, &request, previous.as_ref()).await?;
                 if translation.remarks.iter().any(|remark| remark.blocking) {
-                    let remarks = translation.remarks;
-                    return Ok(Draft { plan: None, remarks });
+                    return Ok(Draft { plan: None, remarks: translation.remarks });
                 }
+                topics.extend(self.find_topics(&table, &request, &translation).await?);
 
-                let routed = self.tables.routed_topics(&table, &translation.mapping.route).await?;
-                let prefix = &translation.topic_prefix;
-                let active = request
-                    .active_topics
-                    .into_iter()
-                    .filter(|topic| !is_connectors_own(topic, prefix));
-                let found = active.chain(routed).chain(translation.constant_topic);
-                topics.extend(found.filter(|topic| is_topic(topic)));
-
-                let mut plan = Plan {
-                    table: table.name,
-                    source: translation.source,
-                    mapping: translation.mapping,
-                };
-                if let Some(source) = &mut plan.source {
+                let Translation { mut source, mut mapping, remarks, .. } = translation;
+                if let Some(source) = &mut source {
                     source.connector = request.connector;
                 }
-
-                plan.mapping.topics = previous.map(|plan| plan.mapping.topics).unwrap_or_default();
-                (plan, translation.remarks)
+                mapping.topics = previous.map(|plan| plan.mapping.topics).unwrap_or_default();
+                (Plan { table: table.name, source, mapping }, remarks)
             }
         };
-        let contracts = &mut plan.mapping.topics;
 
+        let contracts = &mut plan.mapping.topics;
         name_contracts(contracts, topics, &request.destinations);
         contracts.retain(|topic, _| !request.without_topics.contains(topic));
         if contracts.is_empty() {
@@ -144,6 +116,50 @@ impl Planner<'_> {
         }
 
         Ok(Draft { plan: Some(plan), remarks })
+    }
+
+    /// Translates the connector's settings. A remark that the operator ignores no longer blocks.
+    async fn translate_settings(
+        &self,
+        table: &Table,
+        request: &Request,
+        previous: Option<&Plan>,
+    ) -> Result<Translation, PlanError> {
+        let config = &request.config;
+        let mut translation = translate(table, Settings::new(config.clone()));
+        self.check_source(&table.name, config, &request.active_topics, &mut translation).await?;
+
+        let had_source = previous.is_some_and(|plan| plan.source.is_some());
+        if had_source && translation.source.is_none() {
+            translation.remarks.push(Remark::blocking(
+                "connector.class",
+                "the earlier plan has a connector's settings, \
+                 which would be lost; pass --connector again",
+            ));
+        }
+
+        for remark in &mut translation.remarks {
+            if request.ignored.contains(&remark.setting) {
+                remark.blocking = false;
+            }
+        }
+        Ok(translation)
+    }
+
+    /// The topics that the connector has written events to, or that the table's rows are routed to.
+    async fn find_topics(
+        &self,
+        table: &Table,
+        request: &Request,
+        translation: &Translation,
+    ) -> Result<Vec<String>, PlanError> {
+        let mut found = self.tables.routed_topics(table, &translation.mapping.route).await?;
+        let active = request.active_topics.iter();
+        let prefix = &translation.topic_prefix;
+        found.extend(active.filter(|topic| !is_connectors_own(topic, prefix)).cloned());
+        found.extend(translation.constant_topic.clone());
+        found.retain(|topic| is_topic(topic));
+        Ok(found)
     }
 
     /// Adds the remarks on what the connector's slot and publication leave out or add.
@@ -220,7 +236,7 @@ fn destination_name(topic: &str, is_free: impl Fn(&str) -> bool) -> String {
     if is_free(&name) {
         return name;
     }
-    format!("{name}-{}", &Sha256Digest::of(topic.as_bytes()).to_hex()[..8])
+    format!("{name}-{}", &Sha256Digest::of(topic.as_bytes()).to_hex()[..HASH_DIGITS])
 }
 
 #[cfg(test)]
@@ -230,13 +246,17 @@ mod tests {
 
     #[test]
     fn every_topic_gets_a_valid_and_distinct_name() {
+        let all_free = |_: &str| true;
+        let all_taken = |_: &str| false;
         assert_eq!(
-            destination_name("outbox.event.Order_Line", |_| true),
+            destination_name("outbox.event.Order_Line", all_free),
             "outbox-event-order-line"
         );
-        assert_ne!(destination_name("Order", |_| false), destination_name("order", |_| false));
-        for topic in ["_a", "1", &"x".repeat(249)] {
-            let name = destination_name(topic, |_| false);
+        assert_ne!(destination_name("Order", all_taken), destination_name("order", all_taken));
+
+        // A name must start with a letter, and must stay short enough with its hash.
+        for topic in ["_a", "1", &"x".repeat(MAX_TOPIC_BYTES)] {
+            let name = destination_name(topic, all_taken);
             ContractId::parse(format!("{CONTRACT_PREFIX}{name}")).unwrap();
             LogicalDestinationId::parse(name).unwrap();
         }

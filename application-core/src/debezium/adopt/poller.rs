@@ -2,6 +2,9 @@
 //! marks rows as sent. The fence step makes the table reject the poller's updates and queue new
 //! rows, so that the import is complete.
 //!
+//! The rows are imported as events through a SQL view, which gives each row's record and status. A
+//! `Ticket` is the fencing token of the process that runs these steps (the cutover).
+//!
 //! Invariant: nothing that was imported is sent before the switch, and the table itself is never
 //! changed, so until then an abort leaves the poller exactly where it stopped.
 
@@ -16,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Rows per transaction.
-const BATCH: u64 = 1_000;
+const BATCH_ROWS: u64 = 1_000;
 /// Batches between two lines of progress.
 const REPORT_EVERY: u64 = 10;
 
@@ -79,16 +82,22 @@ pub struct PollerTakeover {
     silence: Mutex<Silence>,
 }
 
-/// When the table's activity last changed, and its value since.
+/// Measures how long the table has had no update or delete.
 #[derive(Default)]
-struct Silence(Option<(Duration, u64)>);
+struct Silence {
+    /// The activity counter's latest value; `None` before the first sample.
+    activity: Option<u64>,
+    /// When that value was first seen.
+    since: Duration,
+}
 
 impl Silence {
     /// Takes a sample and returns how long the activity has not changed.
     fn observe(&mut self, now: Duration, activity: u64) -> Duration {
-        let unchanged = self.0.filter(|(_, before)| *before == activity);
-        let (since, _) = self.0.insert(unchanged.unwrap_or((now, activity)));
-        now.saturating_sub(*since)
+        if self.activity != Some(activity) {
+            *self = Self { activity: Some(activity), since: now };
+        }
+        now.saturating_sub(self.since)
     }
 }
 
@@ -104,9 +113,9 @@ impl PollerTakeover {
     async fn import(&self, pass: Pass, cx: &Context<'_>) -> Result<Outcome, StepError> {
         let plan = &self.handover.plan;
         let total = self.rows.plan_rows(plan, pass, cx.ticket()).await?;
-        for batch in 0..total.div_ceil(BATCH) {
-            let last = total.min((batch + 1) * BATCH);
-            let numbers = batch * BATCH + 1..=last;
+        for batch in 0..total.div_ceil(BATCH_ROWS) {
+            let last = total.min((batch + 1) * BATCH_ROWS);
+            let numbers = batch * BATCH_ROWS + 1..=last;
             self.rows.import_rows(plan, pass, numbers, cx.ticket()).await?;
             if batch % REPORT_EVERY == 0 || last == total {
                 cx.progress(format!("imported {last} of {total} rows")).await?;
@@ -199,9 +208,14 @@ impl Procedure for PollerTakeover {
             }),
             "import-history" => self.import(Pass::History, cx).await,
             "stop-poller" => self.await_silence().await,
-            "fence" => Ok(locked(self.rows.set_fence(plan, true, cx.ticket()).await?, &plan.table)),
+            "fence" => {
+                let raised = true;
+                Ok(locked(self.rows.set_fence(plan, raised, cx.ticket()).await?, &plan.table))
+            }
             "import-rest" => self.import(Pass::Final, cx).await,
             "switch" => {
+                // The counts are by the view's statuses, and the message names the event states
+                // that those have become.
                 let counts = self.rows.switch(plan, cx.ticket()).await?;
                 cx.set("rows", &counts).await?;
                 let count = |status| counts.get(status).copied().unwrap_or(0);
@@ -226,7 +240,8 @@ impl Procedure for PollerTakeover {
         let plan = &self.handover.plan;
         match step {
             "fence" => {
-                Ok(locked(self.rows.set_fence(plan, false, cx.ticket()).await?, &plan.table))
+                let raised = false;
+                Ok(locked(self.rows.set_fence(plan, raised, cx.ticket()).await?, &plan.table))
             }
             "import-history" => self.clear(cx).await,
             _ => Ok(Outcome::Done),
@@ -241,8 +256,13 @@ mod tests {
     #[test]
     fn any_update_restarts_the_silence() {
         let mut silence = Silence::default();
-        let lengths = [(100, 7), (110, 7), (111, 8), (125, 8)]
-            .map(|(now, activity)| silence.observe(Duration::from_secs(now), activity).as_secs());
-        assert_eq!(lengths, [0, 10, 0, 14]);
+        let mut quiet_seconds =
+            |now, activity| silence.observe(Duration::from_secs(now), activity).as_secs();
+        let (before_update, after_update) = (7, 8);
+
+        assert_eq!(quiet_seconds(100, before_update), 0);
+        assert_eq!(quiet_seconds(110, before_update), 10);
+        assert_eq!(quiet_seconds(111, after_update), 0);
+        assert_eq!(quiet_seconds(125, after_update), 14);
     }
 }

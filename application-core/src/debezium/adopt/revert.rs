@@ -1,5 +1,6 @@
 //! The steps that return an outbox table to its Debezium connector, and remove the trigger that fed
-//! it to the relay.
+//! it to the relay. A table with that trigger is *adopted*, and a row that cannot become an event
+//! is *quarantined*. A plan's `source` is its connector's slot and publication.
 //!
 //! Invariant: the connector starts at the WAL position where the trigger was removed, and only
 //! after the relay has delivered every earlier row.
@@ -8,10 +9,12 @@ use super::connector::{offset_at, step_error};
 use super::settings::has_reference;
 use super::takeover::SlotUse;
 use super::takeover::{OPERATOR_WAIT, locked};
-use super::{Handover, Ports, Settings, Slot, Source, Undelivered, translate};
+use super::{Handover, Ports, Settings, Slot, Source, Table, Undelivered, translate};
 use crate::debezium::adopt::Replication;
 use crate::debezium::cutover::{Context, Outcome, Procedure, Step, StepError};
-use crate::debezium::ports::connect::{ConnectorAction, KafkaConnect, SourceOffset};
+use crate::debezium::ports::connect::{
+    ConnectorAction, ConnectorConfig, KafkaConnect, SourceOffset,
+};
 use serde_json::{Map, Value, json};
 
 const FAILED_EVENTS: &str = "the table's destinations have failed events; list them with `countersign events list`, and requeue or skip them";
@@ -47,15 +50,9 @@ impl Revert {
                     "no table is named {name} now; rename it back, or pass --without-connector"
                 )),
                 (Some(table), Some((connect, connector))) if !config.0.is_empty() => {
+                    // Fails now if the offset could not be set later.
                     self.source_partition(connect, connector).await?;
-                    for field in translate(&table, Settings::new(config)).mapping.fields_mut() {
-                        let column = &field.column;
-                        if !has_reference("", column)
-                            && table.columns.iter().all(|candidate| candidate.name != *column)
-                        {
-                            problems.push(format!("the connector reads column {column}, which {name} does not have; update its settings"));
-                        }
-                    }
+                    problems.extend(missing_columns(&table, name, config));
                 }
                 _ => {}
             }
@@ -100,9 +97,9 @@ impl Revert {
         source: &Source,
         cx: &Context<'_>,
     ) -> Result<Outcome, StepError> {
-        let barrier =
+        let trigger_removal_lsn =
             self.ports.slots.advance_slot(&source.slot, &self.handover.plan.table).await?;
-        let offset = offset_at(barrier);
+        let offset = offset_at(trigger_removal_lsn);
         cx.set("offset", &offset).await?;
         if let Some((connect, name)) = self.ports.connector(&self.handover) {
             let partition = self.source_partition(connect, name).await?;
@@ -117,12 +114,16 @@ impl Revert {
         source: &Source,
         cx: &Context<'_>,
     ) -> Result<Outcome, StepError> {
-        let streams = self.ports.slots.slot(&source.slot).await? == Slot::InUse;
+        let is_streaming = self.ports.slots.slot(&source.slot).await? == Slot::InUse;
         let Some((connect, name)) = self.ports.connector(&self.handover) else {
             let offset = cx.get::<Value>("offset")?.unwrap_or_default();
             let instruction =
                 format!("set the connector's source offset to {offset}, then start it");
-            return Ok(if streams { Outcome::Done } else { Outcome::NeedsPlatform(instruction) });
+            return Ok(if is_streaming {
+                Outcome::Done
+            } else {
+                Outcome::NeedsPlatform(instruction)
+            });
         };
 
         let status = connect.status(name).await.map_err(step_error)?;
@@ -131,7 +132,7 @@ impl Revert {
                 "connector {name} failed with {failure}; its slot keeps the new rows, so fix and restart it"
             )));
         }
-        if streams && status.as_ref().is_some_and(|status| status.is_running()) {
+        if is_streaming && status.as_ref().is_some_and(|status| status.is_running()) {
             return Ok(Outcome::Done);
         }
 
@@ -140,6 +141,23 @@ impl Revert {
         }
         Ok(Outcome::Waiting(format!("connector {name} is starting")))
     }
+}
+
+/// One problem for each column that the connector's settings name and the table lacks.
+fn missing_columns(table: &Table, name: &str, config: ConnectorConfig) -> Vec<String> {
+    let mut mapping = translate(table, Settings::new(config)).mapping;
+    let mut problems = Vec::new();
+    for field in mapping.fields_mut() {
+        let column = &field.column;
+        // Only the Connect worker can resolve a name such as `${env:COLUMN}`.
+        let is_placeholder = has_reference("", column);
+        if !is_placeholder && table.columns.iter().all(|candidate| candidate.name != *column) {
+            problems.push(format!(
+                "the connector reads column {column}, which {name} does not have; update its settings"
+            ));
+        }
+    }
+    problems
 }
 
 #[async_trait::async_trait]
@@ -210,8 +228,9 @@ impl Procedure for Revert {
             ("create-slot", Some(source)) => {
                 let stopped = self.ports.stop_connector(&self.handover, source).await?;
                 if stopped == Outcome::Done && slots.slot(&source.slot).await? == Slot::Missing {
-                    let failover = self.ports.lacks_failover(&self.handover, &source.slot).await?;
-                    if failover {
+                    let needs_failover =
+                        self.ports.lacks_failover(&self.handover, &source.slot).await?;
+                    if needs_failover {
                         slots.create_failover_slot(&source.slot).await?;
                     } else {
                         slots.create_slot(&source.slot).await?;

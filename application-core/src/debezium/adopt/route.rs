@@ -1,6 +1,10 @@
-//! Translates the event router's Java regular expression and replacement for PostgreSQL.
+//! Translates the Java regular expression and replacement with which Debezium's outbox event router
+//! computes a topic, into arguments for PostgreSQL's `regexp_replace`.
 //!
 //! Invariant: a construct that the two engines read differently is rejected.
+
+/// PostgreSQL's replacements can refer only to `\1` through `\9`.
+const LAST_REFERABLE_GROUP: usize = 9;
 
 /// A translated expression.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,6 +32,8 @@ pub(super) enum PatternError {
 }
 
 impl Pattern {
+    /// Copies the expression, expanding `\d` and `\w` and removing the names of groups.
+    ///
     /// # Errors
     /// The construct that cannot be translated.
     pub(super) fn translate(java: &str) -> Result<Self, PatternError> {
@@ -58,6 +64,7 @@ impl Pattern {
                     };
 
                     rest = &rest[1..];
+                    // The class replaces the backslash that was copied above.
                     text.pop();
                     text += &if in_class { class.to_owned() } else { format!("[{class}]") };
                 }
@@ -95,11 +102,13 @@ impl Pattern {
         Ok(Self { text, groups })
     }
 
+    /// Turns `${name}` and `$1` into `\1`, and `$0` into `\&`. Java's escapes are dropped.
+    ///
     /// # Errors
     /// A reference to a group that does not exist.
     pub(super) fn replacement(&self, java: &str) -> Result<Replacement, PatternError> {
         let mut text = String::new();
-        let mut constant = true;
+        let mut is_constant = true;
         let mut rest = java;
         while let Some((literal, reference)) = rest.split_once('$') {
             let named = reference.strip_prefix('{').and_then(|named| named.split_once('}'));
@@ -112,18 +121,20 @@ impl Pattern {
                     (digit.parse().ok(), after)
                 }
             };
-            let number = number.filter(|number| *number <= self.groups.len().min(9));
+            let number =
+                number.filter(|number| *number <= self.groups.len().min(LAST_REFERABLE_GROUP));
 
             text += &literal.replace('\\', "");
             match number.ok_or(PatternError::UnknownGroup)? {
                 0 => text += r"\&",
                 number => text += &format!(r"\{number}"),
             }
-            (constant, rest) = (false, after);
+            is_constant = false;
+            rest = after;
         }
 
         text += &rest.replace('\\', "");
-        let constant = constant.then(|| text.clone());
+        let constant = is_constant.then(|| text.clone());
         Ok(Replacement { text, constant })
     }
 }
@@ -146,8 +157,17 @@ mod tests {
 
     #[test]
     fn rejects_what_postgresql_reads_differently() {
-        for java in [".*?x", "a++", "(?i)a", "(?<=a>)b", r"\p{L}", r"\b", "[a[b]]", "[a&&b]", "\\"]
-        {
+        for java in [
+            ".*?x",     // a lazy quantifier
+            "a++",      // a possessive quantifier
+            "(?i)a",    // a flag
+            "(?<=a>)b", // a lookbehind that resembles a named group
+            r"\p{L}",   // a Unicode class
+            r"\b",      // a word boundary, which PostgreSQL reads as a backspace
+            "[a[b]]",   // a nested class
+            "[a&&b]",   // an intersection
+            "\\",       // an incomplete escape
+        ] {
             assert!(Pattern::translate(java).is_err(), "{java}");
         }
     }

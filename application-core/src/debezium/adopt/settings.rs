@@ -1,5 +1,5 @@
-//! Tracks which Debezium properties the takeover plan has read, and rates the rest as harmless,
-//! notable or blocking.
+//! Reads a Debezium connector's properties for the plan by which the relay replaces it (adopts its
+//! table). It tracks which have been read, and rates the rest as harmless, notable or blocking.
 //!
 //! Invariant: every property is used, known to leave the records alone, or named in a remark. Its
 //! value is never quoted, because it may be a secret.

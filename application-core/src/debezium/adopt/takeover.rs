@@ -2,6 +2,10 @@
 //! install a trigger for new rows, and read the rows in between from the connector's replication
 //! slot.
 //!
+//! Either direction of this change is a *handover*, and a table that has the trigger is *adopted*.
+//! A plan's `source` is its connector's slot and publication. The runner calls each step until it
+//! returns `Done`; `NeedsPlatform` asks the operator to act.
+//!
 //! Invariant: until the point of no return a copy of the slot holds every row, so undoing the steps
 //! and resuming the connector loses and repeats nothing.
 
@@ -23,6 +27,8 @@ use std::time::Duration;
 pub(super) const OPERATOR_WAIT: Duration = Duration::from_secs(15 * 60);
 /// Debezium drops its slot through a new connection, shortly after it has stopped reading it.
 const SLOT_DROP_WAIT: Duration = Duration::from_secs(3);
+/// Batches of released rows between two lines of progress.
+const REPORT_EVERY: u64 = 100;
 
 /// The ports of a handover in either direction.
 #[derive(Clone)]
@@ -183,6 +189,7 @@ impl Ports {
     }
 }
 
+/// The outcome of a step that needs the table's lock: it is repeated while the table is busy.
 pub(super) fn locked(lock: Lock, table: &str) -> Outcome {
     match lock {
         Lock::Acquired => Outcome::Done,
@@ -216,7 +223,7 @@ impl Takeover {
 
         let copy = slots.copy_name(&source.slot).await?;
         if slots.slot(&copy).await? != Slot::Missing {
-            let kept = |reason: String| {
+            let mention_copy = |reason: String| {
                 format!(
                     "{reason}. Replication slot {copy} is kept and retains WAL; drop it after a forced abort"
                 )
@@ -226,9 +233,11 @@ impl Takeover {
                 Ok(Outcome::Done) => {}
                 Ok(Outcome::Waiting(reason) | Outcome::NeedsPlatform(reason))
                 | Err(StepError::Unavailable(reason)) => {
-                    return Ok(Outcome::Waiting(kept(reason)));
+                    return Ok(Outcome::Waiting(mention_copy(reason)));
                 }
-                Err(StepError::Failed(reason)) => return Err(StepError::Failed(kept(reason))),
+                Err(StepError::Failed(reason)) => {
+                    return Err(StepError::Failed(mention_copy(reason)));
+                }
             }
 
             slots.copy_slot(&copy, &source.slot).await?;
@@ -274,6 +283,7 @@ impl Takeover {
         Ok(Outcome::Done)
     }
 
+    /// Drops the slot and its copy, unless the trigger has missed rows that only the slot has.
     async fn drop_slots(&self, source: &Source, cx: &Context<'_>) -> Result<Outcome, StepError> {
         let Ports { capture, slots, .. } = &self.ports;
         let plan = &self.handover.plan;
@@ -298,6 +308,7 @@ impl Takeover {
         Ok(stopped)
     }
 
+    /// How far the connector has published, from Kafka Connect or else from the operator's offset.
     async fn published(&self) -> Result<Published, StepError> {
         let offset = match self.ports.connector(&self.handover) {
             Some((connect, name)) => {
@@ -316,6 +327,7 @@ impl Takeover {
 }
 
 impl Ports {
+    /// Appends the queued rows as events, until a batch is not full.
     pub(super) async fn release(&self, cx: &Context<'_>) -> Result<Outcome, StepError> {
         let mut total = 0_u64;
         for batch in 1_u64.. {
@@ -324,7 +336,7 @@ impl Ports {
             if released < RELEASE_BATCH {
                 break;
             }
-            if batch % 100 == 0 {
+            if batch % REPORT_EVERY == 0 {
                 cx.progress(format!("released {total} queued rows")).await?;
             }
         }
@@ -411,6 +423,7 @@ impl Procedure for Takeover {
                 Ok(locked(capture.install(plan, cx.ticket()).await?, &plan.table))
             }
             ("catch-up", _) => {
+                // This step cannot be undone, and much time may have passed since the first check.
                 self.ports.check(&self.handover, SlotUse::NotRead, Vec::new()).await?;
                 if let waiting @ Outcome::Waiting(_) = self.await_relay().await? {
                     return Ok(waiting);

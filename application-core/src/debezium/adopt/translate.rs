@@ -1,5 +1,8 @@
 //! Translates the settings of Debezium's outbox event router and of the converters into a
-//! [`Mapping`].
+//! [`Mapping`], with which the relay produces the same records from the table's rows. Whatever it
+//! cannot reproduce becomes a [`Remark`], and a blocking one prevents the relay from taking over.
+//!
+//! The *envelope* here is Debezium's: the columns that the record's value has beside the payload.
 //!
 //! The router is documented
 //! at <https://debezium.io/documentation/reference/stable/transformations/outbox-event-router.html>.
@@ -9,6 +12,9 @@ use super::route::Pattern;
 use super::{Field, Header, Kind, Mapping, Remark, Route, Settings, Source, Table};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+/// The `digits` that make a date be written as Kafka's default header converter writes it.
+const JAVA_DATE_DIGITS: i32 = 3;
 
 /// A column that the record's value has beside the payload.
 struct ValueField {
@@ -75,7 +81,7 @@ pub fn translate(table: &Table, mut settings: Settings) -> Translation {
     let source = translator.source(is_connector);
     let topic_prefix = translator.settings.take("topic.prefix");
 
-    // Debezium 2.0 introduced topic.prefix, and removed the second setting for the key.
+    // Before Debezium 2.0, which introduced topic.prefix, this setting also named the key's column.
     let default_key = match topic_prefix {
         None => translator.take("table.field.event.payload.id"),
         Some(_) => None,
@@ -120,6 +126,7 @@ fn find_router(settings: &mut Settings) -> String {
 }
 
 impl Translator<'_> {
+    /// The full name of one of the router's properties. The next three methods take short names.
     fn key(&self, name: &str) -> String {
         format!("{}{name}", self.router)
     }
@@ -136,6 +143,7 @@ impl Translator<'_> {
         self.settings.block(&self.key(name), text);
     }
 
+    /// The slot and publication from which the unpublished rows will be read, if there are any.
     fn source(&mut self, is_connector: bool) -> Option<Source> {
         let table = self.table;
         let settings = &mut self.settings;
@@ -174,6 +182,17 @@ impl Translator<'_> {
             );
         }
 
+        Some(Source {
+            slot: slot.unwrap_or_else(|| "debezium".to_owned()),
+            publication: self.publication(is_connector),
+            connector: None,
+        })
+    }
+
+    /// The publication's name. Checks that the connector reads all of this table and no other.
+    fn publication(&mut self, is_connector: bool) -> String {
+        let table = self.table;
+        let settings = &mut self.settings;
         let name = settings.take_or("publication.name", "dbz_publication");
         let publication = table.publications.iter().find(|publication| publication.name == name);
         match publication {
@@ -198,14 +217,10 @@ impl Translator<'_> {
             );
             settings.block("table.include.list", text);
         }
-
-        Some(Source {
-            slot: slot.unwrap_or_else(|| "debezium".to_owned()),
-            publication: name,
-            connector: None,
-        })
+        name
     }
 
+    /// Reads `key.converter`, `header.converter` or `value.converter`, with its options.
     fn converter(&mut self, key: &str, is_connector: bool) -> Converter {
         let class = self.settings.take(key);
         let schemas = !self.settings.take_is(&format!("{key}.schemas.enable"), "false");
@@ -219,20 +234,7 @@ impl Translator<'_> {
 
         let name = class.as_deref().and_then(|class| class.rsplit('.').next());
         if matches!(name, Some("StringConverter" | "JsonConverter")) {
-            let encoding = format!("{key}.converter.encoding");
-            let charset = self.settings.take_or(&encoding, "UTF8").replace('-', "");
-            if !charset.eq_ignore_ascii_case("UTF8") {
-                self.settings.block(&encoding, "records are always encoded in UTF-8");
-            }
-
-            for unused in self.settings.take_all(&format!("{key}.")) {
-                if unused.ends_with(".encoding") {
-                    self.settings.block(&unused, "records are always encoded in UTF-8");
-                } else {
-                    self.settings
-                        .note(&unused, "the converter ignores this setting, and so does the plan");
-                }
-            }
+            self.check_text_converter_options(key);
         }
 
         match name {
@@ -273,6 +275,24 @@ impl Translator<'_> {
         Converter::String
     }
 
+    /// Consumes a string or JSON converter's remaining options, of which only the encoding matters.
+    fn check_text_converter_options(&mut self, key: &str) {
+        let encoding = format!("{key}.converter.encoding");
+        let charset = self.settings.take_or(&encoding, "UTF8").replace('-', "");
+        if !charset.eq_ignore_ascii_case("UTF8") {
+            self.settings.block(&encoding, "records are always encoded in UTF-8");
+        }
+
+        for unused in self.settings.take_all(&format!("{key}.")) {
+            if unused.ends_with(".encoding") {
+                self.settings.block(&unused, "records are always encoded in UTF-8");
+            } else {
+                self.settings
+                    .note(&unused, "the converter ignores this setting, and so does the plan");
+            }
+        }
+    }
+
     /// A column and its schema. After a problem it returns a placeholder, so that the other
     /// problems are found too.
     fn field(&mut self, setting: &str, name: &str) -> (Field, String) {
@@ -293,13 +313,14 @@ impl Translator<'_> {
         })
     }
 
-    fn configured(&mut self, setting: &str, default: &str) -> (Field, String) {
+    fn configured_field(&mut self, setting: &str, default: &str) -> (Field, String) {
         let name = self.take(setting).unwrap_or_else(|| default.to_owned());
         self.field(setting, &name)
     }
 
+    /// The topic rule, and the topic if it is the same for all rows.
     fn route(&mut self) -> (Route, Option<String>) {
-        let (field, _) = self.configured("route.by.field", "aggregatetype");
+        let (field, _) = self.configured_field("route.by.field", "aggregatetype");
         let regex = self.take("route.topic.regex");
         let regex = regex.as_deref().unwrap_or("(?<routedByValue>.*)");
         let replacement = self.take("route.topic.replacement");
@@ -341,12 +362,14 @@ impl Translator<'_> {
     /// The additional headers, and the additional fields of the value.
     fn additional_fields(&mut self, converter: Converter) -> (Vec<Header>, Vec<ValueField>) {
         const SETTING: &str = "table.fields.additional.placement";
+        // `|` does not short-circuit, so both settings are consumed.
         let ignore_missing = self.take_is("table.field.additional.missing", "ignore")
             | self.take_is("table.fields.additional.error.on.missing", "false");
 
         let mut headers = Vec::new();
         let mut envelope = Vec::new();
         for entry in self.take(SETTING).iter().flat_map(|list| list.split(',')) {
+            // An entry is `column:placement`, or `column:placement:name`.
             let mut parts = entry.split(':').map(str::trim);
             let column = parts.next().unwrap_or_default();
             let placement = parts.next().unwrap_or_default().to_ascii_lowercase();
@@ -380,10 +403,10 @@ impl Translator<'_> {
     ) -> (Mapping, Option<String>) {
         let key_converter = self.converter("key.converter", is_connector);
         let header_converter = self.converter("header.converter", is_connector);
-        let id = self.configured("table.field.event.id", "id");
+        let (id, id_schema) = self.configured_field("table.field.event.id", "id");
         let mut headers = vec![Header {
             name: "id".to_owned(),
-            field: self.convert(id.clone(), header_converter),
+            field: self.convert((id.clone(), id_schema), header_converter),
         }];
         let (additional, envelope) = self.additional_fields(header_converter);
         headers.extend(additional);
@@ -404,9 +427,9 @@ impl Translator<'_> {
             self.settings.block(&key, text);
         }
 
-        let key = self.configured("table.field.event.key", default_key);
+        let key = self.configured_field("table.field.event.key", default_key);
         let mapping = Mapping {
-            id: id.0,
+            id,
             key: self.convert(key, key_converter),
             payload,
             route,
@@ -436,17 +459,18 @@ impl Translator<'_> {
         let empty_arrays =
             self.take_is("table.json.payload.empty.array.behavior", "optional_string");
 
-        let versioned = self.take("table.field.event.schema.version").is_some();
-        let adjusted = self.settings.take_or("schema.name.adjustment.mode", "none") != "none";
+        let has_schema_version = self.take("table.field.event.schema.version").is_some();
+        let adjusts_schema_names =
+            self.settings.take_or("schema.name.adjustment.mode", "none") != "none";
         let raw_bytes = self.settings.take_or("binary.handling.mode", "bytes") == "bytes";
-        let binary = self
+        let is_bytea = self
             .table
             .columns
             .iter()
             .any(|column| column.name == name && column.type_name == "bytea");
 
         if converter == Converter::Bytes {
-            if !(binary && raw_bytes && envelope.is_empty()) {
+            if !(is_bytea && raw_bytes && envelope.is_empty()) {
                 let text = "a binary converter needs a bytea payload, binary.handling.mode=bytes and no envelope fields";
                 self.settings.block("value.converter", text);
             }
@@ -467,33 +491,39 @@ impl Translator<'_> {
 
         let schemas = converter == Converter::Json { schemas: true };
         let mut encoding = serde_json::Map::new();
-        let mut set = |name: &str, wanted: bool, value: Value| {
-            if wanted {
-                encoding.insert(name.to_owned(), value);
-            }
-        };
-        set("converter", converter != Converter::String, json!("json"));
-        set("schema", schemas, json!(schema));
-        set("tombstone", tombstone, json!(true));
-        set("expand", expand, json!({ "name": name, "nulls": nulls, "emptyArrays": empty_arrays }));
-
-        let field = |ValueField { name, field, schema }: &ValueField| {
-            let schema = schemas.then_some(schema);
-            json!({ "name": name, "string": field.kind.is_string(), "schema": schema })
-        };
-        let fields: Vec<_> = envelope.iter().map(field).collect();
-        let namespace = format!("{topic_prefix}.{}", self.table.debezium_name);
-        set("envelope", !envelope.is_empty(), json!({ "namespace": namespace, "fields": fields }));
+        if converter != Converter::String {
+            encoding.insert("converter".to_owned(), json!("json"));
+        }
+        if schemas {
+            encoding.insert("schema".to_owned(), json!(schema));
+        }
+        if tombstone {
+            encoding.insert("tombstone".to_owned(), json!(true));
+        }
+        if expand {
+            let options = json!({ "name": name, "nulls": nulls, "emptyArrays": empty_arrays });
+            encoding.insert("expand".to_owned(), options);
+        }
+        if !envelope.is_empty() {
+            let describe = |ValueField { name, field, schema }: &ValueField| {
+                let schema = schemas.then_some(schema);
+                json!({ "name": name, "string": field.kind.is_string(), "schema": schema })
+            };
+            let fields: Vec<_> = envelope.iter().map(describe).collect();
+            let namespace = format!("{topic_prefix}.{}", self.table.debezium_name);
+            encoding
+                .insert("envelope".to_owned(), json!({ "namespace": namespace, "fields": fields }));
+        }
 
         if schemas && !envelope.is_empty() {
-            if versioned {
+            if has_schema_version {
                 self.block(
                     "table.field.event.schema.version",
                     "the version of the value's schema is not reproduced",
                 );
             }
 
-            if adjusted {
+            if adjusts_schema_names {
                 self.settings.block("schema.name.adjustment.mode", "schema names are not adjusted");
             }
 
@@ -503,6 +533,7 @@ impl Translator<'_> {
         (payload, (!encoding.is_empty()).then(|| encoding.into()))
     }
 
+    /// Applies a key or header converter to a column and its schema.
     fn convert(&mut self, (field, schema): (Field, String), converter: Converter) -> Field {
         self.check_date(&field, converter);
         match converter {
@@ -510,7 +541,7 @@ impl Translator<'_> {
                 Field { json: true, schema: schemas.then_some(schema), ..field }
             }
             Converter::SimpleHeader if self.is_java_date(&field) => Field {
-                digits: Some(3),
+                digits: Some(JAVA_DATE_DIGITS),
                 default: field.default.as_ref().map(|_| "00:00:00.000Z".to_owned()),
                 ..field
             },
@@ -518,6 +549,7 @@ impl Translator<'_> {
         }
     }
 
+    /// Whether the converter receives the column as a `java.util.Date`.
     fn is_java_date(&self, field: &Field) -> bool {
         self.time == Some(TimeMode::Connect) && matches!(field.kind, Kind::Date | Kind::Millis)
     }

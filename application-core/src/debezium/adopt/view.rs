@@ -3,8 +3,8 @@
 
 use super::{Draft, PlanError, Planner, Remark, Request, View};
 
-/// The router settings that give the view's columns their meaning, unless the request overrides
-/// them.
+/// The view is planned like a table of Debezium's event router. These router settings give its
+/// columns their meaning, unless the request overrides them.
 const SETTINGS: [(&str, &str); 3] = [
     ("table.field.event.key", "key"),
     ("route.by.field", "topic"),
@@ -20,7 +20,7 @@ impl Planner<'_> {
     ) -> Result<Draft, PlanError> {
         let table =
             self.tables.describe(&request.table).await?.ok_or(PlanError::NoTable(request.table))?;
-        let declared = self
+        let view_definition = self
             .tables
             .describe(&view.name)
             .await?
@@ -30,15 +30,16 @@ impl Planner<'_> {
             let column = relation.columns.iter().find(|column| column.name == name);
             column.map(|column| column.type_name.clone())
         };
-        view.name.clone_from(&declared.name);
-        view.row_column = type_in(&declared, "row_id").map_or("id", |_| "row_id").to_owned();
+        view.name.clone_from(&view_definition.name);
+        let has_row_id = type_in(&view_definition, "row_id").is_some();
+        view.row_column = String::from(if has_row_id { "row_id" } else { "id" });
 
         let mut problems = Vec::new();
         for (column, meaning) in [
             ("status", "PENDING, FAILED, DEAD, PUBLISHED or IN_FLIGHT"),
             ("sort_key", "the order in which the poller sends"),
         ] {
-            if type_in(&declared, column).is_none() {
+            if type_in(&view_definition, column).is_none() {
                 problems.push((
                     "--view",
                     format!("view {} needs a column {column}: {meaning}", view.name),
@@ -47,7 +48,7 @@ impl Planner<'_> {
         }
 
         let id_type = type_in(&table, &view.table_column);
-        if id_type.is_none() || id_type != type_in(&declared, &view.row_column) {
+        if id_type.is_none() || id_type != type_in(&view_definition, &view.row_column) {
             let text = format!(
                 "view {} needs a column id or row_id with the value and type of column {} of {}",
                 view.name, view.table_column, table.name
@@ -69,10 +70,13 @@ impl Planner<'_> {
             request.config.0.entry(key.to_owned()).or_insert_with(|| value.to_owned());
         }
 
-        request.table = declared.name;
+        // The mapping is planned on the view's columns, and then attached to the table.
+        request.table = view_definition.name;
         let mut draft = self.plan(request).await?;
         if let Some(plan) = &mut draft.plan {
-            (plan.table, plan.source, plan.mapping.view) = (table.name, None, Some(view));
+            plan.table = table.name;
+            plan.source = None;
+            plan.mapping.view = Some(view);
         }
         Ok(draft)
     }

@@ -14,6 +14,9 @@ pub(super) const CONNECTOR_CLASS: &str = "io.debezium.connector.postgresql.Postg
 pub(super) const MESSAGE_PREFIX: &str = "countersign";
 const REGEX_ROUTER: &str = "org.apache.kafka.connect.transforms.RegexRouter";
 
+/// The producer's buffer holds two of the largest records, and at least this much.
+const MIN_BUFFER_BYTES: u64 = 64 << 20;
+
 /// The properties that a deployment may add. A trailing `*` matches any suffix.
 pub const EXTRA_PROPERTIES: [&str; 15] = [
     "database.hostname",
@@ -43,6 +46,7 @@ const PUBLIC_PROPERTIES: [&str; 6] = [
     "producer.override.security.protocol",
 ];
 
+/// The properties that every connector has, and that a deployment cannot override.
 #[rustfmt::skip]
 const PINNED: &[(&str, &str)] = &[
     ("connector.class", CONNECTOR_CLASS),
@@ -103,7 +107,8 @@ pub fn is_extra_property(key: &str) -> bool {
     EXTRA_PROPERTIES.iter().any(matches)
 }
 
-/// A connector's properties, and the same without secrets.
+/// A connector's properties, and the same without secrets. `source` has the deployment's additions,
+/// and `routes` has each destination with its topic. A shadow (trial) connector ignores the routes.
 pub(super) fn generate(
     settings: &Settings,
     source: &ConnectorConfig,
@@ -127,8 +132,10 @@ pub(super) fn generate(
 
     let request_bytes = u64::from(settings.record_bytes);
     set("producer.override.max.request.size", &request_bytes.to_string());
-    set("producer.override.buffer.memory", &(request_bytes * 2).max(64 << 20).to_string());
+    set("producer.override.buffer.memory", &(request_bytes * 2).max(MIN_BUFFER_BYTES).to_string());
 
+    // The event router names the topic `unrouted:DESTINATION`. One `RegexRouter` for each pair of
+    // expression and topic then renames it.
     let route = |(destination, topic): &(String, String)| {
         (format!(r"unrouted:\Q{destination}\E"), topic.clone())
     };

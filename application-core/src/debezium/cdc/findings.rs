@@ -1,6 +1,7 @@
 //! Turns a CDC connector's status into health findings: missed events (a gap), an outage, lag,
 //! changed settings (drift) or retained WAL. An event is unconfirmed until it is found in its
-//! topic. A shadow is a trial connector.
+//! topic. A shadow is a trial connector. A connector is *active* while it publishes the outbox, and
+//! has an `epoch` if it has ever been active.
 //!
 //! Invariant: only the active connector makes the relay role unready, and an idle outbox is not a
 //! finding.
@@ -56,8 +57,7 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
         ));
     }
 
-    let finding = |(code, text): (_, String)| finding(status, code, &text);
-    found.into_iter().map(finding).collect()
+    found.into_iter().map(|(code, text)| finding(status, code, &text)).collect()
 }
 
 /// The topics cannot be compared with the outbox.
@@ -83,12 +83,14 @@ pub(crate) fn alerts(status: CdcStatus) -> Vec<Finding> {
     let connector = status.connector;
     let mut alerts = Vec::<Finding>::new();
     for mut finding in status.findings {
-        if connector.role == ConnectorRole::Shadow && finding.code != code::CDC_WAL_RETAINED {
+        let retains_wal = finding.code == code::CDC_WAL_RETAINED;
+        let may_have_lost_events =
+            finding.code == code::DATA_GAP_SUSPECTED && connector.epoch.is_some();
+        let needs_operator = connector.active || retains_wal || may_have_lost_events;
+
+        if connector.role == ConnectorRole::Shadow && !retains_wal {
             finding.code = code::CDC_SHADOW_FAILED;
-        } else if !(connector.active
-            || finding.code == code::CDC_WAL_RETAINED
-            || finding.code == code::DATA_GAP_SUSPECTED && connector.epoch.is_some())
-        {
+        } else if !needs_operator {
             continue;
         }
 

@@ -1,6 +1,7 @@
 //! Runs the outbox on Debezium: creates, verifies, monitors and removes managed connectors. A gap
 //! means that a connector may have skipped events. A shadow is a trial connector that publishes to
-//! a topic of its own.
+//! a topic of its own. An event is unconfirmed until it is found in its topic. The publication
+//! authority is the system that publishes, the relay or a connector, for a period called an epoch.
 //!
 //! Invariant: nothing here changes the publication authority, recreates a slot or moves an offset.
 //! A suspected gap is stored, and only an audited backfill resolves it. Every operation is
@@ -136,6 +137,7 @@ impl Cdc {
 
         let pending = self.store.pending(&before);
         let reconcile = Reconcile { reader: self.topics.as_ref(), expected: pending.as_ref() };
+        // An overdue event is one that the connector has passed, and that is still unconfirmed.
         let still_overdue = |now: &Connector| {
             before.gap.is_none() && before.overdue.is_some() && now.overdue == before.overdue
         };

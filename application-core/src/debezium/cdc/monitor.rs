@@ -1,5 +1,6 @@
 //! The background job that checks CDC connectors, restarts failed tasks, and confirms that events
-//! reach their topics.
+//! reach their topics. It watches each role: the production connector, and the shadow, which is a
+//! trial. A gap means that a connector may have skipped events.
 //!
 //! Invariant: any number of processes may run it at once. It never switches to polling.
 
@@ -49,23 +50,18 @@ impl CdcMonitor {
         join_all(ConnectorRole::ALL.iter().map(watch).collect::<Vec<_>>()).await;
     }
 
+    /// Keeps checking the connector, and reports its findings.
     async fn verify(&self, role: ConnectorRole, unreadable: &Unreadable) {
         let job = self.health.job("CDC monitoring", Some(self.observer.as_ref()));
         job.allow_long_calls();
 
+        // The first restart is not delayed.
         let mut checks_since_restart = RESTART_CHECKS;
         loop {
             match job.call(self.cdc.verify(role)).await {
                 Ok(mut status) => {
                     job.check(Ok(()));
-                    (self.measure)(role, status.as_ref());
-                    if role == ConnectorRole::Production {
-                        self.health.set_cdc_active(
-                            status.as_ref().is_some_and(|status| status.connector.active),
-                        );
-                        let position = status.as_ref().and_then(|status| status.slot_lsn);
-                        self.health.set_connector_position(position);
-                    }
+                    self.report_measurements(role, status.as_ref());
 
                     if let Some(status) = &mut status {
                         let reason =
@@ -98,6 +94,14 @@ impl CdcMonitor {
         }
     }
 
+    fn report_measurements(&self, role: ConnectorRole, status: Option<&CdcStatus>) {
+        (self.measure)(role, status);
+        if role == ConnectorRole::Production {
+            self.health.set_cdc_active(status.is_some_and(|status| status.connector.active));
+            self.health.set_connector_position(status.and_then(|status| status.slot_lsn));
+        }
+    }
+
     /// Connect never restarts a failed task, even if the cause was a passing outage. The task
     /// resumes from its committed offset, so a restart skips nothing.
     async fn restart_if_failed(&self, status: &CdcStatus) -> bool {
@@ -111,6 +115,7 @@ impl CdcMonitor {
             && restart().await.is_ok()
     }
 
+    /// Keeps looking for the connector's events in their topics.
     async fn confirm(&self, role: ConnectorRole, unreadable: &Unreadable) {
         loop {
             let reason = match self.cdc.confirm(role).await {

@@ -1,5 +1,8 @@
 //! Checks, creates, starts, updates and removes a CDC connector: the production one, or a shadow
 //! for a trial run.
+//!
+//! A *survey* is the database's report on its settings and destinations. A *gap* means that a
+//! connector may have skipped events. Its *epoch* is the period in which it publishes the outbox.
 
 use super::config::{self, CONNECTOR_CLASS, MESSAGE_PREFIX};
 use super::{Cdc, CdcError, blocked};
@@ -27,7 +30,8 @@ impl Cdc {
     /// Until the connector exists, the end of its name is random.
     pub async fn blueprint(&self, role: ConnectorRole) -> Result<Blueprint, CdcError> {
         let survey = self.survey(role).await?;
-        Ok(Blueprint { config: self.generate(role, &survey)?.1, publication: survey.publication })
+        let (_, expected) = self.generate(role, &survey)?;
+        Ok(Blueprint { config: expected, publication: survey.publication })
     }
 
     /// Everything that rules out a connector of this role, each with its remedy. Changes nothing.
@@ -84,8 +88,9 @@ impl Cdc {
                 topics.push((topic, destination, offsets));
             }
 
+            let (_, expected) = self.generate(role, &survey)?;
             let new = NewConnector {
-                config: self.generate(role, &survey)?.1,
+                config: expected,
                 name: survey.name,
                 role,
                 policy: self.settings.policy,
@@ -128,9 +133,10 @@ impl Cdc {
         let mut problems = self.security_blockers(&config);
         problems.extend(self.connect.validate(&config).await?);
 
-        let shadow_topic = "transforms.route0.replacement";
+        // A shadow's only route for events is its first one.
+        let topic_property = "transforms.route0.replacement";
         if role == ConnectorRole::Shadow
-            && expected.get(shadow_topic) != connector.config.get(shadow_topic)
+            && expected.get(topic_property) != connector.config.get(topic_property)
         {
             problems
                 .push("cdc.shadow-topic changed; remove the shadow and start a new one".to_owned());
@@ -211,6 +217,7 @@ impl Cdc {
         }
     }
 
+    /// The connector's properties, and the same without secrets, which the database stores.
     fn generate(
         &self,
         role: ConnectorRole,

@@ -127,18 +127,18 @@ impl<'a> Context<'a> {
     /// Applies a change and saves it with an audit entry.
     pub(super) async fn record(
         &self,
-        act: &str,
+        action_name: &str,
         details: Value,
         change: impl FnOnce(&mut Cutover),
     ) -> Result<(), StoreError> {
         let mut cutover = self.cutover();
         cutover.progress = None;
         change(&mut cutover);
-        self.save(&cutover, Some((act, details))).await
+        self.save(&cutover, Some((action_name, details))).await
     }
 
-    /// Reads the cutover again under a new ticket, after which no earlier transaction can commit
-    /// it.
+    /// Reads the cutover again under a new ticket. After that, no earlier transaction can take it
+    /// past its point of no return.
     pub(super) async fn reclaim(&self) -> Result<(), StoreError> {
         // Fails if another runner has taken over, whose ticket must stay valid.
         self.save(&self.cutover(), None).await?;
@@ -153,7 +153,8 @@ impl<'a> Context<'a> {
         cutover: &Cutover,
         audit: Option<(&str, Value)>,
     ) -> Result<(), StoreError> {
-        let entry = audit.map(|(act, details)| cutover.audit(self.action, act, &details));
+        let entry =
+            audit.map(|(action_name, details)| cutover.audit(self.action, action_name, &details));
         self.replace(self.runner.store.save(cutover, entry.as_ref()).await?);
         Ok(())
     }

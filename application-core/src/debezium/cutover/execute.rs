@@ -1,5 +1,7 @@
 //! Runs or undoes the steps of a cutover (a change of publisher).
-//! `committed` means past the point of no return.
+//! `committed` means past the point of no return. `done` and `started` count steps from the first.
+//! The *blocking* step stops the application's writers, and limits how long the steps from there to
+//! the point of no return may take. `reclaim` reloads the cutover under a new fencing token.
 //!
 //! Invariant: a step is recorded as started before it runs and as done after it, so a crash repeats
 //! a step and never skips one. A run that fails before the point of no return does not leave
@@ -75,6 +77,7 @@ impl<'a> Execution<'a> {
         }
     }
 
+    /// The blocking step's index and time limit.
     fn blocking_step(&self) -> Option<(usize, Duration)> {
         let mut steps = self.steps.iter().enumerate();
         steps.find_map(|(index, step)| Some((index, step.blocking?)))
@@ -110,7 +113,8 @@ impl<'a> Execution<'a> {
         let details = json!({ "step": step.name, "data": self.cx.cutover().data });
         let record = self.cx.record("cutover_step", details, |cutover| {
             cutover.done = index + 1;
-            cutover.started = cutover.started.max(index + 2).min(total);
+            // The same write records the next step as started.
+            cutover.started = cutover.started.max(cutover.done + 1).min(total);
             cutover.committed |= step.point_of_no_return;
         });
         record.await?;
@@ -134,7 +138,8 @@ impl<'a> Execution<'a> {
 
             // The response to a commit may have been lost.
             if result.is_err()
-                && (direction, step.point_of_no_return) == (Direction::Run, true)
+                && direction == Direction::Run
+                && step.point_of_no_return
                 && self.cx.reclaim().await.is_ok()
                 && self.cx.cutover().committed
             {
@@ -149,6 +154,7 @@ impl<'a> Execution<'a> {
                 }
                 Err(failed) => return Err(failed.clone()),
             };
+            // An interrupt or another runner ends the step. An unavailable database does not.
             if let Err(failed @ StepError::Failed(_)) = self.cx.report(text, event).await {
                 return Err(failed);
             }
@@ -169,11 +175,12 @@ impl<'a> Execution<'a> {
         let mut reason = error.to_string();
         // Reclaim first, so that a commit still in flight is either seen or fenced before anything
         // is undone.
+        let force = false;
         if self.cx.reclaim().await.is_ok()
             && !self.cx.cutover().committed
             && let Some((blocking, _)) = self.blocking_step()
             && self.cx.cutover().done >= blocking
-            && let Err((step, error)) = self.undo_to(blocking, false).await
+            && let Err((step, error)) = self.undo_to(blocking, force).await
         {
             reason = format!("{reason}. Undoing step {} failed too: {error}", step.name);
         }
@@ -192,6 +199,7 @@ impl<'a> Execution<'a> {
         let _ = record.await;
     }
 
+    /// Undoes the started steps in reverse order, down to the index `first`.
     async fn undo_to(&self, first: usize, force: bool) -> Result<(), (&Step, StepError)> {
         self.cx.begin_undo();
         for index in (first..self.cx.cutover().started).rev() {

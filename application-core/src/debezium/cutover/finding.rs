@@ -1,4 +1,5 @@
-//! The finding for a cutover that no process is running.
+//! The health finding for a cutover (a change of the outbox's publisher) that no process is
+//! running. A cutover is `committed` once it can no longer be aborted.
 
 use crate::debezium::cutover::Cutover;
 use crate::health::{About, Finding};
@@ -7,7 +8,7 @@ use domain_core::severity::code;
 
 impl Finding {
     /// Reports a cutover whose runner has failed or died.
-    /// It stops no role, because a freeze has its own finding.
+    /// It does not affect readiness, because a freeze of appends has its own finding.
     pub fn cutover_stalled(cutover: &Cutover) -> Option<Self> {
         let Cutover { id, kind, .. } = cutover;
         let step = cutover.next_step().map_or("finish", |step| &step.name);

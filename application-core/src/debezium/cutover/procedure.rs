@@ -117,6 +117,7 @@ impl Step {
 
 impl From<StoreError> for StepError {
     fn from(error: StoreError) -> Self {
+        // Only an outage or an unknown outcome has an underlying cause. A refusal has none.
         match error.source() {
             Some(cause) => Self::Unavailable(format!("{error}: {cause}")),
             None => Self::Failed(error.to_string()),

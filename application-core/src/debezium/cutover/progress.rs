@@ -1,4 +1,4 @@
-//! The progress and the failures that a cutover reports.
+//! The progress and the failures that a cutover (a change of the outbox's publisher) reports.
 
 use crate::store::StoreError;
 use serde::Serialize;

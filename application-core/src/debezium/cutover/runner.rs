@@ -1,5 +1,8 @@
 //! Plans, approves, runs and aborts a cutover (a change of publisher) at an operator's request.
 //!
+//! A cutover's `done` and `started` count its steps from the first. It is `committed` once it has
+//! passed its point of no return, and `frozen` while it rejects appends.
+//!
 //! Invariant: every request holds the runner lock and a new fencing token, so a run and an abort
 //! never overlap.
 
@@ -93,7 +96,7 @@ impl Runner {
     ) -> Result<Cutover, Error> {
         self.exclusively(async |current| {
             let cutover = planned_as(current, procedure)?;
-            let state = next(&cutover, Transition::Abort)?;
+            let state = next_state(&cutover, Transition::Abort)?;
             let cx = Context::new(self, action, cutover);
             let details = json!({ "force": force });
             cx.record("abort_cutover", details, |cutover| cutover.state = state).await?;
@@ -118,6 +121,7 @@ impl Runner {
             Err(error) => Err(error.into()),
         };
         lock.release().await;
+        // The lock is released, so no process runs the returned cutover.
         result.map(|cutover| Cutover { runner_alive: false, ..cutover })
     }
 
@@ -128,7 +132,8 @@ impl Runner {
         action: &ActionContext,
     ) -> Result<Cutover, Error> {
         if let Some(other) = &current
-            && !(procedure.supersedes(&other.kind) && next(other, Transition::Supersede).is_ok())
+            && !(procedure.supersedes(&other.kind)
+                && next_state(other, Transition::Supersede).is_ok())
         {
             return Err(Error::Rejected(format!(
                 "cutover {} ({}) is {}; finish or abort it before planning another",
@@ -185,7 +190,7 @@ impl Runner {
         cutover: Cutover,
         action: &ActionContext,
     ) -> Result<Cutover, Error> {
-        let state = next(&cutover, Transition::Approve)?;
+        let state = next_state(&cutover, Transition::Approve)?;
         if action.approval.is_none() && action.operator.is_person(&cutover.planned_by) {
             let subject = cutover.audit_subject();
             let planner = &cutover.planned_by;
@@ -209,15 +214,17 @@ impl Runner {
         procedure: &dyn Procedure,
         action: &ActionContext,
     ) -> Result<Cutover, Error> {
-        let state = next(&cutover, Transition::Run)?;
+        let state = next_state(&cutover, Transition::Run)?;
         let resumed = cutover.state == state;
         let cx = Context::new(self, action, cutover);
         let execution = Execution::new(procedure, &cx);
-        let first = execution.resume_index();
-        let details = json!({ "resumed": resumed, "done": first });
+        let resume_index = execution.resume_index();
+        let details = json!({ "resumed": resumed, "done": resume_index });
         let record = cx.record("run_cutover", details, |cutover| {
-            (cutover.state, cutover.done, cutover.error) = (state, first, None);
-            cutover.started = cutover.started.max(first + 1).min(cutover.steps.len());
+            cutover.state = state;
+            cutover.done = resume_index;
+            cutover.error = None;
+            cutover.started = cutover.started.max(resume_index + 1).min(cutover.steps.len());
         });
 
         record.await?;
@@ -227,7 +234,7 @@ impl Runner {
 }
 
 async fn finish(cx: &Context<'_>) -> Result<Cutover, Error> {
-    let state = next(&cx.cutover(), Transition::Finish)?;
+    let state = next_state(&cx.cutover(), Transition::Finish)?;
     let details = json!({ "state": state.as_str() });
     let record = cx.record("finish_cutover", details, |cutover| {
         (cutover.state, cutover.error) = (state, None);
@@ -236,7 +243,7 @@ async fn finish(cx: &Context<'_>) -> Result<Cutover, Error> {
     Ok(cx.cutover())
 }
 
-fn next(cutover: &Cutover, transition: Transition) -> Result<CutoverState, Error> {
+fn next_state(cutover: &Cutover, transition: Transition) -> Result<CutoverState, Error> {
     let Cutover { id, state, .. } = *cutover;
     state.after(transition, cutover.committed).ok_or_else(|| {
         Error::Rejected(match (transition, state) {

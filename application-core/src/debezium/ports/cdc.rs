@@ -1,5 +1,9 @@
 //! The database port for CDC connectors: their publications, slots, unconfirmed events and
 //! suspected data gaps.
+//!
+//! An event is *unconfirmed* until it is found in its topic, and a *gap* means that the connector
+//! may have skipped events. A connector's *role* is production or shadow (a trial). An *epoch* is
+//! the period in which one system publishes the outbox. An event's *position* is its number.
 
 use crate::history::ports::topic_reader::Offsets;
 use crate::history::reconcile::{Comparison, ExpectedEvents};
@@ -45,7 +49,8 @@ pub trait CdcStore: Send + Sync {
         policy: Policy,
     ) -> Result<(), StoreError>;
 
-    /// Records positions that were verified as continuous, which completes retention proofs.
+    /// Records Connect's offset and the slot's position, once verified to have no gap. Retention
+    /// needs this as proof that the connector has passed an event.
     async fn checkpoint(
         &self,
         connector: &Connector,

@@ -1,5 +1,8 @@
 //! Republishing: a bulk action that sends delivered events again, with the same ids and bytes.
 //!
+//! An event's *requeue horizon* is the time for which it may be resent without an approval. The
+//! *publication authority* is the system that publishes the outbox, for a period called an *epoch*.
+//!
 //! Invariant: an ordering key is resent from its first selected event through its latest. A key
 //! that was started is finished even if the republish is paused or cancelled, so an old event is
 //! never a key's last record.

@@ -1,5 +1,8 @@
 //! Storage for verifications, which compare a topic with the events recorded as delivered to it.
 //!
+//! A run fills an *expected set* with the delivered events, removes those that it finds in the
+//! topic, and classifies the rest. An event is named by its *position*, its number in the outbox.
+//!
 //! Invariant: each method is one transaction of bounded size.
 //! The set of expected events lives in the store.
 

@@ -1,5 +1,6 @@
 //! Compares a destination's settings with the records that other producers have written to its
-//! topic.
+//! topic. A destination is the configuration of one topic, and an envelope is the JSON document in
+//! which Countersign sends an event by default.
 //!
 //! Invariant: a warning quotes no key and no value.
 
@@ -11,6 +12,8 @@ use std::collections::BTreeSet;
 
 /// The offsets that are read at the end of each partition.
 const SAMPLE_OFFSETS: i64 = 20;
+/// The length of a hashed record key: a SHA-256 in hexadecimal.
+const HASHED_KEY_BYTES: usize = 64;
 
 /// A destination's setting that a sample can contradict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,36 +92,38 @@ impl Sample {
             .extend(record.key.filter(|key| !key.is_empty()).map(|key| (key, record.partition)));
     }
 
+    /// `section` is the destination's name in the configuration file, for the messages.
     fn warnings(
         &self,
-        table: &str,
+        section: &str,
         format: DestinationFormat,
         partitioner: Partitioner,
     ) -> Vec<Mismatch> {
         let mut warnings = Vec::new();
         if self.has_records && !self.has_envelopes && format.format == Format::Envelope {
             let text = format!(
-                "its latest records are not Countersign envelopes, so its consumers may reject ours; set {table}.format, for example to \"payload\""
+                "its latest records are not Countersign envelopes, so its consumers may reject ours; set {section}.format, for example to \"payload\""
             );
             warnings.push(Mismatch { setting: Setting::Format, text, is_clear: true });
         }
 
-        let is_hash =
-            |(key, _): &(Vec<u8>, i32)| key.len() == 64 && key.iter().all(u8::is_ascii_hexdigit);
+        let is_hash = |(key, _): &(Vec<u8>, i32)| {
+            key.len() == HASHED_KEY_BYTES && key.iter().all(u8::is_ascii_hexdigit)
+        };
         let sends_hashes = format.key == KeySource::Hash && format.format != Format::Record;
         if sends_hashes && !self.keys.is_empty() && !self.keys.iter().any(is_hash) {
             let text = format!(
-                "its latest keys are not hashes, but ours would be; set {table}.key = \"aggregate-id\""
+                "its latest keys are not hashes, but ours would be; set {section}.key = \"aggregate-id\""
             );
             warnings.push(Mismatch { setting: Setting::Key, text, is_clear: true });
         }
 
-        warnings.extend(self.partitioner_warning(table, partitioner));
+        warnings.extend(self.partitioner_warning(section, partitioner));
         warnings
     }
 
-    fn partitioner_warning(&self, table: &str, configured: Partitioner) -> Option<Mismatch> {
-        let moved = |partitioner: Partitioner| {
+    fn partitioner_warning(&self, section: &str, configured: Partitioner) -> Option<Mismatch> {
+        let keys_moved_by = |partitioner: Partitioner| {
             self.keys
                 .iter()
                 .filter(|(key, partition)| {
@@ -128,15 +133,16 @@ impl Sample {
         };
 
         let keys = self.keys.len();
-        let moving = moved(configured);
+        let is_at_most_a_tenth = |count: usize| count * 10 <= keys;
+        let moving = keys_moved_by(configured);
         if moving == 0 {
             return None;
         }
 
         // A few records from a console producer must not hide the main producer's rule.
-        let fitting = Partitioner::ALL
-            .iter()
-            .filter(|other| moved(**other) < moving && moved(**other) * 10 <= keys);
+        let fitting = Partitioner::ALL.iter().filter(|other| {
+            keys_moved_by(**other) < moving && is_at_most_a_tenth(keys_moved_by(**other))
+        });
 
         let names: Vec<_> = fitting.map(|other| format!("{:?}", other.as_str())).collect();
         let remedy = if names.is_empty() {
@@ -144,13 +150,17 @@ impl Sample {
              several kinds of producer or recently added partitions"
                 .to_owned()
         } else {
-            format!("set {table}.partitioner = {} before the first append", names.join(" or "))
+            format!("set {section}.partitioner = {} before the first append", names.join(" or "))
         };
 
         let text = format!(
             "{} would move {moving} of {keys} sampled keys to another partition, which breaks their order; {remedy}",
             configured.as_str()
         );
-        Some(Mismatch { setting: Setting::Partitioner, text, is_clear: moving * 10 > keys })
+        Some(Mismatch {
+            setting: Setting::Partitioner,
+            text,
+            is_clear: !is_at_most_a_tenth(moving),
+        })
     }
 }

@@ -1,6 +1,9 @@
 //! Runs verifications: reads a topic, and reports the delivered events that are missing or
 //! different and the records that have no event.
 //!
+//! The *expected set* holds a digest of each delivered event, and is kept in the store. A record's
+//! value is an *envelope* (Countersign's JSON document), a structured CloudEvent, or a payload.
+//!
 //! Invariant: events are matched by content, never by offset, so every wire format and a mirrored
 //! topic can be verified. The expected set is fixed before the read begins, and memory use is one
 //! page of events or records.
@@ -29,6 +32,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Attempts before an outage fails a verification.
 const ATTEMPTS: u32 = 3;
+const MICROS_PER_MILLI: i64 = 1_000;
+/// How an envelope and a structured CloudEvent begin, up to the event id.
 pub(super) const ENVELOPE_START: &str = r#"{"envelopeVersion":1,"eventId":""#;
 const STRUCTURED_START: &str = r#"{"specversion":"1.0","id":""#;
 /// How many quotation marks of a record's value are passed in search of its destination.
@@ -121,12 +126,14 @@ impl Verifier {
         let before = self.describe(topic).await?;
         expect_delivered(run, heartbeat).await?;
         run.locate().await?;
-        let mut first_timestamps = BTreeMap::new();
+
+        // Compaction may have removed records if it is on now, or ever was.
         let rules = run.cleanup_rules(None, &[]).await?;
         let compacted = before
             .as_ref()
             .is_some_and(|facts| facts.cleanup.compacts || rules.iter().any(CleanupRule::compacts));
 
+        let mut first_timestamps = BTreeMap::new();
         if before.is_some() {
             self.topics.wait_for_transactions(topic).await?;
             let recent = run.recent_from();
@@ -154,6 +161,7 @@ impl Verifier {
         let filled: Vec<_> = first_timestamps.keys().copied().collect();
         let rules = run.cleanup_rules(after.as_ref(), &filled).await?;
 
+        // Classify the events that no record has matched.
         loop {
             let (now, events) = run.next_unmatched().await?;
             heartbeat();
@@ -165,7 +173,7 @@ impl Verifier {
                 topic,
                 facts: after.as_ref(),
                 first_timestamps: &first_timestamps,
-                now: now.epoch_micros() / 1_000,
+                now: now.epoch_micros() / MICROS_PER_MILLI,
             };
 
             // The run has observed the records' keys only if the topic was compacted from the
@@ -245,6 +253,7 @@ fn expected_digest(DeliveredEvent { event, format }: &DeliveredEvent) -> RecordD
     digest(record.key.as_deref(), record.value.as_deref(), headers, record.timestamp)
 }
 
+/// A record's digest, and its event id from a header or from the start of its value.
 pub(super) fn observed(record: &TopicRecord) -> ObservedRecord {
     let key = record.key.as_deref();
     let value = record.value.as_deref();
@@ -297,6 +306,7 @@ pub(super) fn outbox_record(
         let rest = record.value.as_deref()?.strip_prefix(start.as_bytes())?;
         let mut parts = rest.split(|byte| *byte == b'"').take(SEARCHED_QUOTES);
         parts.find(|part| *part == name.as_bytes())?;
+        // The next part is the colon, and the one after it is the value.
         std::str::from_utf8(parts.nth(1)?).ok()
     };
     let source = || record.header("ce_source").or_else(|| member(STRUCTURED_START, "source"));
@@ -360,6 +370,8 @@ fn digest_of_parts<'a>(
     timestamp: Option<i64>,
 ) -> RecordDigest {
     let mut bytes = Vec::new();
+    // A length precedes each part, so that different records cannot give the same bytes. The
+    // largest length stands for null.
     let mut add = |part: Option<&[u8]>| {
         bytes.extend(part.map_or(u64::MAX, |part| part.len() as u64).to_be_bytes());
         bytes.extend_from_slice(part.unwrap_or_default());

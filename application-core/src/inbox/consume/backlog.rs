@@ -2,6 +2,9 @@
 //! an outage, a later event is tried as a probe: if that succeeds, the fault lies with the first
 //! event.
 //!
+//! A `Reading` is a decoded record, a contract is an event type, and a record's `scope` is its
+//! ordering key.
+//!
 //! Invariant: a probe is always the first unfinished event of its key, so applying it early keeps
 //! each key's order.
 
@@ -29,7 +32,8 @@ impl Backlog {
         Self { readings: [reading].into(), ..Self::default() }
     }
 
-    /// Decodes and appends records, dropping decided ones and those of unsubscribed contracts.
+    /// Decodes and appends records, dropping those of unsubscribed contracts and those that were
+    /// already dead-lettered, skipped or stored.
     pub(super) fn extend(&mut self, records: Vec<Record>, reader: &Reader, source: &dyn Source) {
         if let Some(last) = records.last() {
             self.end = last.offset + 1;
@@ -79,6 +83,7 @@ impl Backlog {
     /// Events of one contract share their dependencies. Another contract's event is therefore used
     /// only if the front event's contract has no candidate, or has already succeeded on a probe.
     pub(super) fn next_probe(&self) -> Option<Arc<Received>> {
+        // Each key's first unfinished record is its head. One that is not an event blocks its key.
         let mut keys = HashSet::new();
         let heads = self.readings.iter().filter_map(|reading| match reading {
             Reading::Event(event) if self.finished_probes.contains(&event.record.offset) => None,

@@ -1,5 +1,6 @@
 //! Applies a partition's records in batches, and holds or dead-letters those that cannot be
-//! applied.
+//! applied. A *held* record is stored in the database, with the later records of its key (`scope`),
+//! until an operator *releases* it for another attempt.
 //!
 //! If a handler reports an outage, an event of another key is tried as a probe. The failure counts
 //! against the first event only if the probe succeeds, so a real outage uses up no attempts.
@@ -157,11 +158,12 @@ impl Consume {
     ) -> Result<(), StoreError> {
         let dead_letters = self.dead_letters.as_deref().filter(|_| state != State::Released);
         // A released record is not part of the fetched range, so it must not move the offset.
-        let offsets: &dyn Source = match state {
+        let offset_sink: &dyn Source = match state {
             State::Released => &|_| (),
             _ => source,
         };
 
+        // The front event's failed attempts, and the waits since the last progress.
         let mut failures = 0;
         let mut backoffs = 0;
         // The store writes an inbox row for the whole batch, even if a slow handler finishes only
@@ -174,11 +176,11 @@ impl Consume {
                 Reading::Unreadable(record, failure) => {
                     self.observer.attempt_failed();
                     self.give_up(record, failure, dead_letters, source).await?;
-                    backlog.advance(1, offsets);
+                    backlog.advance(1, offset_sink);
                     continue;
                 }
                 Reading::NotSubscribed(_) => {
-                    backlog.advance(1, offsets);
+                    backlog.advance(1, offset_sink);
                     continue;
                 }
             };
@@ -216,7 +218,10 @@ impl Consume {
                     1
                 }
                 Action::Probe(later) => {
-                    failures += u32::from(self.probe(backlog, source).await?);
+                    let other_event_succeeded = self.probe(backlog, source).await?;
+                    if other_event_succeeded {
+                        failures += 1;
+                    }
                     if failures < self.tries.most {
                         let reason = format!("event {}: {later}", first.event_id);
                         self.wait(partition, &reason, &mut backoffs).await;
@@ -228,7 +233,7 @@ impl Consume {
                 }
                 Action::LeaveStored => {
                     // Clears the stall that earlier attempts reported.
-                    if (failures, backoffs) != (0, 0) {
+                    if failures > 0 || backoffs > 0 {
                         self.observer.observe(Observation::Applied(partition, &[]));
                     }
                     break;
@@ -244,7 +249,7 @@ impl Consume {
             };
 
             (failures, backoffs) = (0, 0);
-            backlog.advance(finished, offsets);
+            backlog.advance(finished, offset_sink);
         }
         Ok(())
     }
@@ -325,7 +330,8 @@ impl Consume {
         failing_for: Duration,
     ) -> bool {
         let erased = self.erased(std::slice::from_ref(record)).await;
-        if !erased.is_ok_and(|erased| erased == [false]) {
+        let is_known_not_erased = erased.is_ok_and(|erased| erased == [false]);
+        if !is_known_not_erased {
             return false;
         }
 
@@ -349,6 +355,7 @@ impl Consume {
         false
     }
 
+    /// Reports a stall and sleeps, twice as long for each earlier wait that `waited` has counted.
     pub(super) async fn wait(&self, partition: i32, reason: &str, waited: &mut u32) {
         self.observer.observe(Observation::Waits(partition, reason));
         let wait = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(*waited));

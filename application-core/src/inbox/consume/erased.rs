@@ -1,5 +1,6 @@
 //! Keeps erased events, which the topics still contain, out of dead-letter topics. The inbox itself
-//! keeps them from handlers and receivers.
+//! keeps them from handlers and receivers. An erased event is one that an operator has deleted from
+//! the outbox, as for a data protection request.
 
 use super::batch::Consume;
 use super::chain;
@@ -14,6 +15,7 @@ impl Consume {
     pub(super) async fn report_held(&self, record: &Record, failure: &Trouble) {
         let erased = self.inbox.erased(std::slice::from_ref(record)).await;
         self.observer.observe(match erased.as_deref() {
+            // An empty batch reports progress without counting an event.
             Ok([true]) => Observation::Applied(record.partition, &[]),
             _ => Observation::Held(record, failure),
         });

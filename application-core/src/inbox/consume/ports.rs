@@ -75,7 +75,7 @@ impl<F: Fn(i64) + Send + Sync> Source for F {
     }
 }
 
-/// An occurrence in a partition, for logs, readiness and metrics.
+/// An occurrence in a partition, for logs, readiness and metrics. An `i32` is the partition.
 #[derive(Debug, Clone, Copy)]
 pub enum Observation<'o> {
     /// A batch was committed, with one result per event.

@@ -78,6 +78,7 @@ mod tests {
     use super::*;
     use domain_core::inbox::TroubleClass;
 
+    /// The result of applying a batch, by its name in the table below.
     fn result(name: &str) -> Result<Vec<Answer>, ApplyError> {
         Err(match name {
             "applied" => return Ok(vec![Answer::Applied]),
@@ -96,18 +97,20 @@ mod tests {
 
     #[test]
     fn transitions() {
+        // Each column is a state and a batch size. Each row is a result, with the expected next
+        // state and action for every column.
         let columns = [(Batching, 2), (Batching, 1), (Isolating, 1), (Released, 1)];
-        let stay = |action| columns.map(|(state, _)| (state, action));
+        let in_every_state = |action| columns.map(|(state, _)| (state, action));
         #[rustfmt::skip]
         let table = [
-            ("applied", stay("Advance")),
+            ("applied", in_every_state("Advance")),
             ("stored", [(Batching, "Advance"), (Batching, "Advance"), (Isolating, "Advance"), (Released, "LeaveStored")]),
             ("failed", [(Isolating, "Split"), (Batching, "Retry"), (Isolating, "Retry"), (Released, "Retry")]),
             ("later", [(Isolating, "Split"), (Isolating, "Probe"), (Isolating, "Probe"), (Released, "LeaveStored")]),
-            ("full", stay("BackOff")),
-            ("unavailable", stay("BackOff")),
-            ("unknown", stay("BackOff")),
-            ("refused", stay("Abort")),
+            ("full", in_every_state("BackOff")),
+            ("unavailable", in_every_state("BackOff")),
+            ("unknown", in_every_state("BackOff")),
+            ("refused", in_every_state("Abort")),
         ];
 
         for (name, row) in table {

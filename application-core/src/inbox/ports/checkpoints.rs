@@ -2,6 +2,8 @@
 //! in step with the inbox. Kafka's committed offsets are not rolled back by a restore, so they can
 //! be ahead of it.
 //!
+//! A *member* is one consumer process in the group, and a *replay* reads part of a topic again.
+//!
 //! Invariant: an offset is committed to Kafka only after it is saved as a checkpoint, and a
 //! checkpoint is saved only in the database that holds the results of all records before it.
 
@@ -12,7 +14,8 @@ use domain_core::topic::TopicIdentity;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Ends the stored id rule of a subscription that ignores `id` headers.
+/// An id rule says how a subscription derives event ids for other producers' records. This suffix
+/// marks the stored rule of a subscription that ignores `id` headers.
 /// It can be added to a rule, but not removed.
 pub const IGNORES_ID_HEADER: &str = " (ignores the id header)";
 

@@ -1,5 +1,9 @@
 //! Store cases: a repeated operator action takes effect once, and actions and payload reads are
 //! audited.
+//!
+//! `subject` is the store under test, and `subject.acts()` counts its audit rows. Every action has
+//! a command id, and its answer says `again` if that id was performed before. The helpers act as
+//! the operator `ada`, with the reason "it is a test" and the approval `approval-1`.
 
 use super::event_in;
 use crate::suite::helpers::{action_context, command, commit_one, dispose, event_details, request};
@@ -17,15 +21,17 @@ use serde_json::json;
 pub async fn concurrent_identical_commands_act_once(subject: &dyn StoreSubject) {
     let event = event_in(subject, 1, State::Exhausted).await;
     let (id, context, acts) = (command(), action_context(), subject.acts().await);
-    let mut early = request(subject, &event, Disposition::Requeue).await;
-    early.row_version += 1;
-    let early = OperatorAction::Dispose(early);
-    let refused = subject.operator().perform(&id, &context, &early).await;
+
+    // A request with a wrong row version is rejected, which leaves the id available.
+    let mut stale = request(subject, &event, Disposition::Requeue).await;
+    stale.row_version += 1;
+    let stale = OperatorAction::Dispose(stale);
+    let refused = subject.operator().perform(&id, &context, &stale).await;
     assert!(matches!(refused, Ok(Err(Refusal::Changed(_)))));
 
     let action = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
-    let equal = (0..50).map(|_| subject.operator().perform(&id, &context, &action));
-    let answers = futures_util::future::join_all(equal).await;
+    let identical = (0..50).map(|_| subject.operator().perform(&id, &context, &action));
+    let answers = futures_util::future::join_all(identical).await;
     let answers = answers
         .into_iter()
         .map(|answer| answer.expect("store call").expect("the event can be requeued"));
@@ -33,11 +39,12 @@ pub async fn concurrent_identical_commands_act_once(subject: &dyn StoreSubject) 
     assert_eq!(answers.iter().filter(|answer| !answer.again).count(), 1);
     assert!(answers.iter().all(|answer| answer.outcome == answers[0].outcome));
     assert_eq!(subject.acts().await, acts + 1);
-    assert_eq!(event_details(subject, &event.id).await.delivery.generation, 2);
+    assert_eq!(event_details(subject, &event.id).await.delivery.generation, 2, "one requeue");
 
+    // The id cannot be reused by another operator, or for another request.
     let mut other = context.clone();
     other.operator = OperatorId::parse("grace").expect("valid");
-    for (context, action) in [(&other, &action), (&context, &early)] {
+    for (context, action) in [(&other, &action), (&context, &stale)] {
         let conflict = subject.operator().perform(&id, context, action).await;
         assert_eq!(conflict.expect("store call"), Err(Refusal::Conflict));
     }
@@ -47,23 +54,28 @@ pub async fn concurrent_identical_commands_act_once(subject: &dyn StoreSubject) 
 /// The audit log records the operator, action and reason in an unbroken hash chain, which extends
 /// its earlier exports.
 pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
+    // The log grows to 21 rows, which take two pages.
+    const PAGE_SIZE: u32 = 15;
+
     let event = event_in(subject, 1, State::Exhausted).await;
     let all = AuditFilter::default();
-    let find = async |filter: &AuditFilter, from| {
-        let rows = subject.view().audit(filter, from, 15).await;
+    let read_page = async |filter: &AuditFilter, from| {
+        let rows = subject.view().audit(filter, from, PAGE_SIZE).await;
         rows.expect("store call")
     };
 
-    let read = async || {
-        let mut rows = find(&all, None).await;
+    let read_whole_log = async || {
+        let mut rows = read_page(&all, None).await;
         if let Some(last) = rows.last().map(|last| last.number) {
-            rows.extend(find(&all, Some(last)).await);
+            rows.extend(read_page(&all, Some(last)).await);
         }
         rows
     };
 
     dispose(subject, &event, Disposition::Skip).await.expect("the event has failed");
-    let older = read().await;
+    let older = read_whole_log().await;
+
+    // Twenty concurrent writers add a row each. The details have characters that need escaping.
     let denied = AuditEntry {
         operator: "mallory".to_owned(),
         act: "denied".to_owned(),
@@ -76,10 +88,12 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
         noted.expect("store call");
     }
 
-    let newer = read().await;
+    let newer = read_whole_log().await;
     assert_eq!((older.len(), newer.len()), (1, 21));
+
+    // Rows are numbered from 1, so the page before row 20 has the rows 19 down to 5.
     let latest = AuditFilter { newest_first: true, ..all.clone() };
-    let backwards = find(&latest, Some(20)).await;
+    let backwards = read_page(&latest, Some(20)).await;
     assert!(backwards.iter().eq(newer[4..19].iter().rev()));
 
     let by_ada = AuditFilter {
@@ -87,7 +101,7 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
         operator: Some("ada".to_owned()),
         ..latest
     };
-    assert_eq!(find(&by_ada, None).await, newer[..1]);
+    assert_eq!(read_page(&by_ada, None).await, newer[..1]);
     assert_eq!(newer[20].entry, denied);
 
     let skipped = &newer[0].entry;
@@ -98,6 +112,7 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
     assert_eq!(skipped.reason.as_deref(), Some("it is a test"));
     assert_eq!(skipped.approval.as_deref(), Some("approval-1"));
 
+    // All 21 rows form a chain, which starts with the earlier export.
     let mut older = older.iter();
     let mut check = AuditCheck::default();
     for row in &newer {
@@ -109,19 +124,20 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
 /// Reading a payload returns the exact envelope, and is audited each time.
 pub async fn audits_every_payload_read(subject: &dyn StoreSubject) {
     let mut append = Append::order("a");
+    // Parsing and rewriting the JSON would change the space, the trailing zero and the escape.
     append.payload = r#"{"total": 1.50,"customer":"Zo\u00eb"}"#.to_owned();
     let event = commit_one(subject, append.clone()).await;
-    let mut by = action_context();
-    by.permission = Permission::Payload.as_str();
+    let mut context = action_context();
+    context.permission = Permission::Payload.as_str();
 
     let acts = subject.acts().await;
     let read = async |event: &EventId| {
-        let entry = by.entry("read_payload", event.as_str(), &json!({}));
+        let entry = context.entry("read_payload", event.as_str(), &json!({}));
         let document = subject.operator().document(event, &entry).await;
         document.expect("store call")
     };
 
-    for times in 1..3 {
+    for times in 1..=2 {
         let document = read(&event.id).await.expect("it is there");
         let document = std::str::from_utf8(&document).expect("UTF-8");
         let envelope = Envelope::read(document).expect("a valid envelope");
@@ -136,5 +152,5 @@ pub async fn audits_every_payload_read(subject: &dyn StoreSubject) {
     let history = subject.view().history(&event.id).await;
     let decisions = history.expect("store call").decisions;
     assert_eq!(decisions.len(), 2);
-    assert!(!decisions[0].entry.details.contains("Zo"));
+    assert!(!decisions[0].entry.details.contains("Zo"), "the audit log must not quote the payload");
 }

@@ -10,6 +10,9 @@ use domain_core::identity::EventId;
 use futures_util::FutureExt as _;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+/// One lane for each partition of the fixture's two destinations.
+const LANES: i32 = 7 + 12;
+
 /// An event's current state.
 pub(crate) async fn state(store: &FakeStore, event: &Committed) -> State {
     let event_id = EventId::parse(event.event_id.as_str()).expect("valid");
@@ -24,12 +27,19 @@ pub(crate) fn is_resolved(state: State) -> bool {
 /// Checks that no event was lost, invented or stuck, and that a deduplicating consumer would see
 /// each key in order.
 pub(crate) fn everything(history: &History) -> Result<(), String> {
+    let published_ids = check_published_records(history)?;
+    check_committed_events(history, &published_ids)?;
+    check_batches(history)
+}
+
+/// Each record must be a committed event, and in order. Returns the records' event ids.
+fn check_published_records(history: &History) -> Result<HashSet<String>, String> {
     let business = history.business.lock().expect("one thread");
     let known: HashMap<_, _> =
         business.committed.iter().map(|event| (event.event_id.as_str(), event)).collect();
     let keys: Vec<_> = ordering_keys().iter().map(|ordering_key| order_key(ordering_key)).collect();
-    let mut seen = HashSet::new();
-    let mut newest = BTreeMap::new();
+    let mut published_ids = HashSet::new();
+    let mut latest_sequence_by_key = BTreeMap::new();
 
     for (event_id, key) in published(history) {
         let Some(event) = known.get(event_id.as_str()) else {
@@ -39,48 +49,61 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
             return Err(format!("{event_id} has another key"));
         }
 
-        let again = !seen.insert(event_id.clone());
-        if again {
+        let is_repeated = !published_ids.insert(event_id.clone());
+        if is_repeated {
             history.env.count("repeated record");
         }
-        if again || business.disposed.contains(&event_id) {
+        // An event that an operator abandoned may arrive at any point, or not at all.
+        if is_repeated || business.disposed.contains(&event_id) {
             continue;
         }
 
-        let before = newest.insert(event.ordering_key, event.sequence).unwrap_or(0);
+        let before = latest_sequence_by_key.insert(event.ordering_key, event.sequence).unwrap_or(0);
         if event.sequence < before {
             return Err(format!("{event_id} comes after sequence {before}"));
         }
     }
+    Ok(published_ids)
+}
 
+/// Each event must be resolved, and must have been published if it is recorded as delivered.
+fn check_committed_events(
+    history: &History,
+    published_ids: &HashSet<String>,
+) -> Result<(), String> {
+    let business = history.business.lock().expect("one thread");
     for event in &business.committed {
         let state = state(&history.store, event).now_or_never().expect("the fake never waits");
         if !is_resolved(state) {
             return Err(format!("{} is stuck in {state}", event.event_id));
         }
-        if state == State::DeliveryRecorded && !seen.contains(&event.event_id) {
+        if state == State::DeliveryRecorded && !published_ids.contains(&event.event_id) {
             return Err(format!("{} is recorded and was never sent", event.event_id));
         }
     }
+    Ok(())
+}
 
+/// Each batch that a live relay recorded before sending (opened) must have its result (be settled).
+fn check_batches(history: &History) -> Result<(), String> {
     match history.store.in_flight() {
         // A failover can undo a settlement that the relay will not repeat.
         _ if history.plan.uses_log => Ok(()),
         0 => Ok(()),
-        windows => Err(format!("{windows} batches were opened and never settled")),
+        batches => Err(format!("{batches} batches were opened and never settled")),
     }
 }
 
-/// The ids and keys of the published records, each partition's in order.
+/// The ids and keys of the published records, each partition's in order. With `uses_log`, the
+/// store's own log takes the place of the broker.
 fn published(history: &History) -> Vec<(String, String)> {
     if !history.plan.uses_log {
-        // The fixture's two destinations have 7 and 12 lanes.
-        let records = (0..19).flat_map(|lane| history.cluster.log(lane));
+        let records = (0..LANES).flat_map(|lane| history.cluster.log(lane));
         return records.map(|record| (record.event_id, record.key)).collect();
     }
 
-    let everything = ReadLimit { records: u32::MAX, bytes: usize::MAX };
-    let page = history.store.read("shop-events", 0, everything).now_or_never();
+    let unlimited = ReadLimit { records: u32::MAX, bytes: usize::MAX };
+    let page = history.store.read("shop-events", 0, unlimited).now_or_never();
     let records = page.expect("the fake never waits").expect("fake store call").records;
     let key = |record: &Record| {
         String::from_utf8_lossy(record.key.as_deref().expect("a key")).into_owned()

@@ -1,5 +1,5 @@
 //! Runs futures in an order that the seed determines.
-//! Virtual time advances when no task is runnable.
+//! Virtual time advances when no task is runnable. One seeded run is called a history.
 
 use application_core::clock::{Clock, Timer};
 use domain_core::instant::MonotonicInstant;
@@ -10,17 +10,20 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 /// After this many turns without the clock advancing, a task is assumed to be spinning.
-const SPINNING: u32 = 20_000;
+const MAX_POLLS_PER_INSTANT: u32 = 20_000;
 /// The number of steps shown for a failed history.
-const SHOWN: usize = 120;
+const TRACE_LENGTH: usize = 120;
 
 /// The virtual clock, timers, random numbers and trace of one history.
 pub(crate) struct SimEnv(Mutex<State>);
 
 struct State {
+    /// In microseconds, like every time here.
     now: u64,
-    draws: u64,
+    random_state: u64,
+    /// By due time, and a number that tells timers with the same due time apart.
     timers: BTreeMap<(u64, u64), Waker>,
+    /// The indexes of the runnable tasks.
     ready: Vec<usize>,
     /// The last steps, if tracing is on.
     notes: Option<VecDeque<String>>,
@@ -31,7 +34,7 @@ impl SimEnv {
     pub(crate) fn new(seed: u64, traced: bool) -> Arc<Self> {
         Arc::new(Self(Mutex::new(State {
             now: 0,
-            draws: seed,
+            random_state: seed,
             timers: BTreeMap::new(),
             ready: Vec::new(),
             notes: traced.then(VecDeque::new),
@@ -43,11 +46,11 @@ impl SimEnv {
         self.0.lock().expect("one thread")
     }
 
-    /// A number below `bound`.
+    /// A pseudorandom number below `bound`, from SplitMix64.
     pub(crate) fn draw(&self, bound: u64) -> u64 {
         let mut state = self.state();
-        state.draws = state.draws.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = state.draws;
+        state.random_state = state.random_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mut mixed = state.random_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         (mixed ^ (mixed >> 31)) % bound
@@ -65,7 +68,7 @@ impl SimEnv {
         if let Some(notes) = &mut state.notes {
             let step = step();
             notes.push_back(format!("{:>9.3} s  {step}", now as f64 / 1e6));
-            if notes.len() > SHOWN {
+            if notes.len() > TRACE_LENGTH {
                 notes.pop_front();
             }
         }
@@ -104,15 +107,17 @@ impl Clock for SimEnv {
 #[async_trait::async_trait]
 impl Timer for SimEnv {
     async fn sleep(&self, duration: Duration) {
+        // The first poll fixes the timer's key. The random state, advanced by one, makes it unique.
         let mut timer = None;
         std::future::poll_fn(|context| {
             let mut state = self.state();
-            let due = (state.now + duration.as_micros() as u64, state.draws);
+            let due = (state.now + duration.as_micros() as u64, state.random_state);
             let key = *timer.get_or_insert_with(|| {
-                state.draws = state.draws.wrapping_add(1);
+                state.random_state = state.random_state.wrapping_add(1);
                 due
             });
-            if state.now >= key.0 {
+            let (due_at, _) = key;
+            if state.now >= due_at {
                 return Poll::Ready(());
             }
 
@@ -142,7 +147,7 @@ impl Wake for Ready {
 pub(crate) struct Executor {
     pub(crate) env: Arc<SimEnv>,
     tasks: Vec<Option<Task>>,
-    idle_turns: u32,
+    polls_at_this_instant: u32,
 }
 
 impl Drop for Executor {
@@ -161,7 +166,7 @@ struct Task {
 
 impl Executor {
     pub(crate) fn new(env: Arc<SimEnv>) -> Self {
-        Self { env, tasks: Vec::new(), idle_turns: 0 }
+        Self { env, tasks: Vec::new(), polls_at_this_instant: 0 }
     }
 
     pub(crate) fn spawn(&mut self, future: Pin<Box<dyn Future<Output = ()> + Send>>) -> usize {
@@ -187,11 +192,12 @@ impl Executor {
         self.tasks[task].is_some()
     }
 
-    /// Polls one task and returns its index, or fails on a deadlock or a spinning task.
+    /// Polls a random runnable task and returns its index. Returns `None` if it advanced the clock
+    /// instead, or chose a killed or stopped task. Fails on a deadlock or a spinning task.
     pub(crate) fn step(&mut self) -> Result<Option<usize>, String> {
         let ready = self.env.state().ready.len();
         if ready == 0 {
-            self.idle_turns = 0;
+            self.polls_at_this_instant = 0;
             return if self.advance() {
                 Ok(None)
             } else {
@@ -199,8 +205,8 @@ impl Executor {
             };
         }
 
-        self.idle_turns += 1;
-        if self.idle_turns > SPINNING {
+        self.polls_at_this_instant += 1;
+        if self.polls_at_this_instant > MAX_POLLS_PER_INSTANT {
             return Err("a task is spinning without advancing the clock".to_owned());
         }
 
@@ -213,6 +219,7 @@ impl Executor {
 
         let now = self.env.micros();
         if task.stopped_until > now {
+            // Each task has its own key for the timer that resumes it.
             let key = (task.stopped_until, u64::MAX - number as u64);
             self.env.state().timers.insert(key, waker);
             return Ok(None);

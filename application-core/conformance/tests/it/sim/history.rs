@@ -1,6 +1,11 @@
 //! One seeded run (a history) of three relays, three writers and an operator on the fake store and
 //! broker. For five virtual seconds, relays crash or freeze and their calls fail. Afterwards every
 //! event must be resolved, and `check.rs` verifies the broker's log.
+//!
+//! Writers append events to a few aggregates, whose *ordering keys* are referred to by index. A
+//! relay leases *lanes* (one for each partition), and records a batch before it sends it (*opens*
+//! it) and afterwards (*settles* it). An operator's *disposition* holds, requeues, skips or
+//! compensates an event. `env.chance(n)` is true once in `n` calls, and `env.draw(n)` is below `n`.
 
 use super::check;
 use super::executor::{Executor, SimEnv};
@@ -36,7 +41,24 @@ const FAULT_PERIOD: u64 = 5_000_000;
 const RECOVERY_DEADLINE: u64 = 300_000_000;
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
 const WRITERS: usize = 3;
-const SCOPES: usize = 12;
+const ORDERING_KEYS: usize = 12;
+/// The task that injects faults, and the operator.
+const DISRUPTING_TASKS: usize = 2;
+/// The partitions of `shop-events`, to which the orders go.
+const TOPIC_PARTITIONS: i32 = 12;
+/// The lane of its partition 0. The other destination's lanes come first.
+const FIRST_LANE: i32 = 7;
+/// One in this many of a relay's steps is followed by a crash, and as many by a freeze.
+const PROCESS_FAULT_ONE_IN: u64 = 250;
+/// A transaction draws its number of events from these.
+const TRANSACTION_SIZES: [usize; 5] = [1, 1, 1, 3, 10];
+/// The longest pause after an append. The slow writer's events commit long after later ones.
+const SLOW_WRITER_PAUSE: Duration = Duration::from_millis(600);
+const WRITER_PAUSE: Duration = Duration::from_millis(5);
+/// An operator picks among this many of the latest events.
+const RECENT_EVENTS: u64 = 30;
+/// How long the last batches may take to settle, in microseconds.
+const SETTLEMENT_GRACE: u64 = 3_000_000;
 /// The ordering keys map to this many partitions, so that they share lanes.
 const PARTITIONS: i32 = 3;
 
@@ -112,7 +134,9 @@ pub(crate) struct Business {
     pub(crate) committed: Vec<Committed>,
     /// Events that an operator disposed of. They may or may not have been sent.
     pub(crate) disposed: BTreeSet<String>,
+    /// The latest committed sequence of each ordering key.
     sequences: BTreeMap<usize, i64>,
+    /// The ordering keys that an open transaction has locked.
     locked: BTreeSet<usize>,
 }
 
@@ -145,7 +169,7 @@ pub(crate) fn play(plan: Plan) -> Report {
         business: Mutex::default(),
         faults_enabled: Arc::new(AtomicBool::new(!plan.fault_free)),
         plan,
-        active: AtomicUsize::new(WRITERS + if plan.fault_free { 0 } else { 2 }),
+        active: AtomicUsize::new(WRITERS + if plan.fault_free { 0 } else { DISRUPTING_TASKS }),
         commands: AtomicUsize::new(0),
         env: env.clone(),
     });
@@ -160,7 +184,8 @@ impl History {
             .map(|number| executor.spawn(Box::pin(self.clone().relay(number))))
             .collect();
         for writer in 0..WRITERS {
-            executor.spawn(Box::pin(self.clone().write(writer == 0)));
+            let pause = if writer == 0 { SLOW_WRITER_PAUSE } else { WRITER_PAUSE };
+            executor.spawn(Box::pin(self.clone().write(pause)));
         }
 
         if self.has_faults() {
@@ -173,7 +198,7 @@ impl History {
         }
 
         let is_finished = Arc::new(AtomicBool::new(false));
-        executor.spawn(Box::pin(self.clone().settle(is_finished.clone())));
+        executor.spawn(Box::pin(self.clone().resolve_remaining_events(is_finished.clone())));
 
         while !is_finished.load(Ordering::Relaxed) {
             let stepped = executor.step()?;
@@ -185,21 +210,29 @@ impl History {
             };
 
             let task = relays[number];
-            if self.has_faults() && self.env.chance(250) {
-                self.env.count("crash");
-                self.env.note(|| format!("relay {number} crashes"));
-                executor.kill(task);
-            } else if self.has_faults() && self.env.chance(250) {
-                self.env.count("stop");
-                self.env.note(|| format!("relay {number} is stopped"));
-                executor.stop(task, Duration::from_millis(self.env.draw(3_000)));
+            if self.has_faults() {
+                self.maybe_crash_or_stop(&mut executor, task, number);
             }
 
+            // A relay that has crashed or shut down is replaced.
             if !executor.lives(task) {
                 relays[number] = executor.spawn(Box::pin(self.clone().relay(number)));
             }
         }
         check::everything(&self)
+    }
+
+    fn maybe_crash_or_stop(&self, executor: &mut Executor, task: usize, relay: usize) {
+        if self.env.chance(PROCESS_FAULT_ONE_IN) {
+            self.env.count("crash");
+            self.env.note(|| format!("relay {relay} crashes"));
+            executor.kill(task);
+        } else if self.env.chance(PROCESS_FAULT_ONE_IN) {
+            self.env.count("stop");
+            self.env.note(|| format!("relay {relay} is stopped"));
+            // Up to three leases, so that the relay often resumes without its lease.
+            executor.stop(task, Duration::from_millis(self.env.draw(3_000)));
+        }
     }
 
     fn has_faults(&self) -> bool {
@@ -251,13 +284,15 @@ impl History {
             },
         };
 
-        let life = if self.has_faults() {
+        let lifetime = if self.has_faults() {
             Duration::from_millis(1_000 + env.draw(8_000))
         } else {
             Duration::from_secs(3_600)
         };
-        let polling = [Polling::Fixed, Polling::Adaptive][usize::from(env.draw(2) == 1)];
-        relay.run_watched(polling, &Default::default(), &Default::default(), env.sleep(life)).await;
+        let polling = if env.chance(2) { Polling::Fixed } else { Polling::Adaptive };
+        relay
+            .run_watched(polling, &Default::default(), &Default::default(), env.sleep(lifetime))
+            .await;
         self.env.count("orderly end");
         self.env.note(|| format!("{} has ended", relay.worker));
     }
@@ -283,44 +318,32 @@ impl History {
     }
 
     /// A service: transactions that lock their aggregates, some slow, some rolled back.
-    async fn write(self: Arc<Self>, slow: bool) {
+    async fn write(self: Arc<Self>, longest_pause: Duration) {
         let env = &self.env;
         while env.micros() < FAULT_PERIOD {
             let mut transaction = self.store.begin();
             let (mut appended, mut locked) = (Vec::new(), BTreeSet::new());
 
             let mut failed = false;
-            for _ in 0..[1, 1, 1, 3, 10][env.draw(5) as usize] {
-                let ordering_key = env.draw(SCOPES as u64) as usize;
+            let size = TRANSACTION_SIZES[env.draw(TRANSACTION_SIZES.len() as u64) as usize];
+            for _ in 0..size {
+                let ordering_key = env.draw(ORDERING_KEYS as u64) as usize;
                 if !locked.contains(&ordering_key) && !self.lock(ordering_key) {
                     continue;
                 }
 
                 locked.insert(ordering_key);
                 let event = self.next_event(ordering_key, &appended);
-                let mut append = Append::order(&ordering_keys()[ordering_key]);
-                append.sequence = Some(event.sequence);
-                append.event_id = Some(event.event_id.clone());
-
-                if event.invalid {
-                    append.payload = format!(r#"{{"{INVALID}":1}}"#);
-                    append.prevalidated = false;
-                }
-                if event.unacceptable {
-                    append.payload = format!(r#"{{"{UNACCEPTABLE}":1}}"#);
-                }
-
-                failed |= transaction.append(&append).is_err();
+                failed |= transaction.append(&append_for(&event)).is_err();
                 appended.push(event);
-                let pause = if slow { 600 } else { 5 };
-                env.random_delay(Duration::from_millis(pause)).await;
+                env.random_delay(longest_pause).await;
             }
 
             if env.chance(8) {
                 env.count("rollback");
                 drop(transaction);
             } else if !failed && transaction.commit().is_ok() {
-                self.committed(appended);
+                self.record_commit(appended);
             }
 
             self.unlock(&locked);
@@ -329,6 +352,7 @@ impl History {
         self.active.fetch_sub(1, Ordering::Relaxed);
     }
 
+    /// Returns `false` if another transaction holds the lock.
     fn lock(&self, ordering_key: usize) -> bool {
         self.business.lock().expect("one thread").locked.insert(ordering_key)
     }
@@ -353,7 +377,7 @@ impl History {
         }
     }
 
-    fn committed(&self, appended: Vec<Committed>) {
+    fn record_commit(&self, appended: Vec<Committed>) {
         let mut business = self.business.lock().expect("one thread");
         for event in appended {
             self.env.count("event");
@@ -363,7 +387,8 @@ impl History {
         }
     }
 
-    /// Injects broker faults.
+    /// Alternates rare background faults with an outage, a leaderless partition, a reconfigured
+    /// topic or heavy packet loss.
     async fn inject_broker_faults(self: Arc<Self>) {
         let env = &self.env;
         let background_faults =
@@ -375,7 +400,7 @@ impl History {
             env.random_delay(Duration::from_millis(700)).await;
 
             let mut faults = background_faults.clone();
-            let lane = self.lane(env.draw(SCOPES as u64) as usize);
+            let lane = self.lane(env.draw(ORDERING_KEYS as u64) as usize);
             match env.draw(4) {
                 0 => faults.away = true,
                 1 => drop(faults.leaderless.insert(lane)),
@@ -408,8 +433,7 @@ impl History {
     }
 
     fn lane(&self, ordering_key: usize) -> i32 {
-        // The other destination's lanes come first.
-        7 + partition(&ordering_keys()[ordering_key])
+        FIRST_LANE + partition(&ordering_keys()[ordering_key])
     }
 
     /// Performs random operator actions, sometimes on events that do not allow them.
@@ -418,36 +442,43 @@ impl History {
         while env.micros() < FAULT_PERIOD {
             env.random_delay(Duration::from_millis(400)).await;
             match env.draw(8) {
-                0 => self.fence_for_a_while().await,
-                1 => {
-                    let wait = Duration::from_millis(200);
-                    let frozen =
-                        self.perform(OperatorAction::Admission { frozen: true, wait }).await;
-                    env.count("freeze");
-                    env.note(|| format!("appends are frozen: {frozen:?}"));
-                    env.random_delay(Duration::from_millis(300)).await;
-                    let (frozen, wait) = (false, Duration::from_secs(9));
-                    let _ = self.perform(OperatorAction::Admission { frozen, wait }).await;
-                }
-                _ => {
-                    let event = {
-                        let business = self.business.lock().expect("one thread");
-                        let count = business.committed.len() as u64;
-                        let recent = count.saturating_sub(env.draw(30) + 1);
-                        business.committed.get(recent as usize).cloned()
-                    };
-                    if let Some(event) = event {
-                        let choice = env.draw(Disposition::ALL.len() as u64) as usize;
-                        self.dispose(&event, Disposition::ALL[choice]).await;
-                    }
-                }
+                0 => self.pause_for_a_while().await,
+                1 => self.freeze_appends_for_a_while().await,
+                _ => self.dispose_of_a_recent_event().await,
             }
         }
         self.active.fetch_sub(1, Ordering::Relaxed);
     }
 
-    async fn fence_for_a_while(&self) {
-        let ordering_key = order_key(&ordering_keys()[self.env.draw(SCOPES as u64) as usize]);
+    async fn freeze_appends_for_a_while(&self) {
+        // The freeze times out if a slow writer's transaction stays open.
+        let wait = Duration::from_millis(200);
+        let frozen = self.perform(OperatorAction::Admission { frozen: true, wait }).await;
+        self.env.count("freeze");
+        self.env.note(|| format!("appends are frozen: {frozen:?}"));
+        self.env.random_delay(Duration::from_millis(300)).await;
+
+        // This is rejected if the freeze did not take effect.
+        let wait = Duration::from_secs(9);
+        let _ = self.perform(OperatorAction::Admission { frozen: false, wait }).await;
+    }
+
+    async fn dispose_of_a_recent_event(&self) {
+        let event = {
+            let business = self.business.lock().expect("one thread");
+            let count = business.committed.len() as u64;
+            let recent = count.saturating_sub(self.env.draw(RECENT_EVENTS) + 1);
+            business.committed.get(recent as usize).cloned()
+        };
+        if let Some(event) = event {
+            let choice = self.env.draw(Disposition::ALL.len() as u64) as usize;
+            self.dispose(&event, Disposition::ALL[choice]).await;
+        }
+    }
+
+    async fn pause_for_a_while(&self) {
+        let ordering_key =
+            order_key(&ordering_keys()[self.env.draw(ORDERING_KEYS as u64) as usize]);
         let destination = LogicalDestinationId::parse("shop-events").expect("valid");
         let pause = match self.env.draw(3) {
             0 => PauseTarget::Everything,
@@ -497,7 +528,7 @@ impl History {
     }
 
     /// After the faults end, resolves failed events until none remain.
-    async fn settle(self: Arc<Self>, is_finished: Arc<AtomicBool>) {
+    async fn resolve_remaining_events(self: Arc<Self>, is_finished: Arc<AtomicBool>) {
         let env = &self.env;
         while self.active.load(Ordering::Relaxed) > 0 {
             env.sleep(Duration::from_millis(200)).await;
@@ -509,37 +540,61 @@ impl History {
         let mut unresolved = self.business.lock().expect("one thread").committed.clone();
         while env.micros() < RECOVERY_DEADLINE {
             env.sleep(Duration::from_millis(200)).await;
-            let mut left = Vec::new();
+            let mut still_unresolved = Vec::new();
             for event in unresolved {
                 let state = check::state(&self.store, &event).await;
                 if state.needs_operator() {
-                    if state == State::Exhausted && !event.unacceptable {
-                        self.findings.add(format!("{} was given up", event.event_id));
-                    }
-                    let skip = event.invalid || event.unacceptable && state == State::Exhausted;
-                    let act = if skip { Disposition::Skip } else { Disposition::Requeue };
-                    self.dispose(&event, act).await;
+                    self.resolve_failed_event(&event, state).await;
                 }
 
                 if !check::is_resolved(state) {
-                    left.push(event);
+                    still_unresolved.push(event);
                 }
             }
 
-            if left.is_empty() {
+            if still_unresolved.is_empty() {
                 // Batches still in flight are duplicates. Wait for them to be settled.
-                let end = env.micros() + 3_000_000;
+                let end = env.micros() + SETTLEMENT_GRACE;
                 while self.store.in_flight() > 0 && env.micros() < end {
                     env.sleep(Duration::from_millis(100)).await;
                 }
                 break;
             }
-            unresolved = left;
+            unresolved = still_unresolved;
         }
         is_finished.store(true, Ordering::Relaxed);
     }
+
+    /// Skips an event that can never be sent, and requeues any other.
+    async fn resolve_failed_event(&self, event: &Committed, state: State) {
+        let is_exhausted = state == State::Exhausted;
+        if is_exhausted && !event.unacceptable {
+            self.findings.add(format!("{} was given up", event.event_id));
+        }
+
+        let cannot_be_sent = event.invalid || (event.unacceptable && is_exhausted);
+        let disposition = if cannot_be_sent { Disposition::Skip } else { Disposition::Requeue };
+        self.dispose(event, disposition).await;
+    }
 }
 
+/// The append for an event, with a payload that causes the event's planned failure, if any.
+fn append_for(event: &Committed) -> Append {
+    let mut append = Append::order(&ordering_keys()[event.ordering_key]);
+    append.sequence = Some(event.sequence);
+    append.event_id = Some(event.event_id.clone());
+
+    if event.invalid {
+        append.payload = format!(r#"{{"{INVALID}":1}}"#);
+        append.prevalidated = false;
+    }
+    if event.unacceptable {
+        append.payload = format!(r#"{{"{UNACCEPTABLE}":1}}"#);
+    }
+    append
+}
+
+/// The operator, reason and approval of every action.
 pub(crate) fn act() -> ActionContext {
     ActionContext {
         operator: OperatorId::parse("ada").expect("valid"),
@@ -556,7 +611,7 @@ pub(crate) fn order_key(aggregate_id: &str) -> PartitionKey {
 }
 
 fn partition(aggregate_id: &str) -> i32 {
-    partition_of(order_key(aggregate_id).as_bytes(), 12)
+    partition_of(order_key(aggregate_id).as_bytes(), TOPIC_PARTITIONS)
 }
 
 /// Aggregates that share a few partitions.
@@ -565,6 +620,6 @@ pub(crate) fn ordering_keys() -> &'static [String] {
     SHARED.get_or_init(|| {
         let names = (0..).map(|number| format!("order-{number}"));
         let sharing = names.filter(|name| partition(name) < PARTITIONS);
-        sharing.take(SCOPES).collect()
+        sharing.take(ORDERING_KEYS).collect()
     })
 }

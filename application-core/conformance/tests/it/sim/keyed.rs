@@ -1,6 +1,10 @@
 //! Runs the consumer's delivery by key in virtual time, against a simulated topic, receiver and
 //! database. [`play`] records a violation if an event overtakes another of its key, a concurrency
 //! limit is exceeded, or an offset is committed past an event that is neither accepted nor stored.
+//!
+//! The receiver stands for a webhook endpoint. The consumer *stores* a failed event, and the later
+//! events of its key, in the database for a retry, or *holds* it there for an operator. A key is a
+//! number, and selects its partition modulo `PARTITIONS`.
 
 use super::executor::{Executor, SimEnv};
 use application_core::clock::Timer as _;
@@ -23,6 +27,15 @@ use std::time::Duration;
 
 const PARTITIONS: usize = 3;
 const DATABASE_LATENCY: Duration = Duration::from_millis(2);
+/// The period of the database's stalls.
+const STALL_PERIOD_MICROS: u64 = 3_000_000;
+/// The longest life of a process that a fault ends.
+const LONGEST_LIFETIME_MILLIS: u64 = 4_000;
+/// While faults remain, one step in this many makes the next `OUTAGE_CALLS` database calls fail.
+const OUTAGE_ONE_IN: u64 = 300;
+const OUTAGE_CALLS: u32 = 3;
+/// A crash takes a committed offset back by less than this.
+const LOST_COMMITS: u64 = 20;
 
 /// Decides the receiver's answer to an event of a key at a time; `None` accepts it.
 pub(crate) type Receiver =
@@ -49,9 +62,11 @@ pub(crate) struct Plan {
     /// Whether failures come with a response, rather than a timeout.
     pub(crate) responds: bool,
     pub(crate) policy: Policy,
+    /// The maximum number of stored records.
     pub(crate) storage: u32,
     /// How many times the process is killed or stopped, or the database fails.
     pub(crate) faults: u32,
+    /// How long the last process runs, after the faults.
     pub(crate) duration: Duration,
     pub(crate) bug: Option<Bug>,
 }
@@ -59,9 +74,12 @@ pub(crate) struct Plan {
 /// What happened. Events are named by their index in the plan, which is also their offset.
 #[derive(Default)]
 pub(crate) struct History {
+    /// The event and the start time of each request.
     pub(crate) requests: Vec<(usize, Duration)>,
+    /// When the receiver first accepted each event.
     pub(crate) accepted: BTreeMap<usize, Duration>,
     pub(crate) holds: usize,
+    /// The reasons that partitions gave for waiting.
     pub(crate) pauses: BTreeSet<String>,
     /// The partitions that are reported as stalled at the end.
     pub(crate) stalled: BTreeSet<i32>,
@@ -69,6 +87,7 @@ pub(crate) struct History {
     pub(crate) fetched: usize,
     pub(crate) committed: [usize; PARTITIONS],
     stored: BTreeSet<usize>,
+    /// The keys that have a request in flight.
     in_flight: BTreeSet<usize>,
 }
 
@@ -79,9 +98,13 @@ struct Simulation {
     history: Mutex<History>,
 }
 
-/// The simulation, the partition's number and the next offset to fetch.
-struct Partition(Arc<Simulation>, usize, AtomicUsize);
+struct Partition {
+    simulation: Arc<Simulation>,
+    number: usize,
+    next_offset: AtomicUsize,
+}
 
+/// Runs one consumer process for each fault, which stops or kills it, and then a final one.
 pub(crate) fn play(seed: u64, plan: Plan) -> History {
     let env = SimEnv::new(seed, false);
     let database = FakeInboxes::new(env.clone());
@@ -96,16 +119,18 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
     for faults_left in (0..=simulation.plan.faults).rev() {
         let lifetime = match faults_left {
             0 => simulation.plan.duration,
-            _ => Duration::from_millis(env.draw(4_000)),
+            _ => Duration::from_millis(env.draw(LONGEST_LIFETIME_MILLIS)),
         };
 
-        let (end, killed) = (simulation.now() + lifetime, faults_left > 0 && env.chance(2));
+        // A process starts to shut down at `end`. Half of the faults kill it then instead.
+        let end = simulation.now() + lifetime;
+        let killed = faults_left > 0 && env.chance(2);
         let tasks = simulation.start(&mut executor, lifetime);
         while tasks.iter().any(|task| executor.lives(*task)) && !(killed && simulation.now() >= end)
         {
             executor.step().expect("the consumer neither spins nor hangs");
-            if faults_left > 0 && env.chance(300) {
-                database.go_away(3);
+            if faults_left > 0 && env.chance(OUTAGE_ONE_IN) {
+                database.go_away(OUTAGE_CALLS);
             }
         }
 
@@ -116,8 +141,9 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
         }
         if killed {
             // The last commits may not have reached the broker.
-            history.committed =
-                history.committed.map(|offset| offset.saturating_sub(env.draw(20) as usize));
+            history.committed = history
+                .committed
+                .map(|offset| offset.saturating_sub(env.draw(LOST_COMMITS) as usize));
         }
     }
     std::mem::take(&mut *simulation.history())
@@ -136,6 +162,7 @@ impl Simulation {
         self.plan.bug == Some(bug)
     }
 
+    /// Starts a consumer process, and returns the task of each partition.
     fn start(self: &Arc<Self>, executor: &mut Executor, lifetime: Duration) -> [usize; PARTITIONS] {
         let consume = Arc::new(Consume {
             inbox: self.clone(),
@@ -160,23 +187,28 @@ impl Simulation {
         ));
 
         std::array::from_fn(|number| {
-            let (keyed, feed) = (
-                keyed.clone(),
-                Partition(self.clone(), number, self.history().committed[number].into()),
-            );
+            let keyed = keyed.clone();
+            let next_offset = AtomicUsize::new(self.history().committed[number]);
+            let feed = Partition { simulation: self.clone(), number, next_offset };
             executor.spawn(Box::pin(async move {
-                let stop = feed.0.env.sleep(lifetime);
+                let stop = feed.simulation.env.sleep(lifetime);
                 keyed.run("shop.events", number as i32, &feed, stop).await.expect("no fatal error");
             }))
         })
     }
 
+    fn key_of(&self, index: usize) -> usize {
+        let (key, _arrival) = self.plan.events[index];
+        key
+    }
+
+    /// Sends an event to the receiver, and checks the key's order and the concurrency limits.
     async fn post(&self, index: usize) -> Option<FailureKind> {
-        let key = self.plan.events[index].0;
+        let key = self.key_of(index);
         {
             let mut history = self.history();
             history.requests.push((index, self.now()));
-            let previous = (0..index).rfind(|earlier| self.plan.events[*earlier].0 == key);
+            let previous = (0..index).rfind(|earlier| self.key_of(*earlier) == key);
             if previous.is_some_and(|previous| !history.accepted.contains_key(&previous)) {
                 history.violations.push(format!("event {index} overtook"));
             }
@@ -187,10 +219,12 @@ impl Simulation {
             }
         }
 
-        let extra = Duration::from_secs((self.plan.slow_key == Some(key)).into());
+        let is_slow = self.plan.slow_key == Some(key);
+        let extra = if is_slow { Duration::from_secs(1) } else { Duration::ZERO };
         self.env.sleep(self.plan.latency + extra).await;
-        let (failure, mut history) =
-            ((self.plan.receiver)(&self.env, key, self.now()), self.history());
+
+        let failure = (self.plan.receiver)(&self.env, key, self.now());
+        let mut history = self.history();
         history.in_flight.remove(&key);
         if failure.is_none() {
             history.accepted.entry(index).or_insert(self.now());
@@ -202,22 +236,30 @@ impl Simulation {
 #[async_trait::async_trait]
 impl Feed for Partition {
     async fn fetch(&self, limit: usize) -> Vec<Record> {
-        let Self(simulation, number, next) = self;
-        let events =
-            simulation.plan.events.iter().copied().enumerate().skip(next.load(Ordering::Relaxed));
-        let mut events: Vec<_> =
-            events.filter(|(_, (key, _))| key % PARTITIONS == *number).take(limit).collect();
-        let Some(&(_, (_, arrival))) = events.first() else {
+        let Self { simulation, number, next_offset } = self;
+        let arrival_of = |index: usize| {
+            let (_key, arrival) = simulation.plan.events[index];
+            arrival
+        };
+
+        let mut events: Vec<usize> = (next_offset.load(Ordering::Relaxed)
+            ..simulation.plan.events.len())
+            .filter(|index| simulation.key_of(*index) % PARTITIONS == *number)
+            .take(limit)
+            .collect();
+        let Some(&first) = events.first() else {
             return std::future::pending().await;
         };
 
-        simulation.env.sleep(arrival.saturating_sub(simulation.now())).await;
-        events.retain(|(_, (_, arrival))| *arrival <= simulation.now());
+        // Waits for the first event, and returns all that have arrived by then.
+        simulation.env.sleep(arrival_of(first).saturating_sub(simulation.now())).await;
+        events.retain(|index| arrival_of(*index) <= simulation.now());
         simulation.history().fetched += events.len();
 
-        let record = |(index, (key, _)): (usize, (usize, Duration))| {
-            next.store(index + 1, Ordering::Relaxed);
-            let key = if simulation.has(Bug::IgnoresKeys) { index } else { key };
+        let record = |index: usize| {
+            next_offset.store(index + 1, Ordering::Relaxed);
+            let key =
+                if simulation.has(Bug::IgnoresKeys) { index } else { simulation.key_of(index) };
             Record {
                 partition: *number as i32,
                 ..event("e", &format!("k{key}"), index as i64).record
@@ -227,17 +269,18 @@ impl Feed for Partition {
     }
 
     fn finished(&self, offset: i64) {
-        let Self(simulation, number, next) = self;
+        let Self { simulation, number, next_offset } = self;
         let offset = if simulation.has(Bug::CommitsWhatWasFetched) {
-            next.load(Ordering::Relaxed)
+            next_offset.load(Ordering::Relaxed)
         } else {
             offset as usize
         };
 
         let mut history = simulation.history();
-        for index in std::mem::replace(&mut history.committed[*number], offset)..offset {
+        let previous_offset = std::mem::replace(&mut history.committed[*number], offset);
+        for index in previous_offset..offset {
             let safe = history.accepted.contains_key(&index) || history.stored.contains(&index);
-            if simulation.plan.events[index].0 % PARTITIONS == *number && !safe {
+            if simulation.key_of(index) % PARTITIONS == *number && !safe {
                 history.violations.push(format!("committed past event {index}"));
             }
         }
@@ -249,11 +292,12 @@ impl Inbox for Simulation {
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
         let index = event.record.offset as usize;
         self.env.random_delay(DATABASE_LATENCY).await;
-        let phase = Duration::from_micros(self.env.micros() % 3_000_000);
+        let phase = Duration::from_micros(self.env.micros() % STALL_PERIOD_MICROS);
         if phase < self.plan.stall {
             self.env.sleep(self.plan.stall - phase).await;
         }
 
+        // A duplicate, or an event behind a stored one of its key, is not sent.
         let deliverable = self.inbox.would_apply(event) || self.has(Bug::SuccessorsOvertakeBackoff);
         if deliverable && let Some(kind) = self.post(index).await {
             let response =

@@ -1,6 +1,11 @@
 //! The relay simulation's wrappers around the store, broker and contracts. They inject delays and
 //! failures, and record a violation if a relay writes without its lease, fails a valid event, or
 //! sends a blocked event or an unopened batch.
+//!
+//! A relay leases *lanes*, one for each partition. It *opens* a batch in the store before sending
+//! it, *settles* it with the result, and *parks* the events that a failed event or a pause blocks.
+//! `env.count` tallies the situations that a run has covered; its labels call a batch a "window"
+//! and a fetch a "reading". `env.note` adds a line to the trace.
 
 use super::executor::SimEnv;
 use super::history::Bug;
@@ -26,6 +31,11 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+/// The longest delay of one network hop.
+const NETWORK_DELAY: Duration = Duration::from_millis(4);
+/// The connection breaks once in this many times, at each point where it can.
+const DISCONNECT_ONE_IN: u64 = 60;
 
 /// Invariant violations, recorded as they occur.
 #[derive(Default)]
@@ -57,7 +67,8 @@ pub(crate) struct StoreLink {
 }
 
 impl StoreLink {
-    async fn network_delay(&self) -> Result<(), StoreError> {
+    /// Delays a request or a response, and sometimes loses it.
+    async fn cross_network(&self) -> Result<(), StoreError> {
         let longest = || {
             if self.faults_enabled.load(Ordering::Relaxed) {
                 self.longest_delay
@@ -67,8 +78,8 @@ impl StoreLink {
         };
         self.lock.pass(&self.env, longest).await;
 
-        self.env.random_delay(Duration::from_millis(4)).await;
-        if self.fault(60) {
+        self.env.random_delay(NETWORK_DELAY).await;
+        if self.fault(DISCONNECT_ONE_IN) {
             self.env.count("store away");
             return Err(StoreError::Unavailable("cut".into()));
         }
@@ -81,95 +92,20 @@ impl StoreLink {
 
     /// The injected bug: reports batches as opened, but writes them only with the next call.
     fn defer_opens(&self, entries: &[LaneWrite]) -> Vec<LaneWrite> {
-        let mut now: Vec<_> = self.later.lock().expect("one thread").drain(..).collect();
+        let mut immediate: Vec<_> = self.later.lock().expect("one thread").drain(..).collect();
         for entry in entries {
             match entry {
                 LaneWrite::Open { .. } => {
                     self.later.lock().expect("one thread").push(entry.clone())
                 }
-                _ => now.push(entry.clone()),
+                _ => immediate.push(entry.clone()),
             }
         }
-        now
-    }
-}
-
-#[async_trait::async_trait]
-impl RelayStore for StoreLink {
-    async fn lease(
-        &self,
-        lease: &LeaseRequest,
-        routes: Option<&Routes>,
-    ) -> Result<Leased, StoreError> {
-        self.network_delay().await?;
-        let held = self.store.lease(lease, routes).await?;
-        self.env.note(|| {
-            let lanes: Vec<_> = held.lanes.iter().map(|held| held.number).collect();
-            format!("{} holds {lanes:?}, busy {:?}", self.name, lease.busy)
-        });
-        self.network_delay().await?;
-        Ok(held)
+        immediate
     }
 
-    async fn read(&self, asks: &[FetchRequest], activity: Activity) -> Result<Fetched, StoreError> {
-        self.env.count("reading");
-        self.network_delay().await?;
-        let mut asks = asks.to_vec();
-        for ask in &mut asks {
-            // Return fewer events than were found, as happens with large envelopes.
-            if self.fault(2) {
-                let brought = 1 + self.env.draw(3) as u32;
-                ask.ahead += ask.records - brought;
-                ask.records = brought;
-            }
-            if ask.rest.is_some() {
-                self.env.count("rest of a reading");
-            }
-        }
-
-        let reads = self.store.read(&asks, activity).await?;
-        for read in &reads.lanes {
-            self.env.note(|| {
-                let events = read.events.iter();
-                let events: Vec<_> = events
-                    .map(|waiting| {
-                        format!(
-                            "{}{}",
-                            waiting.event.event_id,
-                            if waiting.blocked { "!" } else { "" }
-                        )
-                    })
-                    .collect();
-                format!("{} reads lane {}: {events:?}", self.name, read.lane)
-            });
-        }
-
-        self.network_delay().await?;
-        Ok(reads)
-    }
-
-    async fn write(
-        &self,
-        token: ClaimToken,
-        entries: &[LaneWrite],
-    ) -> Result<Vec<WriteOutcome>, StoreError> {
-        self.network_delay().await?;
-        if self.fault(60) {
-            return Err(StoreError::OutcomeUnknown("cut before the commit".into()));
-        }
-
-        let stale = entries.iter().all(|entry| !self.store.owns(entry.lane(), token));
-        let before = stale.then(|| self.store.waiting());
-        let written = if self.bug == Some(Bug::SendsBeforeOpened) {
-            self.store.write(token, &self.defer_opens(entries)).await?;
-            vec![WriteOutcome::Done; entries.len()]
-        } else {
-            self.store.write(token, entries).await?
-        };
-        if before.is_some_and(|before| before != self.store.waiting()) {
-            self.findings.add(format!("{} wrote without a lease", self.name));
-        }
-
+    /// Only an invalid or rejected event may be marked as failed.
+    fn check_failures(&self, entries: &[LaneWrite]) {
         for entry in entries {
             if let LaneWrite::Trouble { failure, .. } = entry
                 && failure.class != FailureClass::InvalidPayload
@@ -178,8 +114,11 @@ impl RelayStore for StoreLink {
                 self.findings.add(format!("an innocent event is blamed: {failure}"));
             }
         }
+    }
 
-        for (entry, written) in entries.iter().zip(&written) {
+    /// Counts and traces each write with its outcome.
+    fn record_writes(&self, entries: &[LaneWrite], outcomes: &[WriteOutcome]) {
+        for (entry, written) in entries.iter().zip(outcomes) {
             self.env.count(match (entry, written) {
                 (_, WriteOutcome::Stale) => "stale write",
                 (LaneWrite::Settle { positions, .. }, WriteOutcome::Fenced)
@@ -195,26 +134,119 @@ impl RelayStore for StoreLink {
             });
             self.env.note(|| format!("{} writes {}: {written:?}", self.name, describe(entry)));
         }
+    }
+}
 
-        if self.fault(60) {
+#[async_trait::async_trait]
+impl RelayStore for StoreLink {
+    async fn lease(
+        &self,
+        lease: &LeaseRequest,
+        routes: Option<&Routes>,
+    ) -> Result<Leased, StoreError> {
+        self.cross_network().await?;
+        let held = self.store.lease(lease, routes).await?;
+        self.env.note(|| {
+            let lanes: Vec<_> = held.lanes.iter().map(|held| held.number).collect();
+            format!("{} holds {lanes:?}, busy {:?}", self.name, lease.busy)
+        });
+        self.cross_network().await?;
+        Ok(held)
+    }
+
+    async fn read(
+        &self,
+        requests: &[FetchRequest],
+        activity: Activity,
+    ) -> Result<Fetched, StoreError> {
+        self.env.count("reading");
+        self.cross_network().await?;
+        let mut requests = requests.to_vec();
+        for request in &mut requests {
+            // Return fewer events than were found, as happens with large envelopes.
+            if self.fault(2) {
+                let returned = 1 + self.env.draw(3) as u32;
+                request.ahead += request.records - returned;
+                request.records = returned;
+            }
+            if request.rest.is_some() {
+                self.env.count("rest of a reading");
+            }
+        }
+
+        let reads = self.store.read(&requests, activity).await?;
+        for read in &reads.lanes {
+            self.env.note(|| {
+                // `!` marks a blocked event.
+                let events = read.events.iter();
+                let events: Vec<_> = events
+                    .map(|waiting| {
+                        format!(
+                            "{}{}",
+                            waiting.event.event_id,
+                            if waiting.blocked { "!" } else { "" }
+                        )
+                    })
+                    .collect();
+                format!("{} reads lane {}: {events:?}", self.name, read.lane)
+            });
+        }
+
+        self.cross_network().await?;
+        Ok(reads)
+    }
+
+    async fn write(
+        &self,
+        token: ClaimToken,
+        entries: &[LaneWrite],
+    ) -> Result<Vec<WriteOutcome>, StoreError> {
+        self.cross_network().await?;
+        if self.fault(DISCONNECT_ONE_IN) {
+            return Err(StoreError::OutcomeUnknown("cut before the commit".into()));
+        }
+
+        // A write without any lease must leave the pending events as they are.
+        let has_no_lease = entries.iter().all(|entry| !self.store.owns(entry.lane(), token));
+        let before = has_no_lease.then(|| self.store.waiting());
+        let written = if self.bug == Some(Bug::SendsBeforeOpened) {
+            self.store.write(token, &self.defer_opens(entries)).await?;
+            vec![WriteOutcome::Done; entries.len()]
+        } else {
+            self.store.write(token, entries).await?
+        };
+        if before.is_some_and(|before| before != self.store.waiting()) {
+            self.findings.add(format!("{} wrote without a lease", self.name));
+        }
+
+        self.check_failures(entries);
+        self.record_writes(entries, &written);
+
+        if self.fault(DISCONNECT_ONE_IN) {
             self.env.count("commit without an answer");
             return Err(StoreError::OutcomeUnknown("cut after the commit".into()));
         }
 
-        self.env.random_delay(Duration::from_millis(4)).await;
+        self.env.random_delay(NETWORK_DELAY).await;
         Ok(written)
     }
 }
 
-/// A line for the trace. The last byte of a batch's id (`window`) serves as its short name.
+/// A batch's name in the trace: the last byte of its id.
+fn short_name(batch_id: &[u8; 16]) -> u8 {
+    let [.., last] = batch_id;
+    *last
+}
+
+/// A line for the trace.
 fn describe(entry: &LaneWrite) -> String {
     match entry {
         LaneWrite::Open { batch_id, positions, .. } => {
-            format!("OPEN {} {positions:?}", batch_id[15])
+            format!("OPEN {} {positions:?}", short_name(batch_id))
         }
         LaneWrite::Settle { batch_id, positions, failure, .. } => {
             let failure = failure.as_ref().map(ToString::to_string);
-            format!("SETTLE {} {positions:?} {failure:?}", batch_id[15])
+            format!("SETTLE {} {positions:?} {failure:?}", short_name(batch_id))
         }
         LaneWrite::Trouble { position, state, .. } => format!("{state} {position}"),
         LaneWrite::Park { positions, .. } => format!("PARK {positions:?}"),
@@ -237,8 +269,9 @@ impl RelayBroker for WatchedBroker {
         let positions: Vec<_> = batch.events.iter().map(|event| event.position).collect();
         // A relay without the lease cannot know that an event is blocked. A pipelined batch is sent
         // only if its predecessor completes.
-        let knows = batch.follows.is_none() && self.store.owns(batch.lane.number, self.token);
-        if knows && positions.iter().any(|event| self.store.paused_by(*event)) {
+        let can_know_of_block =
+            batch.follows.is_none() && self.store.owns(batch.lane.number, self.token);
+        if can_know_of_block && positions.iter().any(|event| self.store.paused_by(*event)) {
             let name = &self.name;
             self.findings.add(format!("{name} sends a blocked event"));
         }
@@ -249,9 +282,9 @@ impl RelayBroker for WatchedBroker {
         }
 
         let (env, batch_id, name) = (Arc::clone(&self.env), batch.batch_id, self.name.clone());
-        let follows = batch.follows.map(|follows| follows[15]);
+        let follows = batch.follows.map(|previous| short_name(&previous));
         let alone = if batch.alone { ", alone" } else { "" };
-        env.note(|| format!("{name} sends {}, after {follows:?}{alone}", batch_id[15]));
+        env.note(|| format!("{name} sends {}, after {follows:?}{alone}", short_name(&batch_id)));
 
         let published = self.broker.publish(batch);
         let result = published.inspect(move |published| {
@@ -265,7 +298,10 @@ impl RelayBroker for WatchedBroker {
 
             env.note(|| {
                 let (count, end) = (published.offsets.len(), &published.end);
-                format!("{name}: window {} ends, {count} acknowledged, {end:?}", batch_id[15])
+                format!(
+                    "{name}: window {} ends, {count} acknowledged, {end:?}",
+                    short_name(&batch_id)
+                )
             });
         });
         result.boxed()
@@ -292,7 +328,7 @@ impl RelayBroker for WatchedBroker {
     }
 }
 
-/// The producer of the store's log.
+/// Wraps the producer that publishes to a log in the store itself, in place of a broker.
 pub(crate) struct LogLink {
     pub(crate) producer: LogProducer,
     /// For [`Bug::OverlapsLogBatches`]: lets the relay treat it like Kafka's.
@@ -326,13 +362,14 @@ impl RelayBroker for LogLink {
     }
 }
 
-/// A payload with this does not satisfy its schema.
+/// A payload that contains this text does not satisfy its schema.
 pub(crate) const INVALID: &str = "invalid";
 
 /// Contracts that a new process does not know until it has loaded them.
 pub(crate) struct ContractsLink {
     pub(crate) env: Arc<SimEnv>,
     pub(crate) faults_enabled: Arc<AtomicBool>,
+    /// Whether they have been loaded.
     pub(crate) read: AtomicBool,
 }
 
@@ -352,7 +389,7 @@ impl Contracts for ContractsLink {
     }
 
     async fn refresh(&self) -> Result<(), StoreError> {
-        self.env.random_delay(Duration::from_millis(4)).await;
+        self.env.random_delay(NETWORK_DELAY).await;
         if self.faults_enabled.load(Ordering::Relaxed) && self.env.chance(3) {
             self.env.count("unread contracts");
             return Err(StoreError::Unavailable("cut".into()));

@@ -1,5 +1,8 @@
-//! A fair lock that all store calls of a process share, as they share a pool or the search for the
-//! primary. A caller that stops polling one call, and awaits another, never finishes.
+//! A fair lock that all simulated store calls of a process share. It models a shared resource, such
+//! as a connection pool or the search for the primary server.
+//!
+//! It exposes a deadlock: if the code under test stops polling one call while it awaits another,
+//! the first keeps the lock and the second never finishes.
 
 use super::executor::SimEnv;
 use std::time::Duration;

@@ -3,7 +3,10 @@
 //!
 //! The tests run in virtual time. Five failing keys open the circuit breaker, which then sends only
 //! probes. It gives up a probe, by dead-lettering it, only if the answer is 422 and a later event
-//! of its key is waiting.
+//! of its key is waiting. A probe is a trial request, and to page is to report a stall.
+//!
+//! `Plan::of(events, end)` delivers the events, and repairs the receiver at `end`. Every run also
+//! checks the simulation's liveness rules, which is all that some of the tests assert.
 
 use super::{SEEDS_FOR_A_BUG, seeds};
 use crate::sim::liveness::plan::{Bug, Event, Failure, Incident, Plan};
@@ -28,19 +31,34 @@ const REQUIRED_COVERAGE: [&str; 11] = [
 ];
 
 fn run_without_violation(plan: Plan) -> History {
-    let history = play(plan, true);
+    let is_verbose = true;
+    let history = play(plan, is_verbose);
     assert_eq!(history.violation, None);
     history
 }
 
-/// A backlog in which the first `rejected` events of each key get this status.
-fn backlog(keys: usize, rounds: usize, rejected: usize, status: u16) -> Vec<Event> {
-    let event = |index| Event {
-        key: index % keys,
-        at: Duration::ZERO,
-        poison: (index < keys * rejected).then_some(Failure::Status(status)),
-    };
-    (0..keys * rounds).map(event).collect()
+/// Events that all arrive at the start. Event `n` has the key `n % keys`.
+struct Backlog {
+    keys: usize,
+    events_per_key: usize,
+}
+
+impl Backlog {
+    fn healthy(self) -> Vec<Event> {
+        let event =
+            |index: usize| Event { key: index % self.keys, at: Duration::ZERO, poison: None };
+        (0..self.keys * self.events_per_key).map(event).collect()
+    }
+
+    /// The receiver answers the first `count` events of each key with `status`.
+    fn rejecting_first(self, count: usize, status: u16) -> Vec<Event> {
+        let rejected = self.keys * count;
+        let mut events = self.healthy();
+        for event in events.iter_mut().take(rejected) {
+            event.poison = Some(Failure::Status(status));
+        }
+        events
+    }
 }
 
 /// A run of a single seed prints its last steps.
@@ -48,8 +66,9 @@ fn backlog(keys: usize, rounds: usize, rejected: usize, status: u16) -> Vec<Even
 fn makes_progress_and_pages_only_while_stuck() {
     let (seeds, mut met, mut violations) = (seeds(100), BTreeSet::new(), Vec::new());
     let count = seeds.end - seeds.start;
+    let is_verbose = count == 1;
     for seed in seeds {
-        let history = play(Plan::random(seed), count == 1);
+        let history = play(Plan::random(seed), is_verbose);
         violations.extend(history.violation.map(|text| format!("seed {seed}: {text}")));
         met.extend(history.met);
     }
@@ -65,6 +84,7 @@ fn resumes_after_store_calls_have_waited_for_each_other() {
     for seed in seeds(25) {
         // Three times the relay's default lease.
         let mut plan = Plan { longest_store_delay: SECOND * 15, ..Plan::random(seed) };
+        // The outage starts at one of 25 moments in the first second.
         plan.incidents.push((Duration::from_millis(seed % 25 * 40), Incident::DatabaseOutage));
         plan.incidents.sort_by_key(|(at, _)| *at);
 
@@ -95,11 +115,17 @@ fn notices_each_missing_rule() {
 
 #[test]
 fn stays_on_one_key_and_doubles_the_wait_until_a_success() {
-    let history = run_without_violation(Plan::of(backlog(8, 5, 3, 422), HOUR));
-    let (key, mut previous) = (history.dead_letters[0].0, Duration::ZERO);
+    let keys = 8;
+    let events = Backlog { keys, events_per_key: 5 }.rejecting_first(3, 422);
+    let history = run_without_violation(Plan::of(events, HOUR));
+
+    // The three rejected events of one key are dead-lettered first, after these waits in seconds.
+    let (first_event, _) = history.dead_letters[0];
+    let tolerance = 12;
+    let mut previous = Duration::ZERO;
     for (&(event, at), wait) in history.dead_letters.iter().zip([30, 60, 120]) {
-        assert_eq!(event % 8, key);
-        assert!((wait..wait + 12).contains(&(at - previous).as_secs()), "{at:?}");
+        assert_eq!(event % keys, first_event);
+        assert!((wait..wait + tolerance).contains(&(at - previous).as_secs()), "{at:?}");
         previous = at;
     }
     // Each of the eight keys has three rejected events and two accepted ones.
@@ -108,22 +134,35 @@ fn stays_on_one_key_and_doubles_the_wait_until_a_success() {
 
 #[test]
 fn gives_up_nothing_without_a_422_a_successor_or_a_dead_letter_topic() {
-    for (status, rounds, has_dead_letters) in
-        [(400, 2, true), (401, 2, true), (422, 1, true), (422, 2, false)]
-    {
-        let history = run_without_violation(Plan {
-            has_dead_letters,
-            ..Plan::of(backlog(5, rounds, 1, status), MINUTE * 10)
-        });
-        assert_eq!(history.accepted.len(), 5 * rounds);
-        assert!(history.samples[0].1.keys.values().all(|rows| !rows[0].is_held()));
+    struct Case {
+        status: u16,
+        events_per_key: usize,
+        has_dead_letters: bool,
+    }
+
+    let keys = 5;
+    for Case { status, events_per_key, has_dead_letters } in [
+        Case { status: 400, events_per_key: 2, has_dead_letters: true },
+        Case { status: 401, events_per_key: 2, has_dead_letters: true },
+        Case { status: 422, events_per_key: 1, has_dead_letters: true },
+        Case { status: 422, events_per_key: 2, has_dead_letters: false },
+    ] {
+        let events = Backlog { keys, events_per_key }.rejecting_first(1, status);
+        let history =
+            run_without_violation(Plan { has_dead_letters, ..Plan::of(events, MINUTE * 10) });
+        assert_eq!(history.accepted.len(), keys * events_per_key);
+
+        // No key was held for an operator either.
+        let (_, store_before_repair) = &history.samples[0];
+        assert!(store_before_repair.keys.values().all(|rows| !rows[0].is_held()));
     }
 }
 
 #[test]
 fn twelve_hours_of_rejections_cost_about_150_dead_letters() {
-    let count =
-        run_without_violation(Plan::of(backlog(20, 10, 10, 422), HOUR * 12)).dead_letters.len();
+    // The wait between dead letters grows to five minutes, which gives 144 in twelve hours.
+    let events = Backlog { keys: 20, events_per_key: 10 }.rejecting_first(10, 422);
+    let count = run_without_violation(Plan::of(events, HOUR * 12)).dead_letters.len();
     assert!((120..=150).contains(&count), "{count}");
 }
 
@@ -136,7 +175,7 @@ fn withdraws_the_page_for_a_database_outage_although_every_request_hangs() {
     run_without_violation(Plan {
         incidents,
         timeout: MINUTE * 15,
-        ..Plan::of(backlog(3, 1, 0, 200), MINUTE * 5)
+        ..Plan::of(Backlog { keys: 3, events_per_key: 1 }.healthy(), MINUTE * 5)
     });
 }
 
@@ -151,7 +190,7 @@ fn keeps_probing_while_earlier_probes_time_out() {
     let history = run_without_violation(Plan {
         incidents,
         timeout: MINUTE * 5,
-        ..Plan::of(backlog(60, 1, 0, 200), HOUR)
+        ..Plan::of(Backlog { keys: 60, events_per_key: 1 }.healthy(), HOUR)
     });
     let resumed_at = history.accepted.into_values().min().unwrap();
     assert!(resumed_at < MINUTE * 8 + SECOND * 20, "{resumed_at:?}");

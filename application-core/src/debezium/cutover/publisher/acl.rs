@@ -2,8 +2,8 @@
 //! publisher to the new one.
 //!
 //! Invariant: the grant is requested only after the revocation is verified, and counts only while
-//! the revocation holds. Both come after the freeze has ended, so a slow change delays events and
-//! rejects none.
+//! the revocation holds. Both come after appends are accepted again, so a slow change delays events
+//! and rejects none.
 
 use super::{StepResult, Switch, require};
 use crate::debezium::cutover::{Outcome, Step, StepError};
@@ -36,7 +36,8 @@ impl Switch {
 
         let topics = self.store.outbox_facts().await?.topics;
         let connector = self.access.writable(principal, &topics).await?;
-        let mut both = self.access.writable(None, &topics).await?;
+        let relay: Principal<'_> = None;
+        let mut both = self.access.writable(relay, &topics).await?;
         both.retain(|topic| connector.contains(topic));
 
         require(
@@ -71,6 +72,7 @@ impl Switch {
     }
 }
 
+/// Asks for the change on these topics. The step is done if none is left.
 fn instruct(change: &str, principal: Principal<'_>, topics: &[String]) -> Outcome {
     if topics.is_empty() {
         return Outcome::Done;

@@ -1,6 +1,9 @@
 //! The cutovers between the relay and the managed CDC connector, and the steps that both directions
 //! share.
 //!
+//! A cutover changes which of them publishes the outbox, and so starts a new *epoch*. A *freeze*
+//! rejects appends meanwhile. A *gap* means that the connector may have skipped events.
+//!
 //! Invariant: the epoch changes only while appends are frozen and the old publisher has drained or
 //! stopped, so each event has one publisher. A sentinel, which is a test event, then proves that
 //! the new one works. Sentinels have their own topic, which no consumer reads.
@@ -114,6 +117,7 @@ impl Switch {
     /// Appends a sentinel for the old publisher, once per step and run, and returns its id.
     async fn append_sentinel(&self, cx: &Context<'_>, step: &str) -> Result<String, StepError> {
         let ticket = cx.ticket();
+        // `run` differs in each run, so a resumed cutover appends a new sentinel.
         let id = format!("cutover-{}-{step}-{}", ticket.id, ticket.run);
         self.store.append_sentinel(ticket, &id).await?;
         Ok(id)

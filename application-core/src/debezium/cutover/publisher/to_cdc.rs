@@ -1,5 +1,6 @@
 //! The steps that move publishing from the relay to the CDC connector.
-//! A sentinel is a test event for a publisher.
+//! A sentinel is a test event for a publisher, and an epoch is the period of one publisher. With a
+//! `connector_principal`, the steps also wait for the Write ACLs to move to the connector.
 //!
 //! Invariant: the connector's publication matches only events of the epoch that this cutover
 //! starts. The slot and the connector can therefore be ready before the freeze without publishing
@@ -12,6 +13,9 @@ use super::{
 use crate::debezium::cutover::{Context, Outcome, Procedure, Step, StepError};
 use domain_core::authority::Authority;
 use serde_json::{Value, json};
+
+/// The relay's Kafka principal.
+const RELAY: acl::Principal<'static> = None;
 
 /// Makes the managed connector the publisher.
 pub struct ToCdc(pub Switch);
@@ -47,9 +51,10 @@ impl Procedure for ToCdc {
 
         let confirm = Step::new("confirm", "find the connector's sentinel in its topic");
         let unfreeze = Step::new("unfreeze", "accept appends again");
+        // An ACL change can be slow, so appends resume before it.
         if connector.is_some() {
             steps.push(unfreeze);
-            steps.extend(acl::steps(None, connector));
+            steps.extend(acl::steps(RELAY, connector));
             steps.push(slow("resume-connector", "start the connector again"));
             steps.push(confirm.timeout(CATCH_UP));
         } else {
@@ -98,8 +103,8 @@ impl Procedure for ToCdc {
             "freeze" => switch.freeze(cx).await,
             "drain" => self.drain().await,
             "switch" => switch.switch(cx, Authority::Cdc).await,
-            "revoke-write" => switch.await_revoked(None).await,
-            "grant-write" => switch.await_granted(None, connector).await,
+            "revoke-write" => switch.await_revoked(RELAY).await,
+            "grant-write" => switch.await_granted(RELAY, connector).await,
             "confirm" => self.confirm(cx).await,
             "unfreeze" => switch.unfreeze(cx).await,
             "reconcile" => switch.await_connector(cx, &first_sentinel(cx)).await,
@@ -136,8 +141,8 @@ impl ToCdc {
         // Check the connector again while an abort is still possible: a resumed run may come long
         // after its start.
         let status = self.0.intact_connector().await?;
-        let held = self.0.options.connector_principal.is_some();
-        Ok(if held || status.is_streaming() {
+        let is_stopped_for_acls = self.0.options.connector_principal.is_some();
+        Ok(if is_stopped_for_acls || status.is_streaming() {
             Outcome::Done
         } else {
             super::waiting("the connector to stream", &status)
@@ -148,6 +153,7 @@ impl ToCdc {
         let id = first_sentinel(cx);
         let found = self.0.await_record(&id, &self.0.sentinel(&id).await?).await?;
         if found != Outcome::Done {
+            // Fails if the connector may have skipped events, since waiting would then not help.
             self.0.intact_connector().await?;
         }
         Ok(found)

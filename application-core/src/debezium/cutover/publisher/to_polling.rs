@@ -1,6 +1,7 @@
 //! The steps that move publishing from the CDC connector back to the relay. A sentinel is a test
 //! event for a publisher. Normally the connector drains first. With `recover`, it is stopped at
-//! once and the events that it missed are resent.
+//! once and the events that it missed are resent. An epoch is the period of one publisher, a
+//! freeze rejects appends, and a gap means that the connector may have skipped events.
 //!
 //! Invariant: the connector is stopped before the relay's epoch starts. Its events are either all
 //! confirmed in their topics by then, or the missing ones are queued for the relay before appends
@@ -18,6 +19,9 @@ use serde_json::{Value, json};
 
 /// Attempts to delete a stopped connector, which together take about a minute.
 const DELETE_ATTEMPTS: u32 = 100;
+
+/// The relay's Kafka principal.
+const RELAY: acl::Principal<'static> = None;
 
 /// Makes the relay the publisher again.
 pub struct ToPolling(pub Switch);
@@ -44,7 +48,7 @@ impl Procedure for ToPolling {
         let retire = slow("retire", "remove the connector, its slot and its publication");
 
         let mut steps = vec![Step::new("check", "check the preconditions")];
-        let mut last = None;
+        let mut final_step = None;
         if recover {
             steps.extend([
                 Step::new("fence-connector", "stop the connector, or verify that it is gone"),
@@ -65,7 +69,7 @@ impl Procedure for ToPolling {
                 Step::new("stop-connector", "stop the connector"),
                 switch,
             ]);
-            last = Some(retire);
+            final_step = Some(retire);
         }
 
         let confirm = Step::new("confirm", "find the relay's sentinel in its topic");
@@ -74,12 +78,12 @@ impl Procedure for ToPolling {
             None => steps.extend([confirm, unfreeze]),
             connector => {
                 steps.push(unfreeze);
-                steps.extend(acl::steps(connector, None));
+                steps.extend(acl::steps(connector, RELAY));
                 steps.push(confirm.timeout(CATCH_UP));
             }
         }
 
-        steps.extend(last);
+        steps.extend(final_step);
         steps
     }
 
@@ -108,10 +112,10 @@ impl Procedure for ToPolling {
         }
 
         if switch.options.connector_principal.is_some() {
-            return switch.check_exclusive(None).await;
+            return switch.check_exclusive(RELAY).await;
         }
 
-        let unwritable = switch.unwritable(None).await?;
+        let unwritable = switch.unwritable(RELAY).await?;
         require(
             unwritable.is_empty(),
             format!(
@@ -142,7 +146,7 @@ impl Procedure for ToPolling {
             "switch" => switch.switch(cx, Authority::PollingV2).await,
             "backfill" => self.backfill(cx).await,
             "revoke-write" => switch.await_revoked(connector).await,
-            "grant-write" => switch.await_granted(connector, None).await,
+            "grant-write" => switch.await_granted(connector, RELAY).await,
             "confirm" => switch.await_relay(&first_sentinel(cx)).await,
             "unfreeze" => switch.unfreeze(cx).await,
             "retire" => self.retire(cx).await,
@@ -233,14 +237,14 @@ impl ToPolling {
         }
 
         self.0.cdc.abandon(PRODUCTION).await?;
-        let left =
+        let cleanup_note =
             format!("the slot is dropped, but you must delete the connector yourself: {error}");
-        cx.set("cleanup", &left).await?;
-        cx.progress(left).await.map(|()| Outcome::Done)
+        cx.set("cleanup", &cleanup_note).await?;
+        cx.progress(cleanup_note).await.map(|()| Outcome::Done)
     }
 
     /// Queues the events that the connector missed.
-    /// The cutover's approval covers those past their requeue horizon.
+    /// Resending an event past its contract's time limit needs an approval, which the cutover has.
     async fn backfill(&self, cx: &Context<'_>) -> StepResult {
         let mut action = cx.action().clone();
         let approval = || ActReference::parse(format!("cutover-{}", cx.id())).ok();

@@ -1,5 +1,8 @@
 //! Makes one attempt to deliver a record.
-//! If it fails, stores the record for a retry, holds it or dead-letters it.
+//! If it fails, stores the record for a retry, holds it for an operator or dead-letters it.
+//!
+//! The *receiver* is the webhook or worker that gets the event. While it fails for many keys, the
+//! scheduler's circuit breaker is open. A key's *successor* is its next record.
 //!
 //! Invariant: a task finishes only after its record is applied, stored or acknowledged by the
 //! dead-letter topic.
@@ -7,7 +10,7 @@
 use super::stall::Blocker;
 use super::{BUSY_POLL, Ended, IDLE_POLL, Item, Keyed};
 use crate::inbox::consume::ports::{DeadLetters, Observation, Reading, chain, unsubscribed};
-use crate::inbox::ports::{ApplyError, FailedAttempt, HoldOutcome, Record, Response};
+use crate::inbox::ports::{ApplyError, FailedAttempt, HoldOutcome, Later, Record, Response};
 use crate::store::StoreError;
 use domain_core::inbox::schedule::{FailureKind, Origin, Outcome, Pause, Retry, Task, Verdict};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
@@ -25,6 +28,7 @@ fn is_poison(response: Option<&Response>) -> bool {
 }
 
 impl Keyed {
+    /// Runs a task, and reports its outcome to the scheduler.
     pub(super) async fn execute(&self, task: Task<Item>) -> Result<Ended, StoreError> {
         let (outcome, retry) = self.deliver(&task).await?;
         let next_due = match (retry, task.entry.origin, outcome) {
@@ -40,22 +44,7 @@ impl Keyed {
         let record = task.entry.item.reading.record();
         let FailedAttempt { error, response } = match self.attempt(&task.entry.item.reading).await?
         {
-            Ok(answer) => {
-                match answer {
-                    Answer::Applied => {
-                        let mut shared = self.shared();
-                        shared.scheduler.succeeded(task, self.now());
-                        shared.unanswered.clear();
-                        shared.blocker = None;
-                    }
-                    Answer::Duplicate | Answer::Stored => self.shared().not_attempted(),
-                }
-
-                self.consume.observer.observe(Observation::Applied(record.partition, &[answer]));
-                let outcome =
-                    if answer == Answer::Stored { Outcome::Stored } else { Outcome::Done };
-                return Ok((outcome, None));
-            }
+            Ok(answer) => return Ok((self.note_success(task, answer), None)),
             Err(error) => error,
         };
 
@@ -65,8 +54,8 @@ impl Keyed {
                 self.shared().not_attempted();
                 return Ok((Outcome::Full { attempted: false }, None));
             }
-            ApplyError::Later(later) => {
-                (Trouble::new(TroubleClass::HandlerFailed, later.0), FailureKind::Transient)
+            ApplyError::Later(Later(reason)) => {
+                (Trouble::new(TroubleClass::HandlerFailed, reason), FailureKind::Transient)
             }
             ApplyError::Failed(failure) => (failure, FailureKind::Rejected),
         };
@@ -78,9 +67,12 @@ impl Keyed {
         if failure.class == TroubleClass::HandlerFailed {
             let kind = response.as_ref().map_or(kind, |response| response.kind);
             let verdict = self.note_failure(task, kind, &failure, response.as_ref());
+            // The records that were held during a newly detected outage get another attempt.
             if let Some(outage) = verdict.outage {
-                self.persist(record.partition, || self.retries.reopen(&record.topic, outage))
-                    .await?;
+                self.retry_store_call(record.partition, || {
+                    self.retries.reopen(&record.topic, outage)
+                })
+                .await?;
             }
             if kind == FailureKind::Rejected {
                 self.note_blocker(task, response.as_ref()).await?;
@@ -94,6 +86,23 @@ impl Keyed {
 
         let outcome = self.store(record, &failure, response.as_ref(), retry).await?;
         Ok((outcome, retry))
+    }
+
+    /// Tells the scheduler and the observer that the inbox has accepted a record.
+    fn note_success(&self, task: &Task<Item>, answer: Answer) -> Outcome {
+        match answer {
+            Answer::Applied => {
+                let mut shared = self.shared();
+                shared.scheduler.succeeded(task, self.now());
+                shared.unanswered.clear();
+                shared.blocker = None;
+            }
+            Answer::Duplicate | Answer::Stored => self.shared().not_attempted(),
+        }
+
+        let partition = task.entry.item.reading.record().partition;
+        self.consume.observer.observe(Observation::Applied(partition, &[answer]));
+        if answer == Answer::Stored { Outcome::Stored } else { Outcome::Done }
     }
 
     /// Tells the scheduler of a failed request, and keeps the facts that a stall's text needs.
@@ -164,7 +173,7 @@ impl Keyed {
         }
 
         let record = task.entry.item.reading.record();
-        self.persist(record.partition, || self.retries.has_successor(record)).await
+        self.retry_store_call(record.partition, || self.retries.has_successor(record)).await
     }
 
     /// `None` for a record that an operator released, which is held again instead.
@@ -172,6 +181,7 @@ impl Keyed {
         self.consume.dead_letters.as_deref().filter(|_| !item.released)
     }
 
+    /// Passes an event to the inbox. The outer error is the store's, the inner one the record's.
     async fn attempt(
         &self,
         reading: &Reading,
@@ -184,7 +194,7 @@ impl Keyed {
                         result => Ok(result),
                     }
                 };
-                return self.persist(event.record.partition, attempt).await;
+                return self.retry_store_call(event.record.partition, attempt).await;
             }
             Reading::Unreadable(_, failure) => failure.clone(),
             Reading::NotSubscribed(_) => unsubscribed(),
@@ -217,7 +227,7 @@ impl Keyed {
             .map_or(Duration::ZERO, |_| earlier + self.now().saturating_sub(read_at));
         let is_sent = self.consume.dead_letter(topic, record, failure, failing_for).await;
         if is_sent {
-            self.persist(record.partition, || self.retries.discard(record)).await?;
+            self.retry_store_call(record.partition, || self.retries.discard(record)).await?;
         }
         Ok(is_sent)
     }
@@ -247,7 +257,7 @@ impl Keyed {
         retry: Option<Retry>,
     ) -> Result<Outcome, StoreError> {
         let store = || self.retries.store_failure(record, failure, response, retry);
-        if self.persist(record.partition, store).await? == HoldOutcome::Full {
+        if self.retry_store_call(record.partition, store).await? == HoldOutcome::Full {
             return Ok(Outcome::Full { attempted: true });
         }
 
@@ -260,7 +270,11 @@ impl Keyed {
 
     /// Repeats a store call until the store answers.
     /// An outage of the store counts against no event.
-    async fn persist<T, F>(&self, partition: i32, call: impl Fn() -> F) -> Result<T, StoreError>
+    async fn retry_store_call<T, F>(
+        &self,
+        partition: i32,
+        call: impl Fn() -> F,
+    ) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, StoreError>>,
     {

@@ -2,6 +2,9 @@
 //! to send; this file feeds it records, fetched from the broker or stored in the database for a
 //! retry, and runs the tasks that it starts.
 //!
+//! An `Assignment` is the scheduler's handle for one owned partition, and a record's `scope` is its
+//! ordering key. All times are durations since the clock's origin.
+//!
 //! Invariant: a partition's tasks run inside that partition's future, so dropping the future
 //! cancels exactly those.
 
@@ -87,12 +90,11 @@ struct Shared {
     /// The rate limit that this scheduler shares with another, and the turn that it has reserved.
     pace: Option<Arc<Pace>>,
     turn: Option<Duration>,
-    /// Each partition's dispatched tasks and waker.
-    /// Any partition may dispatch a task, but only its own runs it.
-    mailboxes: BTreeMap<Assignment, (Vec<Task<Item>>, Waker)>,
+    mailboxes: BTreeMap<Assignment, Mailbox>,
     last_failure: String,
     /// Whether `last_failure` was the receiver's rejection of an event.
     is_rejecting: bool,
+    /// The record that a stall's text advises the operator to skip.
     blocker: Option<Blocker>,
     /// When the receiver's `Retry-After` ends, as the stall's text gives it.
     throttled_until: Option<String>,
@@ -103,10 +105,18 @@ struct Shared {
     store_failed_at: BTreeMap<i32, Duration>,
 }
 
+/// A partition's dispatched tasks. Any partition may dispatch a task, but only its own runs it.
+struct Mailbox {
+    tasks: Vec<Task<Item>>,
+    waker: Waker,
+}
+
+/// A decoded record in the scheduler.
 struct Item {
     reading: Reading,
     /// How long the record had been failing when it was loaded, and the time of that load.
     failing_for: (Duration, Duration),
+    /// Whether an operator has asked for this held record to be tried again.
     released: bool,
 }
 
@@ -204,7 +214,9 @@ impl Keyed {
 
         poll_fn(|context| {
             if !run.draining && stop.as_mut().poll(context).is_ready() {
-                (run.draining, run.fetch, run.load) = (true, None, None);
+                run.draining = true;
+                run.fetch = None;
+                run.load = None;
                 self.shared().scheduler.drain(assignment);
             }
             run.poll(context)
@@ -254,8 +266,8 @@ impl Run<'_> {
             .shared()
             .mailboxes
             .entry(self.assignment)
-            .or_insert_with(|| (Vec::new(), context.waker().clone()))
-            .1
+            .or_insert_with(|| Mailbox { tasks: Vec::new(), waker: context.waker().clone() })
+            .waker
             .clone_from(context.waker());
 
         // Collect the finished tasks.
@@ -280,15 +292,15 @@ impl Run<'_> {
         let now = keyed.now();
         shared.scheduler.set_crowded(self.assignment, is_crowded);
         while let Some(task) = shared.dispatch(now) {
-            if let Some((mailbox, waker)) = shared.mailboxes.get_mut(&task.assignment()) {
-                mailbox.push(task);
-                waker.wake_by_ref();
+            if let Some(mailbox) = shared.mailboxes.get_mut(&task.assignment()) {
+                mailbox.tasks.push(task);
+                mailbox.waker.wake_by_ref();
             }
         }
 
-        if let Some((mailbox, _)) = shared.mailboxes.get_mut(&self.assignment) {
-            progressed |= !mailbox.is_empty();
-            self.tasks.extend(mailbox.drain(..).map(|task| keyed.execute(task).boxed()));
+        if let Some(mailbox) = shared.mailboxes.get_mut(&self.assignment) {
+            progressed |= !mailbox.tasks.is_empty();
+            self.tasks.extend(mailbox.tasks.drain(..).map(|task| keyed.execute(task).boxed()));
         }
 
         let offset = shared.scheduler.offset(self.assignment);
@@ -384,6 +396,7 @@ impl Run<'_> {
         self.load = None;
         match loaded {
             Ok(records) => {
+                // A record that must stay stored keeps the later records of its key back too.
                 let mut waiting_keys = BTreeSet::new();
                 for mut due in records {
                     let key = due.record.scope();
@@ -428,6 +441,6 @@ impl Drop for Run<'_> {
         shared.blocker.take_if(|blocker| blocker.partition == self.partition);
 
         // The other partitions take over the freed capacity and the next deadline.
-        shared.mailboxes.values().for_each(|(_, waker)| waker.wake_by_ref());
+        shared.mailboxes.values().for_each(|mailbox| mailbox.waker.wake_by_ref());
     }
 }

@@ -1,6 +1,10 @@
 //! Reports why a partition is stalled, such as an open circuit breaker or full storage, and clears
 //! the report later.
 //!
+//! `Run` is one partition's work. `Observation::Waits` reports a stall, and an empty
+//! `Observation::Applied` clears it. `Outstanding` is the store's answer to whether the partition
+//! has records awaiting a retry, and whether the receiver responded to their last attempts.
+//!
 //! Invariant: a receiver's stall is reported only while the partition has a record to send. The
 //! store is asked about that only during a stall, and the report stays if it does not answer.
 
@@ -59,6 +63,7 @@ impl Run<'_> {
         let has_records =
             pause.is_some() && (is_buffered(Origin::Fetched) || is_buffered(Origin::Stored));
 
+        // Until the store has answered, assume that records are waiting.
         let outstanding = self.stall.outstanding.unwrap_or(Outstanding::Unanswered);
         let reason = match pause {
             Some(pause) => (has_records || outstanding != Outstanding::Nothing)
@@ -71,7 +76,9 @@ impl Run<'_> {
 
         // Ask the store whether records are still waiting, because an operator may have held or
         // skipped them.
-        if (reason.is_some() && !has_records || store_check.is_some_and(|at| at <= now))
+        let needs_confirmation = reason.is_some() && !has_records;
+        let is_store_check_due = store_check.is_some_and(|at| at <= now);
+        if (needs_confirmation || is_store_check_due)
             && self.stall.query.is_none()
             && self.stall.next_query <= now
         {
@@ -112,6 +119,7 @@ impl Run<'_> {
             (self.stall.outstanding, self.stall.query) = (answer.ok(), None);
             if self.stall.outstanding.is_some() && store_check.take_if(|at| *at <= now).is_some() {
                 keyed.shared().store_failed_at.remove(&self.partition);
+                // Makes `report_stall` clear the store's failure, which an attempt reported.
                 self.stall.is_reported = true;
             }
         }

@@ -2,9 +2,13 @@
 //! long, and none reads the scheduler's state. A slot is one of a process's concurrent requests, a
 //! probe is a request sent while the circuit breaker is open, and a partition pages (alerts) by
 //! reporting a stall.
+//!
+//! A failed record is *stored* in the database with the later records of its key, as that key's
+//! `rows`; `rows[0]` is the one that blocks the others. It is retried, or *held* for an operator. A
+//! *streak* is a process's failures since its last success.
 
 use super::plan::{Bug, Failure, Plan};
-use super::state::State;
+use super::state::{Process, State};
 use super::store::RecordState;
 use super::{
     BUFFER_BYTES, BUFFER_RECORDS, CHECK_INTERVAL, LOADED_PER_KEY, MINUTE, RETRY_AFTER, SECOND,
@@ -13,6 +17,16 @@ use super::{
 use application_core::health::SubscriptionHealth;
 use application_core::inbox::ports::Outstanding;
 use std::time::Duration;
+
+/// This many keys that fail without a success in between open the circuit breaker.
+const BREAKER_KEYS: usize = 5;
+/// The shortest time that probes may hang before the consumer starts another.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The consumer's longest wait before it dead-letters a probe, with a margin of ten seconds.
+const LONGEST_DEAD_LETTER_WAIT: Duration = Duration::from_secs(310);
+/// The health report pages once this many keys have been stuck for `STUCK_PERIOD`.
+const MANY_KEYS: usize = 10;
+const STUCK_PERIOD: Duration = Duration::from_mins(15);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
@@ -38,47 +52,75 @@ struct Check<'a> {
     waiting: Vec<(Rule, Duration)>,
 }
 
+/// The next record that a key must send.
+struct NextRecord {
+    due_at: Duration,
+    /// Whether the consumer has the record in memory, or has room to load it.
+    is_at_hand: bool,
+    /// Whether the consumer could reach the record by reading past its full buffer.
+    can_read_ahead: bool,
+}
+
 impl Check<'_> {
-    fn progress(&mut self, key: usize) -> Option<()> {
+    /// Whether `at` was before the previous check.
+    fn is_past(&self, at: Duration) -> bool {
+        at + CHECK_INTERVAL < self.now
+    }
+
+    /// `None` if the key is held or finished.
+    fn next_record(&self, key: usize, owner: &Process) -> Option<NextRecord> {
+        let number = key % self.plan.partitions;
+        if let Some(rows) = self.state.store.keys.get(&key) {
+            let due_at = rows[0].due_at()?;
+            return Some(NextRecord {
+                due_at,
+                is_at_hand: self.can_load[number],
+                can_read_ahead: false,
+            });
+        }
+
+        let partition = &self.state.partitions[number];
+        let event = *self.state.unfinished[&key].first()?;
+        Some(NextRecord {
+            due_at: self.plan.events[event].at,
+            is_at_hand: partition.unread.front().is_none_or(|next| event < *next),
+            can_read_ahead: partition.overflow.is_empty() && self.is_past(owner.crowded_at),
+        })
+    }
+
+    /// Applies [`Rule::NoIdleSlot`] and [`Rule::Recovery`] to a key that could be sent now.
+    fn progress(&mut self, key: usize) {
         let (plan, state, now) = (self.plan, self.state, self.now);
         let number = key % plan.partitions;
         let partition = &state.partitions[number];
-        let own = &state.processes[partition.process];
-        let is_past = |at: Duration| at + CHECK_INTERVAL < now;
+        let owner = &state.processes[partition.process];
 
         // The adaptive rate limit lasts a minute.
-        let is_throttled = own.throttled_at.is_some_and(|at| now < at + MINUTE + RETRY_AFTER);
-        if own.slots.contains_key(&key) || !is_past(own.busy_at) || is_throttled {
-            return None;
+        let is_throttled = owner.throttled_at.is_some_and(|at| now < at + MINUTE + RETRY_AFTER);
+        if owner.slots.contains_key(&key) || !self.is_past(owner.busy_at) || is_throttled {
+            return;
         }
 
-        let (due_at, is_at_hand, can_read_ahead) = match state.store.keys.get(&key) {
-            Some(rows) => (rows[0].due_at()?, self.can_load[number], false),
-            None => {
-                let event = *state.unfinished[&key].first()?;
-                let is_fetched = partition.unread.front().is_none_or(|next| event < *next);
-                (
-                    plan.events[event].at,
-                    is_fetched,
-                    partition.overflow.is_empty() && is_past(own.crowded_at),
-                )
-            }
+        let Some(NextRecord { due_at, is_at_hand, can_read_ahead }) = self.next_record(key, owner)
+        else {
+            return;
         };
         if now < due_at {
-            return None;
+            return;
         }
 
-        let is_eligible = !state.failed_keys.contains(&key) || is_past(own.retries_busy_at);
-        if !own.streak.may_open_breaker() && is_eligible && (is_at_hand || can_read_ahead) {
+        // Retries may use only half of the slots.
+        let is_eligible = !state.failed_keys.contains(&key) || self.is_past(owner.retries_busy_at);
+        if !owner.streak.may_open_breaker() && is_eligible && (is_at_hand || can_read_ahead) {
             self.waiting.push((Rule::NoIdleSlot { key }, SECOND * 15));
         }
-        if own.streak.open_since.is_some() && is_at_hand {
-            let interval = (plan.timeout / plan.concurrency as u32).max(SECOND * 10);
+        if owner.streak.open_since.is_some() && is_at_hand {
+            let interval = (plan.timeout / plan.concurrency as u32).max(PROBE_INTERVAL);
             self.waiting.push((Rule::Recovery { process: partition.process }, interval * 2));
         }
-        Some(())
     }
 
+    /// Applies [`Rule::Completion`].
     fn completion(&mut self, process: usize) {
         let (plan, state, now) = (self.plan, self.state, self.now);
         let keys = || {
@@ -89,51 +131,59 @@ impl Check<'_> {
                 .filter(|rows| state.partitions[rows[0].partition].process == process)
         };
 
-        let answer = |event: usize| state.outage.or(plan.events[event].poison);
+        let failure_of = |event: usize| state.outage.or(plan.events[event].poison);
         let is_blocked = keys().any(|rows| {
             let is_due =
                 rows[0].state == RecordState::Retrying && rows[0].retry_at < Some(now + SECOND * 2);
-            is_due && rows.len() > 1 && answer(rows[0].event) == Some(Failure::Status(422))
+            is_due && rows.len() > 1 && failure_of(rows[0].event) == Some(Failure::Status(422))
         });
 
         if plan.has_dead_letters && is_blocked {
-            let hangs = keys().filter(|rows| answer(rows[0].event) == Some(Failure::Hang)).count();
+            let hangs =
+                keys().filter(|rows| failure_of(rows[0].event) == Some(Failure::Hang)).count();
             // After the longest wait, the probes may have to pass every other key.
-            let round = (SECOND * 10 + plan.latency) * keys().count() as u32;
-            let limit = SECOND * 310 + round + plan.timeout * (1 + 5 * hangs as u32);
+            let round = (PROBE_INTERVAL + plan.latency) * keys().count() as u32;
+            // Allow for one timeout, and five more for each key whose requests hang.
+            let timeouts = plan.timeout * (1 + 5 * hangs as u32);
+            let limit = LONGEST_DEAD_LETTER_WAIT + round + timeouts;
             self.waiting.push((Rule::Completion { process }, limit));
         }
     }
 
+    /// Applies [`Rule::PagesLast`]: a page must last as long as the outage.
     fn pages_last(&mut self, process: usize) {
-        let (state, own) = (self.state, &self.state.processes[process]);
+        let (state, owner) = (self.state, &self.state.processes[process]);
         let partitions =
             || state.partitions.iter().enumerate().filter(|(_, one)| one.process == process);
         let has_work = partitions().any(|(number, one)| {
             one.fetched > 0 || state.store.outstanding(number) != Outstanding::Nothing
         });
-        let is_outage = own.streak.suspicious_keys.len() >= 5 || own.streak.open_since.is_some();
+        let is_outage =
+            owner.streak.suspicious_keys.len() >= BREAKER_KEYS || owner.streak.open_since.is_some();
         if is_outage && has_work && partitions().all(|(_, one)| one.stall.is_none()) {
             self.waiting.push((Rule::PagesLast { process }, CHECK_INTERVAL));
         }
     }
 
+    /// Applies [`Rule::PagesEnd`]: a page must end with its cause.
     fn pages_end(&mut self, number: usize) {
         let partition = &self.state.partitions[number];
-        let (own, outstanding) =
+        let (owner, outstanding) =
             (&self.state.processes[partition.process], self.state.store.outstanding(number));
         let has_work =
             partition.fetched + partition.loaded > 0 || outstanding != Outstanding::Nothing;
-        let is_throttled = own.throttled_at.is_some_and(|at| self.now <= at + RETRY_AFTER);
+        let is_throttled = owner.throttled_at.is_some_and(|at| self.now <= at + RETRY_AFTER);
 
         // Requests that hang hide the database's return for half a minute.
         let is_recovering =
             self.state.database_returns_at.is_some_and(|at| self.now <= at + SECOND * 30)
-                && own.slots.keys().any(|key| key % self.plan.partitions == number);
-        let has_cause = is_recovering
-            || has_work && (own.streak.may_open_breaker() || is_throttled)
-            || outstanding == Outstanding::Unanswered && !own.streak.keys.is_empty()
-            || !partition.overflow.is_empty();
+                && owner.slots.keys().any(|key| key % self.plan.partitions == number);
+        let is_receiver_unavailable = has_work && (owner.streak.may_open_breaker() || is_throttled);
+        let lacks_response =
+            outstanding == Outstanding::Unanswered && !owner.streak.keys.is_empty();
+        let is_storage_full = !partition.overflow.is_empty();
+        let has_cause =
+            is_recovering || is_receiver_unavailable || lacks_response || is_storage_full;
         if partition.stall.is_some() && !has_cause {
             self.waiting.push((Rule::PagesEnd { partition: number }, SECOND * 10));
         }
@@ -141,6 +191,7 @@ impl Check<'_> {
 }
 
 impl Simulation {
+    /// Records a violation for each rule that has waited longer than it allows.
     pub(super) fn check_deadlines(&self) {
         let (plan, now, mut state) = self.parts();
         // The consumer notices the database's return within its longest backoff.
@@ -169,6 +220,8 @@ impl Simulation {
         }
 
         (0..plan.partitions).for_each(|number| check.pages_end(number));
+
+        // A rule that no longer waits is dropped, so its clock restarts the next time.
         let waiting = check.waiting;
         let before = std::mem::take(&mut state.pending);
         for (rule, limit) in waiting {
@@ -186,31 +239,37 @@ impl Simulation {
             return;
         }
 
-        let (mut store, period) = (state.store.clone(), MINUTE * 15);
+        // The product's verdict, from the modelled measurements.
+        let mut store = state.store.clone();
         store.keys.retain(|_, rows| !(plan.has(Bug::HeldKeysAreNotFailing) && rows[0].is_held()));
         let health: SubscriptionHealth =
             serde_json::from_value(store.health(now)).expect("valid measurements");
         let page = health.findings().into_iter().find(|one| one.code == "SUBSCRIPTION_FAILING");
 
+        // The expected verdict. A burst is a period in which many keys first failed.
         let store = &state.store;
         let failing = || store.keys.values().filter(|rows| rows[0].is_failing());
         let traffic = store.heads().map(|row| row.stored_at).chain(store.applied.values().copied());
         let last_traffic = traffic.max().unwrap_or_default();
         let is_widespread = store.bursts(now).first().is_some_and(|start| {
             let is_old = |at: Duration| {
-                (*start..=*start + period).contains(&at)
-                    && at.max(store.unpaused_at) + period <= now
+                (*start..=*start + STUCK_PERIOD).contains(&at)
+                    && at.max(store.unpaused_at) + STUCK_PERIOD <= now
             };
             let stuck = || failing().filter(|rows| rows[0].first_failed.is_some_and(is_old));
-            let recent = stuck().flatten().filter(|row| row.stored_at + period > last_traffic);
-            stuck().count() >= 10 && recent.count() * 3 >= store.applied.len().max(1)
+            let recent =
+                stuck().flatten().filter(|row| row.stored_at + STUCK_PERIOD > last_traffic);
+            // One stuck record for every three applied ones is a quarter of all.
+            stuck().count() >= MANY_KEYS && recent.count() * 3 >= store.applied.len().max(1)
         });
 
         let (keys, are_held) = (failing().count(), failing().all(|rows| rows[0].is_held()));
         state.note_coverage("widespread holds", is_widespread && are_held);
         state.note_coverage("widespread retries", is_widespread && !are_held);
         let is_right = match &page {
-            Some(page) => keys >= 10 && (!are_held || page.text.contains("inbox retry --all")),
+            Some(page) => {
+                keys >= MANY_KEYS && (!are_held || page.text.contains("inbox retry --all"))
+            }
             None => !is_widespread,
         };
         state.require(is_right, || format!("Widespread: {keys} failing keys give {page:?}"));

@@ -1,5 +1,10 @@
 //! The subscription simulation's in-memory `RetryStore`, in which the consumer keeps failed records
 //! and the later records of their keys. It models the PostgreSQL adapter, with latency and outages.
+//!
+//! Each key's stored records are its `rows`, of which `rows[0]` blocks the others. That one is
+//! `Retrying` until its next attempt is due, `Held` for an operator, or `Released` by one. An event
+//! is named by its index in the plan, which is also its offset. `note_coverage` records that a run
+//! has met a situation, and `note_change` wakes the idle polls.
 
 use super::plan::Bug;
 use super::store::{RecordState, Row};
@@ -16,6 +21,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 impl Simulation {
+    /// Waits for the lock that all store calls share, and fails if the call began during an outage.
     pub(super) async fn reach_database(&self) -> Result<(), StoreError> {
         let outage_left = || {
             let returns_at = self.state().database_returns_at.unwrap_or_default();
@@ -36,8 +42,8 @@ impl Simulation {
         self.env.random_delay(Duration::from_millis(2)).await;
     }
 
-    /// The due records in the order of `due.sql`, and when the first key is due.
-    /// `except` is sorted.
+    /// The due records, and when the first key is due. As in the adapter's `due.sql`, each key's
+    /// first record comes before any key's second. `except` lists the keys to omit, sorted.
     fn read_due(
         &self,
         partition: usize,
@@ -52,7 +58,7 @@ impl Simulation {
         let keys = state.store.keys_of(partition).filter(|rows| !is_excepted(&rows[0]));
         let mut keys = Vec::from_iter(keys.filter_map(|rows| Some((rows[0].due_at()?, rows))));
         keys.sort_by_key(|(at, _)| *at);
-        let first = keys.first().map(|(at, _)| *at);
+        let first_due_at = keys.first().map(|(at, _)| *at);
         keys.retain(|(at, _)| *at <= now);
 
         let rows = (0..LOADED_PER_KEY)
@@ -63,7 +69,7 @@ impl Simulation {
             failing_for: now - row.first_failed.unwrap_or(now),
             released: row.state == RecordState::Released,
         });
-        (records.collect(), first)
+        (records.collect(), first_due_at)
     }
 
     /// Jumps over the polls that would find nothing, once the consumer has had a few seconds to
@@ -97,10 +103,12 @@ impl RetryStore for Simulation {
     ) -> Result<HoldOutcome, StoreError> {
         self.reach_database().await?;
         self.database_latency().await;
-        let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
+        let (plan, now, mut state) = self.parts();
+        let event = record.offset as usize;
         state.free_slot(plan, event);
         state.note_change(now);
 
+        // An operator has skipped the event while its request was in flight.
         if state.store.applied.contains_key(&event) {
             state.note_coverage("skip in flight", true);
             return Ok(HoldOutcome::Stored);
@@ -115,8 +123,10 @@ impl RetryStore for Simulation {
             row.attempts = retry.map_or(0, |retry| retry.attempts);
             row.retry_at = retry.map(|retry| now + retry.delay);
             match (retry, row.is_held()) {
+                // A released record stays released during its backoff.
                 (Some(_), true) => {}
                 (Some(_), false) => row.state = RecordState::Retrying,
+                // Without a retry, the record is held. A new hold starts its age again.
                 (None, true) => row.state = RecordState::Held,
                 (None, false) => (row.state, row.stored_at) = (RecordState::Held, now),
             }
@@ -135,9 +145,9 @@ impl RetryStore for Simulation {
         limit: usize,
     ) -> Result<Vec<DueRecord>, StoreError> {
         self.reach_database().await?;
-        let (records, first) = self.read_due(partition as usize, except, limit);
+        let (records, first_due_at) = self.read_due(partition as usize, except, limit);
         if records.is_empty() {
-            self.skip_idle_polls(partition as usize, first).await;
+            self.skip_idle_polls(partition as usize, first_due_at).await;
         } else {
             // The result is stale by the time it arrives.
             self.database_latency().await;
@@ -154,19 +164,23 @@ impl RetryStore for Simulation {
         Ok(())
     }
 
+    /// Ends the automatic holds that an outage of this length has caused.
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
         self.reach_database().await?;
-        let ((_, now, mut state), mut any) = (self.parts(), false);
+        let (_, now, mut state) = self.parts();
+        let mut has_reopened = false;
         for row in state.store.heads_mut() {
             if row.state == RecordState::Held
                 && !row.held_by_operator
                 && now <= row.last_failed + outage
             {
-                (row.state, row.retry_at, any) = (RecordState::Retrying, Some(now), true);
+                row.state = RecordState::Retrying;
+                row.retry_at = Some(now);
+                has_reopened = true;
             }
         }
 
-        state.note_coverage("reopened hold", any);
+        state.note_coverage("reopened hold", has_reopened);
         Ok(())
     }
 
@@ -183,7 +197,8 @@ impl RetryStore for Simulation {
 
     async fn has_successor(&self, record: &Record) -> Result<bool, StoreError> {
         self.reach_database().await?;
-        let ((plan, _, state), event) = (self.parts(), record.offset as usize);
+        let (plan, _, state) = self.parts();
+        let event = record.offset as usize;
         let rows = state.store.keys.get(&plan.events[event].key);
         Ok(rows.is_some_and(|rows| rows[0].event == event && rows.len() > 1))
     }

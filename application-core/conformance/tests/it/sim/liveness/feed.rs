@@ -1,6 +1,9 @@
 //! A partition of the subscription simulation's topic. It checks that the consumer stays within its
 //! buffer, and commits no offset past an event that is neither finished nor stored. The memory
 //! budget is divided as the Kafka adapter's is.
+//!
+//! An event is named by its index in the plan, which is also its offset. A *stored* record waits in
+//! the database for a retry. To *read ahead* is to fetch past a full buffer to find other keys.
 
 use super::plan::Bug;
 use super::{BUFFER_RECORDS, Simulation};
@@ -19,11 +22,12 @@ pub(super) struct PartitionFeed {
 impl PartitionFeed {
     /// The records that this partition may fetch without reading ahead: an equal share of half the
     /// budget.
-    fn even_part(&self) -> usize {
+    fn fetch_share(&self) -> usize {
         let plan = &self.simulation.plan;
         plan.memory / 2 / plan.partitions
     }
 
+    /// Moves up to `limit` events that have arrived into the consumer's memory.
     fn take(&self, limit: usize) -> Vec<Record> {
         let (plan, now, mut state) = self.simulation.parts();
         let partition = &mut state.partitions[self.number];
@@ -48,13 +52,13 @@ impl Feed for PartitionFeed {
 
         let wait = simulation.plan.events[next].at.saturating_sub(simulation.now());
         simulation.env.sleep(wait).await;
-        // Only the partition's own task frees its even part, so no waker is needed.
+        // Only the partition's own task frees its share, so no waker is needed.
         poll_fn(|_| {
-            let held = simulation.state().partitions[self.number].fetched;
-            simulation.state().require(held + limit <= BUFFER_RECORDS, || {
+            let buffered = simulation.state().partitions[self.number].fetched;
+            simulation.state().require(buffered + limit <= BUFFER_RECORDS, || {
                 "memory: fetched beyond the buffer".to_owned()
             });
-            match self.even_part().saturating_sub(held) {
+            match self.fetch_share().saturating_sub(buffered) {
                 0 => Poll::Pending,
                 room => Poll::Ready(self.take(room.min(limit))),
             }
@@ -65,8 +69,8 @@ impl Feed for PartitionFeed {
     fn read_ahead(&self, limit: usize) -> Vec<Record> {
         let (plan, _, mut state) = self.simulation.parts();
         let process = state.partitions[self.number].process;
-        let is_closed = state.processes[process].streak.open_since.is_none();
-        state.require(is_closed, || "memory: read ahead during an outage".to_owned());
+        let is_breaker_closed = state.processes[process].streak.open_since.is_none();
+        state.require(is_breaker_closed, || "memory: read ahead during an outage".to_owned());
         let room = if plan.has(Bug::NeverReadsAhead) { 0 } else { state.room_ahead(plan, process) };
         drop(state);
         let records = self.take(room.min(limit));
@@ -93,11 +97,13 @@ impl Feed for PartitionFeed {
         self.simulation.stored_memory().saturating_sub(loaded)
     }
 
+    /// Takes the bytes of the consumer's fetched and stored records. Returns whether the memory
+    /// budget keeps further records waiting, which is assumed once half of the share is used.
     fn holds(&self, fetched: usize, stored: usize) -> bool {
         let (plan, now, mut state) = self.simulation.parts();
         let (partition, size) = (&mut state.partitions[self.number], self.simulation.record_size);
         (partition.fetched, partition.loaded) = (fetched / size, stored / size);
         let has_more = partition.unread.front().is_some_and(|event| plan.events[*event].at <= now);
-        has_more && partition.fetched * 2 >= self.even_part()
+        has_more && partition.fetched * 2 >= self.fetch_share()
     }
 }

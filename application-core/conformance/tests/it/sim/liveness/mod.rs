@@ -1,9 +1,13 @@
 //! Hours of a subscription's life in virtual time: poison messages, outages, restarts and
 //! operators.
 //!
-//! The shipped keyed consumer must keep making progress, and must page exactly while it cannot.
-//! Each history ends with a fixed receiver and the runbook's commands, after which nothing may be
-//! left.
+//! The real consumer, which delivers each key's events in order to a webhook receiver, must keep
+//! making progress. It must page (report a stall) exactly while it cannot. Each run (a history)
+//! ends with a repaired receiver and the runbook's commands, after which no work may be left.
+//!
+//! The consumer *stores* a failed record for a retry, or *holds* it until an operator *releases* or
+//! skips it. A key's first stored record is its *head*. `Simulation` implements all the consumer's
+//! ports, and an event is named by its index in the plan.
 
 mod checks;
 mod database;
@@ -36,11 +40,17 @@ pub(crate) const HOUR: Duration = Duration::from_hours(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause that every 429 asks for.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// The records and bytes that the scheduler buffers for a partition (R7).
+/// The records and bytes that the scheduler buffers for a partition.
 const BUFFER_RECORDS: usize = 1_024;
 const BUFFER_BYTES: usize = 8 << 20;
-/// As in `due.sql`.
+/// The stored records of one key that a poll loads, as in the PostgreSQL adapter's `due.sql`.
 const LOADED_PER_KEY: usize = 50;
+const DATABASE_OUTAGE: Duration = Duration::from_secs(20);
+/// A crash takes a committed offset back by less than this.
+const LOST_COMMITS: u64 = 20;
+/// How long the consumers are stopped for a rebalance, and by an operator's pause.
+const REBALANCE_TIME: Duration = Duration::from_secs(25);
+const PAUSE_TIME: Duration = Duration::from_mins(20);
 
 struct Simulation {
     plan: Plan,
@@ -58,7 +68,7 @@ struct Driver {
     tasks: Vec<usize>,
 }
 
-/// With `is_verbose`, prints the last steps and the final state.
+/// Runs one history. With `is_verbose`, prints the last steps and the final state.
 pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
     let (env, mut state) = (SimEnv::new(plan.seed, is_verbose), State::default());
     state.partitions.resize_with(plan.partitions, Partition::default);
@@ -101,11 +111,12 @@ impl Simulation {
         self.state.try_lock().expect("one thread, and no nested use")
     }
 
+    /// The plan, the current time and the locked state.
     fn parts(&self) -> (&Plan, Duration, MutexGuard<'_, State>) {
         (&self.plan, self.now(), self.state())
     }
 
-    /// The stored records that fit into a partition's memory.
+    /// The stored records that fit into a partition's memory: an equal share of a third of it all.
     fn stored_memory(&self) -> usize {
         (self.plan.memory / 3).div_ceil(self.plan.partitions)
     }
@@ -116,6 +127,7 @@ impl Simulation {
             partition: self.plan.partition_of(event) as i32,
             offset: event as i64,
             key: Some(self.plan.events[event].key.to_be_bytes().to_vec()),
+            // The memory budget counts the capacity, so the bytes need not be written.
             value: Vec::with_capacity(self.plan.record_bytes),
             headers: Headers::default(),
             timestamp: None,
@@ -123,7 +135,11 @@ impl Simulation {
     }
 
     fn consumer(self: &Arc<Self>) -> Arc<Keyed> {
-        let (plan, template, mut policy) = (&self.plan, event("e", "k", 0), Policy::default());
+        let plan = &self.plan;
+        // Only the record matters here, so every event shares its other fields.
+        let template = event("e", "k", 0);
+
+        let mut policy = Policy::default();
         policy.concurrency = plan.concurrency;
         policy.attempt_timeout =
             Some(if plan.has(Bug::WaitsForAHungProbe) { HOUR * 24 } else { plan.timeout });
@@ -159,12 +175,12 @@ impl Simulation {
 
         match incident {
             Incident::Outage(failure) => state.outage = failure,
-            Incident::DatabaseOutage => state.database_returns_at = Some(now + SECOND * 20),
+            Incident::DatabaseOutage => state.database_returns_at = Some(now + DATABASE_OUTAGE),
             // The last commits may not have reached the broker.
             Incident::Crash => {
                 for partition in &mut state.partitions {
                     partition.committed =
-                        partition.committed.saturating_sub(self.env.draw(20) as usize);
+                        partition.committed.saturating_sub(self.env.draw(LOST_COMMITS) as usize);
                 }
             }
             Incident::Rebalance => {}
@@ -223,8 +239,8 @@ impl Driver {
             self.sample();
             match incident {
                 Incident::Crash => self.stop(Duration::ZERO),
-                Incident::Rebalance => self.stop(SECOND * 25),
-                Incident::Pause => self.stop(MINUTE * 20),
+                Incident::Rebalance => self.stop(REBALANCE_TIME),
+                Incident::Pause => self.stop(PAUSE_TIME),
                 _ => {}
             }
 
@@ -237,13 +253,21 @@ impl Driver {
         self.check_until(plan.end, || simulation.is_settled())?;
         self.sample();
 
+        self.follow_runbook()
+    }
+
+    /// Repairs the receiver, retries every stored record, and requires that all work finishes.
+    fn follow_runbook(&mut self) -> Option<()> {
+        let simulation = self.simulation.clone();
+        let plan = &simulation.plan;
+
         simulation.state().is_fixed = true;
         // The requests that began before the fix end first.
         self.check_until(simulation.now() + plan.timeout + MINUTE, || simulation.is_settled())?;
         simulation.apply(Incident::Release(usize::MAX));
         simulation.apply(Incident::RetryNow);
-        let enough = MINUTE + (plan.latency + SECOND) * plan.events.len() as u32;
-        self.check_until(simulation.now() + enough, || simulation.is_settled())?;
+        let time_to_drain = MINUTE + (plan.latency + SECOND) * plan.events.len() as u32;
+        self.check_until(simulation.now() + time_to_drain, || simulation.is_settled())?;
 
         let is_settled = simulation.is_settled();
         simulation.state().require(is_settled, || {
@@ -252,12 +276,15 @@ impl Driver {
         Some(())
     }
 
+    /// Adds a copy of the store to the history.
     fn sample(&self) {
         let (_, now, mut state) = self.simulation.parts();
         let store = state.store.clone();
         state.history.samples.push((now, store));
     }
 
+    /// Runs until `end` or `is_done`, checking the rules at intervals and the health report every
+    /// minute. Returns `None` at the first violation.
     fn check_until(&mut self, end: Duration, is_done: impl Fn() -> bool) -> Option<()> {
         let simulation = self.simulation.clone();
         while simulation.now() < end && !is_done() {
@@ -280,6 +307,7 @@ impl Driver {
         Some(())
     }
 
+    /// Runs the tasks for this much virtual time.
     fn pass(&mut self, time: Duration) {
         let env = self.simulation.env.clone();
         let timer = self.executor.spawn(Box::pin(async move { env.sleep(time).await }));

@@ -1,6 +1,9 @@
 //! The input of one run of the subscription simulation: its events, the consumer's settings and the
 //! incidents. [`Plan::random`] draws them from a seed; a value that is repeated in a list of
-//! choices is more likely.
+//! choices is more likely, and `env.chance(n)` is true once in `n` calls.
+//!
+//! The receiver is a webhook endpoint. While it fails, the consumer's circuit breaker sends only
+//! a few trial requests, called *probes*. To *page* is to report a stall.
 
 use super::{HOUR, MINUTE, SECOND, SimEnv};
 use std::time::Duration;
@@ -9,7 +12,9 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
     Status(u16),
+    /// The connection closes without a response.
     Drop,
+    /// The request times out.
     Hang,
 }
 
@@ -29,15 +34,19 @@ pub(crate) enum Incident {
     DatabaseOutage,
     Crash,
     Rebalance,
+    /// An operator pauses the subscription, and later resumes it.
     Pause,
-    /// Each of these acts on up to this many records.
+    /// An operator stops the retries of up to this many records.
     Hold(usize),
+    /// An operator abandons up to this many failed records.
     Skip(usize),
+    /// An operator lets up to this many held records be tried again.
     Release(usize),
+    /// An operator ends every backoff.
     RetryNow,
 }
 
-/// A rule that the ports withhold from the consumer, which the checks must notice.
+/// A defect that the simulated ports make the consumer exhibit, and that the checks must notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bug {
     NeverGivesUpAProbe,
@@ -65,6 +74,7 @@ pub(crate) struct Plan {
     pub(crate) timeout: Duration,
     pub(crate) latency: Duration,
     pub(crate) has_dead_letters: bool,
+    /// Whether the retry schedule is cut to three retries.
     pub(crate) has_short_schedule: bool,
     pub(crate) record_bytes: usize,
     /// The fetched records that fit into a process's memory.
@@ -80,7 +90,7 @@ fn pick<T: Copy>(env: &SimEnv, choices: &[T]) -> T {
     choices[env.draw(choices.len() as u64) as usize]
 }
 
-fn failure(env: &SimEnv) -> Failure {
+fn random_failure(env: &SimEnv) -> Failure {
     let status = Failure::Status(pick(env, &[400, 401, 410, 422, 422, 429, 500, 503]));
     pick(env, &[status, status, status, Failure::Drop, Failure::Hang])
 }
@@ -109,7 +119,9 @@ impl Plan {
     }
 
     pub(crate) fn random(seed: u64) -> Self {
-        let env = &*SimEnv::new(!seed, false);
+        // The inverted seed keeps these draws independent of those of the run itself.
+        let traced = false;
+        let env = &*SimEnv::new(!seed, traced);
         let (events, incidents) = (traffic(env), incidents(env));
         let times = events.iter().map(|event| event.at).chain(incidents.iter().map(|(at, _)| *at));
 
@@ -142,8 +154,19 @@ impl Plan {
     }
 }
 
+/// Which events the receiver fails until it is fixed.
+#[derive(Clone, Copy)]
+enum PoisonPattern {
+    FirstRounds,
+    EveryThirdKey,
+    Scattered,
+    Healthy,
+}
+
 /// Rounds of one event for each key, sometimes after the backlog of one busy key.
 fn traffic(env: &SimEnv) -> Vec<Event> {
+    // The sizes lie on both sides of the consumer's thresholds: a partition buffers 1,024 records,
+    // five failing keys open the breaker, and ten stuck keys page.
     let backlog = if env.chance(8) { pick(env, &[100, 500, 1_000, 1_200]) } else { 0 };
     let busy = Event { key: 0, at: Duration::ZERO, poison: None };
     let mut events = vec![busy; backlog];
@@ -153,35 +176,42 @@ fn traffic(env: &SimEnv) -> Vec<Event> {
         (pick(env, &[1, 4, 5, 5, 6, 27, 30, 45]), pick(env, &[1, 2, 4, 6]))
     };
 
-    let pace = SECOND * pick(env, &[0, 0, 20, 240]);
-    let usual = pick(env, &[Failure::Status(422), failure(env)]);
-    let (pattern, run) = (env.draw(7), pick(env, &[1, 1, 3]));
+    let round_interval = SECOND * pick(env, &[0, 0, 20, 240]);
+    let usual_failure = pick(env, &[Failure::Status(422), random_failure(env)]);
+    let pattern = match env.draw(7) {
+        0 | 1 => PoisonPattern::FirstRounds,
+        2 | 3 => PoisonPattern::EveryThirdKey,
+        4 => PoisonPattern::Scattered,
+        _ => PoisonPattern::Healthy,
+    };
+    let poisoned_rounds = pick(env, &[1, 1, 3]);
     for round in 0..rounds {
         events.extend((0..keys).map(|key| Event {
             key,
-            at: pace * round,
+            at: round_interval * round,
             poison: match pattern {
-                0 | 1 => (round < run).then_some(usual),
-                2 | 3 => key.is_multiple_of(3).then_some(usual),
-                4 => env.chance(6).then(|| failure(env)),
-                _ => None,
+                PoisonPattern::FirstRounds => (round < poisoned_rounds).then_some(usual_failure),
+                PoisonPattern::EveryThirdKey => key.is_multiple_of(3).then_some(usual_failure),
+                PoisonPattern::Scattered => env.chance(6).then(|| random_failure(env)),
+                PoisonPattern::Healthy => None,
             },
         }));
     }
     events
 }
 
+/// A series of receiver outages, with faults and operator actions at random times during and after.
 fn incidents(env: &SimEnv) -> Vec<(Duration, Incident)> {
     let (mut incidents, mut at) = (Vec::new(), SECOND * pick(env, &[0, 0, 10]));
     for _ in 0..pick(env, &[0, 0, 0, 1, 2, 4]) {
-        let outage = (!env.chance(6)).then(|| failure(env));
+        let outage = (!env.chance(6)).then(|| random_failure(env));
         incidents.push((at, Incident::Outage(outage)));
         at +=
             if env.chance(150) { HOUR * 12 } else { SECOND * pick(env, &[5, 40, 40, 150, 1_000]) };
     }
 
     incidents.push((at, Incident::Outage(None)));
-    let span = at.as_millis() as u64 + pick(env, &[5_000, 300_000]);
+    let span_millis = at.as_millis() as u64 + pick(env, &[5_000, 300_000]);
     let records = pick(env, &[1, 3, usize::MAX]);
     let faults = [Incident::DatabaseOutage, Incident::Crash, Incident::Rebalance];
     let actions = [
@@ -194,7 +224,7 @@ fn incidents(env: &SimEnv) -> Vec<(Duration, Incident)> {
 
     for kinds in [&faults[..], &actions] {
         for _ in 0..pick(env, &[0, 0, 2, 8]) {
-            incidents.push((Duration::from_millis(env.draw(span)), pick(env, kinds)));
+            incidents.push((Duration::from_millis(env.draw(span_millis)), pick(env, kinds)));
         }
     }
 

@@ -1,6 +1,11 @@
 //! The subscription simulation's webhook receiver, dead-letter topic and observer. They check key
 //! order and the concurrency limit (one slot per request), that the circuit breaker opens only with
 //! a cause, and that few of its probes are dead-lettered.
+//!
+//! A *probe* is a request sent while the breaker is open. A *streak* is a process's failures since
+//! its last success, and a *leftover* is a request that was in flight when the breaker closed.
+//! `state.pending` holds the liveness rules that wait for progress, which removes them, and
+//! `state.require` records a violation. An event is named by its index, which is also its offset.
 
 use super::checks::Rule;
 use super::plan::{Bug, Failure};
@@ -20,6 +25,11 @@ use domain_core::inbox::{Answer, Trouble};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// During an outage, the consumer may dead-letter this many probes, and then one more in each
+/// `DEAD_LETTER_INTERVAL_SECONDS`. That allows 148 in 12 hours.
+const INITIAL_DEAD_LETTERS: u64 = 4;
+const DEAD_LETTER_INTERVAL_SECONDS: u64 = 300;
+
 impl Simulation {
     fn take_slot(&self, event: usize) {
         let (plan, now, mut state) = self.parts();
@@ -32,8 +42,8 @@ impl Simulation {
         state.pending.remove(&Rule::NoIdleSlot { key });
     }
 
-    /// The inbox's answer, if the event is not to be sent.
-    fn screen(&self, event: usize) -> Option<Result<Answer, ApplyError>> {
+    /// The inbox's answer if the event is a duplicate, or must be stored behind a failed one.
+    fn answer_without_sending(&self, event: usize) -> Option<Result<Answer, ApplyError>> {
         let (plan, now, mut state) = self.parts();
         let first = state.store.keys.get(&plan.events[event].key).map(|rows| &rows[0]);
         let is_blocked =
@@ -55,6 +65,7 @@ impl Simulation {
         Some(answer.ok_or(ApplyError::Full))
     }
 
+    /// Checks and records a request. Returns how the receiver fails it, or `None` if it accepts.
     fn receive(&self, event: usize) -> Option<Failure> {
         let (plan, now, mut state) = self.parts();
         let (key, process) = (plan.events[event].key, state.owner(plan, event));
@@ -67,9 +78,9 @@ impl Simulation {
         let retry_at = state.store.keys.get(&key).and_then(|rows| rows[0].retry_at);
         state.require(retry_at <= Some(now), || format!("Backoff: event {event} was sent early"));
 
-        let own = &state.processes[process];
-        let is_parallel = own.streak.open_since.is_some()
-            && own.slots.values().filter(|slot| slot.is_retry).count() > 2;
+        let consumer = &state.processes[process];
+        let is_parallel = consumer.streak.open_since.is_some()
+            && consumer.slots.values().filter(|slot| slot.is_retry).count() > 2;
         state.note_coverage("parallel probes", is_parallel);
         state.history.requests.push((event, now));
         state.pending.remove(&Rule::Recovery { process });
@@ -80,7 +91,7 @@ impl Simulation {
         failure
     }
 
-    fn accept(&self, event: usize) {
+    fn record_success(&self, event: usize) {
         let (plan, now, mut state) = self.parts();
         let process = state.owner(plan, event);
         state.history.accepted.entry(event).or_insert(now);
@@ -90,14 +101,15 @@ impl Simulation {
         state.note_change(now);
         state.pending.remove(&Rule::Completion { process });
 
-        let own = &mut state.processes[process];
-        own.succeeded_at = Some(now);
-        if std::mem::take(&mut own.streak).open_since.is_some() {
-            own.slots.values_mut().for_each(|slot| slot.is_leftover = true);
+        let consumer = &mut state.processes[process];
+        consumer.succeeded_at = Some(now);
+        let ended_streak = std::mem::take(&mut consumer.streak);
+        if ended_streak.open_since.is_some() {
+            consumer.slots.values_mut().for_each(|slot| slot.is_leftover = true);
         }
     }
 
-    fn fail(&self, event: usize, failure: Failure, started: Duration) {
+    fn record_failure(&self, event: usize, failure: Failure, started: Duration) {
         let (plan, now, mut state) = self.parts();
         let (key, process) = (plan.events[event].key, state.owner(plan, event));
         state.failed_keys.insert(key);
@@ -106,26 +118,29 @@ impl Simulation {
             state.pending.remove(&Rule::Completion { process });
         }
 
-        let own = &mut state.processes[process];
-        let slot = own.slots.get_mut(&key).expect("a request has a slot");
-        slot.failure_while_open = own.streak.open_since.and(Some(failure));
+        let consumer = &mut state.processes[process];
+        let slot = consumer.slots.get_mut(&key).expect("a request has a slot");
+        slot.failure_while_open = consumer.streak.open_since.and(Some(failure));
 
         let is_leftover = slot.is_leftover;
         if failure == Failure::Status(429) {
-            own.throttled_at = Some(now);
+            consumer.throttled_at = Some(now);
         }
         if !is_leftover {
-            own.streak.keys.insert(key);
-            own.streak.was_gone |= failure == Failure::Status(410);
+            consumer.streak.keys.insert(key);
+            consumer.streak.was_gone |= failure == Failure::Status(410);
         }
 
+        // Shortly after a success, a failure is blamed on its event, and suggests no outage.
         let trusted_for = if is_untried { SECOND } else { MINUTE };
-        if own.succeeded_at.is_none_or(|at| at + trusted_for < started) {
-            own.streak.suspicious_keys.insert(key);
+        if consumer.succeeded_at.is_none_or(|at| at + trusted_for < started) {
+            consumer.streak.suspicious_keys.insert(key);
         }
         state.note_coverage("failed leftover", is_leftover);
     }
 
+    /// The response that the consumer sees, if any. A probe may be dead-lettered only after a 422,
+    /// so two of the bugs swap that status with 400.
     fn response(&self, failure: Failure) -> Option<Response> {
         let Failure::Status(status) = failure else {
             return None;
@@ -150,7 +165,7 @@ impl Inbox for Simulation {
         self.reach_database().await?;
         self.take_slot(event);
         self.database_latency().await;
-        if let Some(answer) = self.screen(event) {
+        if let Some(answer) = self.answer_without_sending(event) {
             return Ok(answer?);
         }
 
@@ -158,11 +173,11 @@ impl Inbox for Simulation {
         let hangs = failure == Some(Failure::Hang);
         self.env.sleep(if hangs { self.plan.timeout } else { self.plan.latency }).await;
         let Some(failure) = failure else {
-            self.accept(event);
+            self.record_success(event);
             return Ok(Answer::Applied);
         };
 
-        self.fail(event, failure, started);
+        self.record_failure(event, failure, started);
         Err(FailedAttempt {
             error: ApplyError::Later(Later("failed".to_owned())),
             response: self.response(failure),
@@ -182,6 +197,7 @@ impl Inbox for Simulation {
         Ok(())
     }
 
+    /// The uncommitted records that a new owner of the partition must not process again.
     async fn decisions(&self, _: &str, partition: i32) -> Result<Decisions, StoreError> {
         self.reach_database().await?;
         let (plan, _, state) = self.parts();
@@ -224,21 +240,22 @@ impl Inbox for Simulation {
 #[async_trait::async_trait]
 impl DeadLetters for Simulation {
     async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), BrokerError> {
-        let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
+        let (plan, now, mut state) = self.parts();
+        let event = record.offset as usize;
         let process = state.owner(plan, event);
         self.env.note(|| format!("event {event} is dead-lettered"));
         state.history.dead_letters.push((event, now));
         state.pending.remove(&Rule::Completion { process });
 
-        let own = &mut state.processes[process];
+        let consumer = &mut state.processes[process];
         if let (Some(failure), Some(since)) =
-            (own.slots[&plan.events[event].key].failure_while_open, own.streak.open_since)
+            (consumer.slots[&plan.events[event].key].failure_while_open, consumer.streak.open_since)
         {
-            own.streak.dead_letters += 1;
-            let count = own.streak.dead_letters;
-            // That allows 148 in 12 hours.
-            let is_restrained =
-                failure == Failure::Status(422) && count <= 4 + (now - since).as_secs() / 300;
+            consumer.streak.dead_letters += 1;
+            let count = consumer.streak.dead_letters;
+            let allowed =
+                INITIAL_DEAD_LETTERS + (now - since).as_secs() / DEAD_LETTER_INTERVAL_SECONDS;
+            let is_restrained = failure == Failure::Status(422) && count <= allowed;
             state.require(is_restrained, || {
                 format!("Restraint: dead letter {count} of an outage, after {failure:?}")
             });

@@ -1,6 +1,9 @@
 //! The mutable state of the subscription simulation: the topic, the stored records, and each
 //! consumer process as the receiver sees it. The rules in `checks.rs` judge the consumer by this
 //! state alone.
+//!
+//! Keys, partitions and processes are numbers, and an event is its index in the plan. A *slot* is
+//! one of a process's concurrent requests. A failed record is *stored* in the database for a retry.
 
 use super::checks::Rule;
 use super::plan::{Failure, Plan};
@@ -9,7 +12,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::Waker;
 use std::time::Duration;
 
-/// The result of a history. Events are named by their index in the plan.
+/// This many keys that fail without a success in between open the circuit breaker.
+const BREAKER_KEYS: usize = 5;
+
+/// The result of a run. Requests, acceptances and dead letters each have their event and time.
 #[derive(Default)]
 pub(crate) struct History {
     pub(crate) violation: Option<String>,
@@ -34,7 +40,9 @@ pub(super) struct State {
     pub(super) failed_keys: BTreeSet<usize>,
     pub(super) partitions: Vec<Partition>,
     pub(super) processes: Vec<Process>,
+    /// How the receiver currently fails every request.
     pub(super) outage: Option<Failure>,
+    /// Whether the receiver has been repaired, and accepts everything.
     pub(super) is_fixed: bool,
     pub(super) is_stopping: bool,
     pub(super) database_returns_at: Option<Duration>,
@@ -50,11 +58,13 @@ pub(super) struct Partition {
     pub(super) process: usize,
     pub(super) committed: usize,
     pub(super) unread: VecDeque<usize>,
-    /// The numbers of records in memory.
+    /// The number of records in memory that came from the topic.
     pub(super) fetched: usize,
+    /// The number of records in memory that came from the store.
     pub(super) loaded: usize,
     /// The events that found the storage full.
     pub(super) overflow: BTreeSet<usize>,
+    /// The reason for waiting that the consumer currently reports.
     pub(super) stall: Option<String>,
     pub(super) task: Option<Waker>,
 }
@@ -66,9 +76,11 @@ pub(super) struct Process {
     pub(super) streak: Streak,
     pub(super) succeeded_at: Option<Duration>,
     pub(super) throttled_at: Option<Duration>,
-    /// When it last had no free slot, no slot for a retry, and no memory to read ahead.
+    /// When it last had no free slot.
     pub(super) busy_at: Duration,
+    /// When retries last used their whole share, which is half of the slots.
     pub(super) retries_busy_at: Duration,
+    /// When it last had no memory to read ahead, past the records of busy keys.
     pub(super) crowded_at: Duration,
 }
 
@@ -78,6 +90,7 @@ pub(super) struct Streak {
     pub(super) keys: BTreeSet<usize>,
     /// Those keys whose failure cannot be put down to their event alone.
     pub(super) suspicious_keys: BTreeSet<usize>,
+    /// Whether the receiver answered 410 Gone, which alone may open the breaker.
     pub(super) was_gone: bool,
     /// When the process first reported an open circuit breaker.
     pub(super) open_since: Option<Duration>,
@@ -94,13 +107,14 @@ pub(super) struct Slot {
 
 impl Streak {
     pub(super) fn may_open_breaker(&self) -> bool {
-        self.was_gone || self.keys.len() >= 5
+        self.was_gone || self.keys.len() >= BREAKER_KEYS
     }
 }
 
 impl State {
-    pub(super) fn require(&mut self, holds: bool, violation: impl FnOnce() -> String) {
-        if !holds {
+    /// Records a violation unless the condition holds. Only the first one is kept.
+    pub(super) fn require(&mut self, condition: bool, violation: impl FnOnce() -> String) {
+        if !condition {
             self.history.violation.get_or_insert_with(violation);
         }
     }
@@ -147,7 +161,7 @@ impl State {
         self.partitions[plan.partition_of(event)].overflow.remove(&event);
     }
 
-    /// The records that a process may still read ahead.
+    /// The records that a process may still read ahead. Fetched records get half of its memory.
     pub(super) fn room_ahead(&self, plan: &Plan, process: usize) -> usize {
         let own = self.partitions.iter().filter(|one| one.process == process);
         (plan.memory / 2).saturating_sub(own.map(|one| one.fetched).sum())

@@ -1,5 +1,8 @@
 //! A model of one subscription's stored records and of their health measurements. The PostgreSQL
 //! tests compare samples of it with the real SQL.
+//!
+//! The consumer stores a record that has failed, and queues the later records of its key behind it.
+//! A key's first record is its *head*. Times are counted from the start of the simulation.
 
 use super::{HOUR, MINUTE};
 use application_core::inbox::ports::Outstanding;
@@ -7,11 +10,21 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+/// A *burst* is `BURST_KEYS` failing keys that first failed within `BURST_PERIOD`.
+const BURST_KEYS: usize = 10;
+const BURST_PERIOD: Duration = Duration::from_mins(15);
+/// Throttling does not count as a failure.
+const TOO_MANY_REQUESTS: u16 = 429;
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum RecordState {
+    /// Was held, and an operator has asked for another attempt.
     Released,
+    /// Waits for an operator.
     Held,
+    /// Waits for its next automatic attempt.
     Retrying,
+    /// Was stored behind an earlier record of its key.
     #[default]
     Queued,
 }
@@ -27,6 +40,7 @@ pub(crate) struct Row {
     pub(crate) attempts: u32,
     pub(crate) first_failed: Option<Duration>,
     pub(crate) last_failed: Duration,
+    /// The HTTP status of the last failure, or `None` if there was no response.
     pub(crate) last_status: Option<u16>,
 }
 
@@ -36,6 +50,7 @@ pub(crate) struct Store {
     pub(crate) keys: BTreeMap<usize, VecDeque<Row>>,
     /// When each event was applied or skipped.
     pub(crate) applied: BTreeMap<usize, Duration>,
+    /// When an operator last resumed the subscription. No failure's age counts from before then.
     pub(crate) unpaused_at: Duration,
 }
 
@@ -44,18 +59,22 @@ impl Row {
         matches!(self.state, RecordState::Held | RecordState::Released)
     }
 
+    /// Whether the consumer will attempt this failed record again without an operator.
     pub(super) fn is_outstanding(&self) -> bool {
         matches!(self.state, RecordState::Retrying | RecordState::Released)
     }
 
     pub(super) fn is_failing(&self) -> bool {
-        self.first_failed.is_some() && self.last_status != Some(429) && !self.held_by_operator
+        self.first_failed.is_some()
+            && self.last_status != Some(TOO_MANY_REQUESTS)
+            && !self.held_by_operator
     }
 
     pub(super) fn due_at(&self) -> Option<Duration> {
         (self.state != RecordState::Held).then(|| self.retry_at.unwrap_or(self.stored_at))
     }
 
+    /// Ends the backoff, and restarts the retry schedule.
     pub(super) fn make_due(&mut self, now: Duration) {
         (self.retry_at, self.attempts) = (self.retry_at.map(|at| at.min(now)), 0);
     }
@@ -88,59 +107,66 @@ impl Store {
     }
 
     pub(crate) fn outstanding(&self, partition: usize) -> Outstanding {
-        let rows = self.heads().filter(|row| row.partition == partition && row.is_outstanding());
-        match rows.map(|row| row.last_status.is_none()).max() {
-            None => Outstanding::Nothing,
-            Some(false) => Outstanding::Answered,
-            Some(true) => Outstanding::Unanswered,
+        let rows = || self.heads().filter(|row| row.partition == partition && row.is_outstanding());
+        if rows().any(|row| row.last_status.is_none()) {
+            Outstanding::Unanswered
+        } else if rows().next().is_some() {
+            Outstanding::Answered
+        } else {
+            Outstanding::Nothing
         }
     }
 
-    /// The start of each period of 15 minutes of the last day in which ten failing keys first
-    /// failed.
+    /// The start of each burst of the last day.
     pub(super) fn bursts(&self, now: Duration) -> Vec<Duration> {
         let times = self.heads().filter(|row| row.is_failing()).filter_map(|row| row.first_failed);
         let mut times = Vec::from_iter(times.filter(|at| now - *at < HOUR * 24));
         times.sort();
-        let bursts = times.windows(10).filter(|ten| ten[9] - ten[0] <= MINUTE * 15);
-        bursts.map(|ten| ten[0]).collect()
+        let is_burst = |window: &&[Duration]| window[BURST_KEYS - 1] - window[0] <= BURST_PERIOD;
+        times.windows(BURST_KEYS).filter(is_burst).map(|window| window[0]).collect()
     }
 
-    /// The measurements of `subscription_health()`.
+    /// The measurements that the SQL function `subscription_health()` would return.
     pub(crate) fn health(&self, now: Duration) -> Value {
-        let (bursts, period) = (self.bursts(now), MINUTE * 15);
+        // A key is stuck if its head is in backoff, or failed as part of a burst.
+        let bursts = self.bursts(now);
         let first_failed = |row: &Row| row.first_failed.unwrap_or_default();
         let is_in_burst = |row: &Row| {
-            bursts.iter().any(|start| (*start..=*start + period).contains(&first_failed(row)))
+            bursts.iter().any(|start| (*start..=*start + BURST_PERIOD).contains(&first_failed(row)))
         };
         let is_stuck = |row: &Row| row.retry_at.is_some() || row.is_failing() && is_in_burst(row);
         let stuck = Vec::from_iter(self.keys.values().filter(|rows| is_stuck(&rows[0])));
         let failing = || stuck.iter().copied().filter(|rows| rows[0].is_failing());
-        let count =
+        let count_failing =
             |wanted: &dyn Fn(&Row) -> bool| failing().filter(|rows| wanted(&rows[0])).count();
         let age = |row: &Row| now - first_failed(row).max(self.unpaused_at);
 
+        // "Recent" counts back from the last traffic, so that an idle topic keeps its verdict.
         let arrivals = stuck.iter().map(|rows| match rows[0].retry_at {
             Some(_) => rows[0].stored_at,
             None => rows[0].stored_at.min(first_failed(&rows[0])),
         });
         let last_traffic = arrivals.chain(self.applied.values().copied()).max().unwrap_or(now);
-        let is_recent = |at: Duration| at + period > last_traffic;
-        let keys_15m = count(&|row| age(row) >= period);
-        let recent_failing =
-            failing().flatten().filter(|row| keys_15m >= 10 && is_recent(row.stored_at)).count();
+        let is_recent = |at: Duration| at + BURST_PERIOD > last_traffic;
+        let keys_15m = count_failing(&|row| age(row) >= BURST_PERIOD);
+        let recent_failing = failing()
+            .flatten()
+            .filter(|row| keys_15m >= BURST_KEYS && is_recent(row.stored_at))
+            .count();
 
         let recent_applied = self.applied.values().filter(|at| is_recent(**at)).count();
         let longest = self.heads().filter(|row| row.retry_at.is_some()).map(age).max();
         json!({
             "name": "a",
             "held": self.heads().filter(|row| row.is_held()).count(),
-            "keys_failing_5m": count(&|row| row.retry_at.is_some() && age(row) >= MINUTE * 5),
+            "keys_failing_5m": count_failing(&|row| row.retry_at.is_some() && age(row) >= MINUTE * 5),
             "keys_failing_15m": keys_15m,
-            "keys_held": count(&Row::is_held),
+            "keys_held": count_failing(&Row::is_held),
             "longest_retry_seconds": longest.unwrap_or_default().as_secs_f64().round() as u64,
             "recent_failing": recent_failing,
+            // The SQL stops counting once this exceeds three times `recent_failing`.
             "recent_applied": recent_applied.min(3 * recent_failing + 1),
+            // One member, which is not stalled.
             "stalls": [null],
             "incidents": [],
         })

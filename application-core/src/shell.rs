@@ -48,6 +48,7 @@ mod tests {
 
     #[test]
     fn values_that_start_with_a_hyphen_stay_values() {
+        // The `--` inside this value must not be taken for the end of the options.
         let reason = option("--reason", "a -- b");
         let skip = |id| with_flags(&with_flags(&command("events skip", id), &reason), "--json");
         assert_eq!(skip("e"), "countersign events skip e --reason 'a -- b' --json");

@@ -28,10 +28,11 @@ impl Signal {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    pub(crate) fn changed(&self, seen: u64) -> impl Future<Output = ()> + Unpin {
+    /// Completes once the count differs from `last_count`.
+    pub(crate) fn changed(&self, last_count: u64) -> impl Future<Output = ()> + Unpin {
         std::future::poll_fn(move |context| {
             let mut state = lock(&self.0);
-            if state.count != seen {
+            if state.count != last_count {
                 return Poll::Ready(());
             }
             if !state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {

@@ -1,4 +1,5 @@
-//! Finds a task that has stopped finishing its store and broker calls, as in a deadlock.
+//! Finds a task that has stopped finishing its store and broker calls, as in a deadlock. A task
+//! *stamps* its handle whenever a call ends, and is stuck if it goes too long without a stamp.
 //!
 //! Invariant: a failed call counts like a successful one, so an outage never looks like a deadlock.
 //! Time is the number of the watchdog's own ticks, so a suspended process or a clock step adds

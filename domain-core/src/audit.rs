@@ -78,6 +78,7 @@ impl AuditRow {
         row
     }
 
+    /// The seal that this row must have after the previous row's.
     fn sealed_after(&self, before: Option<&Sha256Digest>) -> Sha256Digest {
         let before = before.map_or(&[][..], |before| before.as_bytes());
         let number = self.number.to_string();
@@ -111,6 +112,7 @@ impl AuditRow {
 /// older export.
 #[derive(Debug, Default)]
 pub struct AuditCheck {
+    /// The number and seal of the last verified row.
     last: Option<(i64, Sha256Digest)>,
 }
 
@@ -153,6 +155,7 @@ impl AuditCheck {
 mod tests {
     use super::*;
 
+    /// A valid log with one row for each reason.
     fn chain(reasons: &[&str]) -> Vec<AuditRow> {
         let mut rows: Vec<AuditRow> = Vec::new();
         for reason in reasons {
@@ -168,6 +171,7 @@ mod tests {
         rows
     }
 
+    /// Verifies the export `new` against the earlier export `old`, and returns its row count.
     fn verify(old: &[AuditRow], new: &[AuditRow]) -> Result<i64, AuditError> {
         let mut check = AuditCheck::default();
         let mut old = old.iter();
@@ -193,8 +197,10 @@ mod tests {
         missing.remove(1);
         assert_eq!(verify(&[], &missing), Err(AuditError::Missing(2)));
 
+        // Renumbering the next row to hide the gap breaks its seal.
         missing[1].number = 2;
         assert_eq!(verify(&[], &missing), Err(AuditError::Seal(2)));
+
         let mut changed = rows.clone();
         changed[0].entry.reason = Some("x".to_owned());
         assert_eq!(verify(&[], &changed), Err(AuditError::Seal(1)));

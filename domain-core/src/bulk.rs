@@ -96,8 +96,8 @@ impl Pace {
         }
     }
 
-    /// The state of a republish after a batch of `done` events. It may be paused or cancelled
-    /// already, because it always finishes the ordering keys that it started.
+    /// The state of a republish, which resends delivered events, after a batch of `done` events. It
+    /// may be paused or cancelled already, because it finishes the ordering keys that it started.
     pub fn after_republish(&self, state: BulkState, done: u64, finished: bool) -> BulkState {
         match state {
             BulkState::Running | BulkState::Paused if finished => BulkState::Done,
@@ -136,15 +136,21 @@ mod tests {
 
     #[test]
     fn paces_by_rate_and_pauses_after_the_canary() {
-        let pace =
-            |canary, rate, millis| Pace { canary, rate, idle: Duration::from_millis(millis) };
-        assert_eq!(pace(0, 0, 0).part(500), 500);
-        assert_eq!(pace(3, 0, 0).part(500), 3);
-        assert_eq!(pace(0, 10, 650).part(500), 6);
-        assert_eq!(pace(0, 10, 60_000).part(500), 20, "the burst is capped");
-        assert_eq!(pace(3, 0, 0).after(3, 3), BulkState::Paused);
-        assert_eq!(pace(3, 0, 0).after(2, 2), BulkState::Running);
-        assert_eq!(pace(3, 0, 0).after(3, 2), BulkState::Done);
-        assert_eq!(pace(0, 0, 0).after(500, 500), BulkState::Running);
+        const LIMIT: u32 = 500;
+        let unpaced = Pace { canary: 0, rate: 0, idle: Duration::ZERO };
+        let canary_of_three = Pace { canary: 3, ..unpaced };
+        let ten_per_second = |idle| Pace { rate: 10, idle, ..unpaced };
+
+        assert_eq!(unpaced.part(LIMIT), 500);
+        assert_eq!(canary_of_three.part(LIMIT), 3);
+        // 650 ms earn six whole events, and a minute earns only the two seconds of `SAVED_UP`.
+        assert_eq!(ten_per_second(Duration::from_millis(650)).part(LIMIT), 6);
+        assert_eq!(ten_per_second(Duration::from_secs(60)).part(LIMIT), 20, "the burst is capped");
+
+        // The arguments are the events that a batch asked for, and those that it processed.
+        assert_eq!(canary_of_three.after(3, 3), BulkState::Paused);
+        assert_eq!(canary_of_three.after(2, 2), BulkState::Running);
+        assert_eq!(canary_of_three.after(3, 2), BulkState::Done);
+        assert_eq!(unpaced.after(500, 500), BulkState::Running);
     }
 }

@@ -90,23 +90,35 @@ mod tests {
         store_bytes: 1_000,
     };
 
-    fn sample(
-        second: i64,
-        unresolved: u64,
-        oldest: Option<i64>,
-        store_bytes: u64,
-    ) -> BacklogSample {
-        let at = |second: i64| DatabaseInstant::from_epoch_micros(second * 1_000_000);
-        BacklogSample { at: at(second), unresolved, oldest: oldest.map(at), store_bytes }
+    fn at(second: i64) -> DatabaseInstant {
+        DatabaseInstant::from_epoch_micros(second * 1_000_000)
+    }
+
+    /// A sample that has only a time and a count.
+    fn sample(time: DatabaseInstant, unresolved: u64) -> BacklogSample {
+        BacklogSample { at: time, unresolved, oldest: None, store_bytes: 0 }
     }
 
     #[test]
     fn limits_are_inclusive_and_each_breach_is_named() {
-        let within = sample(100, 100, Some(40), 1_000);
-        assert_eq!(breaches(&QUOTA, &within, Some(&sample(90, 0, None, 0))), []);
-        let beyond = sample(100, 101, Some(39), 1_001);
+        // Exactly at every limit: 60 seconds old, and 100 more events than ten seconds before.
+        let within = BacklogSample {
+            at: at(100),
+            unresolved: 100,
+            oldest: Some(at(40)),
+            store_bytes: 1_000,
+        };
+        assert_eq!(breaches(&QUOTA, &within, Some(&sample(at(90), 0))), []);
+
+        // One above every limit: 61 seconds old, and 11 more events than a second before.
+        let beyond = BacklogSample {
+            at: at(100),
+            unresolved: 101,
+            oldest: Some(at(39)),
+            store_bytes: 1_001,
+        };
         assert_eq!(
-            breaches(&QUOTA, &beyond, Some(&sample(99, 90, None, 0))),
+            breaches(&QUOTA, &beyond, Some(&sample(at(99), 90))),
             [
                 CapacityBreach::Unresolved,
                 CapacityBreach::OldestAge,
@@ -118,9 +130,10 @@ mod tests {
 
     #[test]
     fn growth_needs_time_and_an_earlier_sample() {
-        let now = sample(10, 90, None, 0);
+        let now = sample(at(10), 90);
         assert_eq!(breaches(&QUOTA, &now, None), []);
-        assert_eq!(breaches(&QUOTA, &now, Some(&sample(10, 0, None, 0))), []);
-        assert_eq!(breaches(&QUOTA, &now, Some(&sample(11, 0, None, 0))), []);
+        // The other sample is from the same second, or from a later one.
+        assert_eq!(breaches(&QUOTA, &now, Some(&sample(at(10), 0))), []);
+        assert_eq!(breaches(&QUOTA, &now, Some(&sample(at(11), 0))), []);
     }
 }

@@ -118,13 +118,17 @@ mod tests {
 
     #[test]
     fn suspects_a_gap_only_when_a_position_is_ahead() {
+        // The slot's position and Connect's offset. The slot started at 10, and the WAL ends at 30.
         for (slot, connect, gap) in [
+            // The slot is still at its start, or at or behind Connect's offset.
             (10, None, None),
             (10, Some(5), None),
             (20, Some(20), None),
             (15, Some(20), None),
+            // The slot has passed everything that Connect committed.
             (11, None, Some(GapCause::SlotAhead)),
             (21, Some(20), Some(GapCause::SlotAhead)),
+            // Connect's offset is beyond the WAL.
             (20, Some(31), Some(GapCause::OffsetAhead)),
         ] {
             let positions = Positions {

@@ -12,7 +12,7 @@ named!(
         Ready = "READY",
         /// In a batch that is in flight.
         Claimed = "CLAIMED",
-        /// Waiting for its lane's next retry.
+        /// Waiting for its partition's next retry.
         RetryWait = "RETRY_WAIT",
         /// The broker's acknowledgement is recorded.
         DeliveryRecorded = "DELIVERY_RECORDED",
@@ -24,7 +24,7 @@ named!(
         Skipped = "SKIPPED",
         /// A compensating event took its place.
         Compensated = "COMPENSATED",
-        /// Appended under another publication authority; no acknowledgement is recorded.
+        /// Appended while another system published the outbox; no acknowledgement is recorded.
         LegacyRecordedUnverified = "LEGACY_RECORDED_UNVERIFIED",
         /// An unverified event that an operator has accepted as delivered.
         LegacyAcceptedUnverified = "LEGACY_ACCEPTED_UNVERIFIED",
@@ -90,9 +90,9 @@ mod tests {
     fn allows_exactly_these_dispositions() {
         let steps: Vec<_> = State::ALL
             .iter()
-            .flat_map(|from| Disposition::ALL.iter().map(move |act| (*from, *act)))
-            .filter_map(|(from, act)| {
-                Some((from.as_str(), act.as_str(), from.after(act)?.as_str()))
+            .flat_map(|from| Disposition::ALL.iter().map(move |disposition| (*from, *disposition)))
+            .filter_map(|(from, disposition)| {
+                Some((from.as_str(), disposition.as_str(), from.after(disposition)?.as_str()))
             })
             .collect();
         assert_eq!(

@@ -28,6 +28,7 @@ impl Step {
     pub fn named_in(text: &str) -> Option<Self> {
         let (before, _) = text.split_once(&format!("{FAILED}{ADDRESS}"))?;
         let steps = [Self::NameLookup, Self::Connection, Self::Tls, Self::Protocol, Self::Login];
+        // Earlier text may contain a phrase too, so take the one nearest to the parenthesis.
         let found = steps.into_iter().filter_map(|step| Some((before.rfind(step.phrase())?, step)));
         found.max().map(|(_, step)| step)
     }

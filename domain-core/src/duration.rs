@@ -14,8 +14,8 @@ pub struct WithUnit(pub Duration);
 impl fmt::Display for WithUnit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let milliseconds = u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX);
-        let whole = |unit: &&(&str, u64)| milliseconds.is_multiple_of(unit.1);
-        let (unit, length) = UNITS.iter().find(whole).unwrap_or(&("ms", 1));
+        let largest = UNITS.iter().find(|(_, length)| milliseconds.is_multiple_of(*length));
+        let (unit, length) = largest.unwrap_or(&("ms", 1));
         write!(f, "{}{unit}", milliseconds / length)
     }
 }
@@ -49,6 +49,7 @@ mod tests {
             "5 s",
             "5S",
             "+5s",
+            // The number overflows, and then only its milliseconds do.
             "99999999999999999999s",
             "18446744073709551615d",
         ] {

@@ -1,4 +1,5 @@
-//! Writes and parses the canonical envelope format.
+//! Writes and parses an event's *envelope*: the JSON document with its metadata and payload, in
+//! one canonical layout.
 //!
 //! Invariant: [`Envelope::read`] accepts exactly the bytes that [`Envelope::write`] produces, so a
 //! stored envelope can be compared with its row without a JSON parser. It is only for envelopes
@@ -82,13 +83,13 @@ impl<'a> Envelope<'a> {
             .or_else(|error| std::str::from_utf8(&head[..error.valid_up_to()]))
             .ok()?;
 
-        let mut rest = Rest { document, at: 0 };
-        rest.expect(r#"{"envelopeVersion":1,"eventId":""#).ok()?;
-        rest.text().ok()?;
-        rest.expect(r#","contractId":""#).ok()?;
-        let contract = rest.text().ok()?;
-        rest.expect(r#","payloadVersion":"#).ok()?;
-        let (version, _) = rest.left().split_once(',')?;
+        let mut cursor = Cursor { document, at: 0 };
+        cursor.expect(r#"{"envelopeVersion":1,"eventId":""#).ok()?;
+        cursor.text().ok()?;
+        cursor.expect(r#","contractId":""#).ok()?;
+        let contract = cursor.text().ok()?;
+        cursor.expect(r#","payloadVersion":"#).ok()?;
+        let (version, _) = cursor.unread().split_once(',')?;
         Some((contract, version))
     }
 
@@ -97,34 +98,34 @@ impl<'a> Envelope<'a> {
     /// # Errors
     /// [`LayoutError`] with the first byte that differs from the layout.
     pub fn read(document: &'a str) -> Result<Self, LayoutError> {
-        let mut rest = Rest { document, at: 0 };
-        rest.expect(r#"{"envelopeVersion":1,"eventId":""#)?;
-        let event_id = rest.text()?;
-        rest.expect(r#","contractId":""#)?;
-        let contract_id = rest.text()?;
-        rest.expect(r#","payloadVersion":"#)?;
-        let payload_version = rest.number()?;
-        rest.expect(r#","logicalDestination":""#)?;
-        let destination = rest.text()?;
+        let mut cursor = Cursor { document, at: 0 };
+        cursor.expect(r#"{"envelopeVersion":1,"eventId":""#)?;
+        let event_id = cursor.text()?;
+        cursor.expect(r#","contractId":""#)?;
+        let contract_id = cursor.text()?;
+        cursor.expect(r#","payloadVersion":"#)?;
+        let payload_version = cursor.number()?;
+        cursor.expect(r#","logicalDestination":""#)?;
+        let destination = cursor.text()?;
 
-        rest.expect(r#","aggregate":{"type":""#)?;
-        let aggregate_type = rest.text()?;
-        rest.expect(r#","id":""#)?;
-        let aggregate_id = rest.escaped_text()?;
-        rest.expect(r#","sequence":"#)?;
-        let sequence = rest.number()?;
-        rest.expect(r#","eventIndex":"#)?;
-        let index = rest.number()?;
+        cursor.expect(r#","aggregate":{"type":""#)?;
+        let aggregate_type = cursor.text()?;
+        cursor.expect(r#","id":""#)?;
+        let aggregate_id = cursor.escaped_text()?;
+        cursor.expect(r#","sequence":"#)?;
+        let sequence = cursor.number()?;
+        cursor.expect(r#","eventIndex":"#)?;
+        let index = cursor.number()?;
 
-        rest.expect(r#"},"occurredAt":""#)?;
-        let occurred_at = rest.text()?;
-        rest.expect(r#","correlationId":""#)?;
-        let correlation_id = rest.text()?;
-        let causation_id = rest.optional(r#","causationId":""#)?;
-        let tenant_id = rest.optional(r#","tenantId":""#)?;
+        cursor.expect(r#"},"occurredAt":""#)?;
+        let occurred_at = cursor.text()?;
+        cursor.expect(r#","correlationId":""#)?;
+        let correlation_id = cursor.text()?;
+        let causation_id = cursor.optional(r#","causationId":""#)?;
+        let tenant_id = cursor.optional(r#","tenantId":""#)?;
 
-        rest.expect(r#","contentType":"application/json","payload":"#)?;
-        let payload = rest.payload()?;
+        cursor.expect(r#","contentType":"application/json","payload":"#)?;
+        let payload = cursor.payload()?;
 
         Ok(Self {
             event_id,
@@ -157,19 +158,19 @@ fn escaped(text: &str) -> Cow<'_, str> {
 }
 
 /// A cursor over the unread input.
-struct Rest<'a> {
+struct Cursor<'a> {
     document: &'a str,
     at: usize,
 }
 
-impl<'a> Rest<'a> {
-    fn left(&self) -> &'a str {
+impl<'a> Cursor<'a> {
+    fn unread(&self) -> &'a str {
         &self.document[self.at..]
     }
 
     /// Consumes `literal` if it comes next, and returns whether it did.
-    fn starts_with(&mut self, literal: &str) -> bool {
-        let is_present = self.left().starts_with(literal);
+    fn consume(&mut self, literal: &str) -> bool {
+        let is_present = self.unread().starts_with(literal);
         if is_present {
             self.at += literal.len();
         }
@@ -177,13 +178,13 @@ impl<'a> Rest<'a> {
     }
 
     fn expect(&mut self, literal: &str) -> Result<(), LayoutError> {
-        if self.starts_with(literal) { Ok(()) } else { Err(LayoutError(self.at)) }
+        if self.consume(literal) { Ok(()) } else { Err(LayoutError(self.at)) }
     }
 
     /// Reads a string and consumes its closing quote.
     fn text(&mut self) -> Result<&'a str, LayoutError> {
-        let end = self.left().find('"').ok_or(LayoutError(self.at))?;
-        let text = &self.left()[..end];
+        let end = self.unread().find('"').ok_or(LayoutError(self.at))?;
+        let text = &self.unread()[..end];
         if text.contains('\\') {
             return Err(LayoutError(self.at));
         }
@@ -191,20 +192,22 @@ impl<'a> Rest<'a> {
         Ok(text)
     }
 
+    /// Reads a string member if its opening text, `before`, comes next.
     fn optional(&mut self, before: &str) -> Result<Option<&'a str>, LayoutError> {
-        if self.starts_with(before) { self.text().map(Some) } else { Ok(None) }
+        if self.consume(before) { self.text().map(Some) } else { Ok(None) }
     }
 
+    /// Like `text`, for a string that may have escaped quotes and backslashes.
     fn escaped_text(&mut self) -> Result<Cow<'a, str>, LayoutError> {
-        let left = self.left();
-        let end = left.find(['"', '\\']).ok_or(LayoutError(self.at))?;
-        if left.as_bytes()[end] == b'"' {
+        let unread = self.unread();
+        let end = unread.find(['"', '\\']).ok_or(LayoutError(self.at))?;
+        if unread.as_bytes()[end] == b'"' {
             self.at += end + 1;
-            return Ok(Cow::Borrowed(&left[..end]));
+            return Ok(Cow::Borrowed(&unread[..end]));
         }
 
         let mut text = String::new();
-        let mut characters = left.char_indices();
+        let mut characters = unread.char_indices();
         while let Some((offset, character)) = characters.next() {
             match character {
                 '"' => {
@@ -221,18 +224,22 @@ impl<'a> Rest<'a> {
         Err(LayoutError(self.at))
     }
 
+    /// Reads a non-negative integer without leading zeros.
     fn number<N: std::str::FromStr>(&mut self) -> Result<N, LayoutError> {
-        let left = self.left();
-        let end =
-            left.find(|character: char| !character.is_ascii_digit()).ok_or(LayoutError(self.at))?;
-        let canonical = end == 1 || !left.starts_with('0');
-        let number = left[..end].parse().ok().filter(|_| canonical).ok_or(LayoutError(self.at))?;
+        let unread = self.unread();
+        let end = unread
+            .find(|character: char| !character.is_ascii_digit())
+            .ok_or(LayoutError(self.at))?;
+        let canonical = end == 1 || !unread.starts_with('0');
+        let number =
+            unread[..end].parse().ok().filter(|_| canonical).ok_or(LayoutError(self.at))?;
         self.at += end;
         Ok(number)
     }
 
+    /// The payload is everything up to the envelope's closing brace. It is not parsed.
     fn payload(&mut self) -> Result<&'a str, LayoutError> {
-        match self.left().strip_suffix('}') {
+        match self.unread().strip_suffix('}') {
             Some(payload) if !payload.is_empty() => Ok(payload),
             _ => Err(LayoutError(self.document.len())),
         }
@@ -277,6 +284,7 @@ mod tests {
     #[test]
     fn rejects_another_layout_at_its_first_difference() {
         let document = sample().write();
+        // The error names the start of the expected text that has the extra space.
         let spaced = document.replacen(":1,", ": 1,", 1);
         assert_eq!(Envelope::read(&spaced), Err(LayoutError(0)));
 
@@ -286,10 +294,12 @@ mod tests {
             Err(LayoutError(document.find("17,").expect("the sequence")))
         );
 
+        // A document that is cut before its payload's second character is never accepted.
+        let payload_start = document.find("payload\":").expect("the payload") + "payload\":".len();
         for cut in 0..document.len() {
             if let Some(head) = document.get(..cut) {
                 // Truncation inside the payload can still parse. The envelope's hash detects it.
-                let inside = cut > document.find("payload\":").expect("is_present") + 10;
+                let inside = cut > payload_start + 1;
                 assert!(inside || Envelope::read(head).is_err(), "cut at {cut}");
             }
         }

@@ -77,6 +77,7 @@ mod tests {
 
     #[test]
     fn needs_a_second_person() {
+        // Case does not tell people apart. A `local:` operator is identified by user name alone.
         for (requester, approver, allowed) in [
             ("ada@example.com", "bob@example.com", true),
             ("ada@example.com", "ada@example.org", true),
@@ -87,9 +88,12 @@ mod tests {
         ] {
             let approved = Previewed.after(Approve, approver, requester, None);
             assert_eq!(approved.is_ok(), allowed, "{requester} {approver}");
+            // The same pair as starter and approver of an erasure that Carol requested.
             let applied = Approved.after(Apply, requester, "carol", Some(approver));
             assert_eq!(applied.is_ok(), allowed, "{requester} {approver}");
         }
+
+        // It cannot start without any approval.
         assert_eq!(Previewed.after(Apply, "bob", "ada", None), Err(StepError::SecondPerson));
     }
 
@@ -103,6 +107,7 @@ mod tests {
             (Approved, Cancel, Cancelled),
         ];
 
+        // Operator, requester and approver all differ, so only the state decides.
         let all = ErasureState::ALL.iter().flat_map(|state| {
             ErasureStep::ALL.iter().filter_map(|step| {
                 Some((*state, *step, state.after(*step, "carol", "ada", Some("bob")).ok()?))

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-/// The least epoch second that `java.time.Instant` can hold, the range of the journal's facts.
+/// The least epoch second that `java.time.Instant` can hold.
 const MINIMUM_SECONDS: i64 = -31_557_014_167_219_200;
 /// The greatest such second.
 const MAXIMUM_SECONDS: i64 = 31_556_889_864_403_199;
@@ -13,7 +13,7 @@ const MAXIMUM_SECONDS: i64 = 31_556_889_864_403_199;
 /// Why a pair of numbers is not an instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InstantError {
-    /// Seconds outside the range of the journal's facts.
+    /// Seconds outside the range of `java.time.Instant`.
     #[error(
         "the timestamp is {0} seconds since 1970; it must be between {MINIMUM_SECONDS} and {MAXIMUM_SECONDS}"
     )]

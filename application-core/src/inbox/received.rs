@@ -1,5 +1,6 @@
 //! Accessors for consumed records in either form: a plain envelope, or another format packed as a
-//! [`Captured`] value.
+//! [`Captured`] value. The envelope is the outbox's own JSON document of metadata and payload.
+//! Packing keeps a record's original headers and value together with their decoded content.
 
 use crate::inbox::ports::{Received, Record};
 use crate::wire::{Captured, Content, ORIGIN_HEADER, TWIN_HASH_HEADER, metadata};
@@ -73,10 +74,11 @@ impl Received {
     pub fn collision(&self) -> Trouble {
         let mut reason =
             "an event with the same id but different content was already applied".to_owned();
-        if self.record.captured().is_some_and(|captured| {
+        let is_foreign_with_id_header = self.record.captured().is_some_and(|captured| {
             matches!(captured.content, Content::Foreign(_))
                 && captured.header(metadata::ID.header).is_some()
-        }) {
+        });
+        if is_foreign_with_id_header {
             reason += ". If the `id` header names an entity and not an event, set the subscription's `id` and \
                        `id-header = \"ignore\"`, and retry the record";
         } else if self.record.twin_hash().is_some() {
@@ -123,17 +125,21 @@ fn timestamp(epoch_millis: i64) -> String {
     let days = epoch_millis.div_euclid(DAY) + DAYS_FROM_MARCH_OF_YEAR_0_TO_1970;
     let millis = epoch_millis.rem_euclid(DAY);
     let era = days.div_euclid(DAYS_IN_400_YEARS);
-    let day = days.rem_euclid(DAYS_IN_400_YEARS);
+    let day_of_era = days.rem_euclid(DAYS_IN_400_YEARS);
+
     // Without the leap days of every 4, 100 and 400 years, each year has 365 days.
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
+    let leap_days = day_of_era / 1_460 - day_of_era / 36_524 + day_of_era / 146_096;
+    let year_of_era = (day_of_era - leap_days) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let months_since_march = (5 * day_of_year + 2) / 153;
+
+    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+    let month = (months_since_march + 2) % 12 + 1;
+    let year_of_march = era * 400 + year_of_era;
+    let year = if month <= 2 { year_of_march + 1 } else { year_of_march };
 
     format!(
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:03}Z",
-        era * 400 + year + i64::from(month >= 10),
-        (month + 2) % 12 + 1,
-        day - (153 * month + 2) / 5 + 1,
+        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:03}Z",
         millis / 3_600_000,
         millis / 60_000 % 60,
         millis / 1_000 % 60,

@@ -1,6 +1,6 @@
 //! Jobs for adopted tables, which are applications' own outbox tables whose inserts a trigger
 //! queues for the relay. One appends (releases) the queued rows as events. The other reports what
-//! keeps rows from being published.
+//! keeps rows from being published, as *findings*: problems that the health report lists.
 
 use super::BackgroundJobs;
 use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
@@ -37,6 +37,7 @@ impl BackgroundJobs {
             let took = started.until(clock.now());
 
             let pause = match released.flatten() {
+                // Poll quickly for a while after the last row, and then at the idle rate.
                 Some(0) => {
                     polls.record_empty_poll(took);
                     polls.interval(started, RELEASE_INTERVAL)
@@ -49,6 +50,7 @@ impl BackgroundJobs {
                     let rest_of_tick = APPENDING_JOB_TICK.saturating_sub(took).max(BUSY_INTERVAL);
                     if rows < RELEASE_BATCH { rest_of_tick } else { Duration::ZERO }
                 }
+                // The call failed, or no table is adopted.
                 None => {
                     polls.record_failure();
                     IDLE_INTERVAL
@@ -67,7 +69,7 @@ impl BackgroundJobs {
                 self.health.set_findings("adoption", findings);
                 // Store that rows may have been missed, so that the finding stays if the trigger is
                 // restored by hand.
-                for status in statuses.iter().filter(|status| trigger(status).is_some()) {
+                for status in statuses.iter().filter(|status| trigger_problem(status).is_some()) {
                     job.call(queue.note_missed_rows(&status.table)).await?;
                 }
                 Ok(())
@@ -93,13 +95,13 @@ async fn inspect(
     let statuses = job.call(queue.statuses()).await?;
     let mut findings = adoption_findings(&statuses);
     if !statuses.is_empty() {
-        findings.extend(missed_rows(&job.call(queue.tables_with_missed_rows()).await?));
-        findings.extend(unadopted(&job.call(queue.unadopted_tables()).await?));
+        findings.extend(missed_rows_finding(&job.call(queue.tables_with_missed_rows()).await?));
+        findings.extend(unadopted_tables_finding(&job.call(queue.unadopted_tables()).await?));
     }
     Ok((statuses, findings))
 }
 
-fn unadopted(tables: &[String]) -> Option<Finding> {
+fn unadopted_tables_finding(tables: &[String]) -> Option<Finding> {
     (!tables.is_empty()).then(|| Finding {
         code: code::ADOPTION_TRIGGER,
         about: About::UNADOPTED_TABLES,
@@ -112,7 +114,7 @@ fn unadopted(tables: &[String]) -> Option<Finding> {
     })
 }
 
-fn missed_rows(tables: &[String]) -> Option<Finding> {
+fn missed_rows_finding(tables: &[String]) -> Option<Finding> {
     (!tables.is_empty()).then(|| Finding {
         code: code::ADOPTION_TRIGGER,
         about: About::MISSED_ROWS,
@@ -138,9 +140,9 @@ struct Check {
 /// The adopted tables' problems, with at most one finding for each code.
 pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
     let checks = [
-        Check { code: code::ADOPTION_TRIGGER, stops: &[Role::Append], problem: trigger },
-        Check { code: code::ADOPTION_QUARANTINE, stops: &[], problem: quarantine },
-        Check { code: code::ADOPTION_STALLED, stops: &[], problem: stalled },
+        Check { code: code::ADOPTION_TRIGGER, stops: &[Role::Append], problem: trigger_problem },
+        Check { code: code::ADOPTION_QUARANTINE, stops: &[], problem: quarantine_problem },
+        Check { code: code::ADOPTION_STALLED, stops: &[], problem: stall_problem },
     ];
     let findings = checks.into_iter().filter_map(|Check { code, stops, problem }| {
         let text = |status: &Status| Some(format!("{}: {}", status.table, problem(status)?));
@@ -155,7 +157,7 @@ pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
     findings.collect()
 }
 
-fn trigger(status: &Status) -> Option<String> {
+fn trigger_problem(status: &Status) -> Option<String> {
     (status.state == State::Active && !status.trigger_enabled).then(|| {
         "the trigger is missing or disabled, or the table was replaced, \
          so new rows are not published. Run `countersign adopt apply` to restore it"
@@ -163,7 +165,8 @@ fn trigger(status: &Status) -> Option<String> {
     })
 }
 
-fn quarantine(status: &Status) -> Option<String> {
+/// A row is quarantined if it cannot be appended as an event.
+fn quarantine_problem(status: &Status) -> Option<String> {
     let Status { quarantined, blocked, .. } = status;
     (*quarantined > 0).then(|| {
         format!(
@@ -173,7 +176,8 @@ fn quarantine(status: &Status) -> Option<String> {
     })
 }
 
-fn stalled(status: &Status) -> Option<String> {
+/// A handover moves a table's publication between a Debezium connector and the relay.
+fn stall_problem(status: &Status) -> Option<String> {
     match status.state {
         State::Holding | State::Returning => Some(
             "a handover is in progress, and new rows are not published until it ends. \

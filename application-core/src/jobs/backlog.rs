@@ -1,9 +1,14 @@
-//! Measures the backlog, and reports exceeded limits, pauses, freezes and unverified events.
+//! Measures the outbox's backlog, and reports its problems as health *findings*: exceeded limits,
+//! pauses (which stop delivery), freezes (which make appends fail) and unverified events.
+//!
+//! A *cutover* moves publication between the relay and another system, such as Debezium. An event
+//! is *unverified* if it was appended while that system published, with no proof that it was sent.
 
 use super::{BackgroundJobs, Observation};
 use crate::health::{About, Finding, Job, Role};
 use crate::jobs::ports::Depth;
 use crate::operator::ports::PauseTarget;
+use crate::store::StoreError;
 use domain_core::capacity::{BacklogQuota, BacklogSample, CapacityBreach, breaches};
 use domain_core::delivery::State;
 use domain_core::severity::code;
@@ -12,21 +17,19 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(15);
 
 impl BackgroundJobs {
+    /// A failed query leaves its findings as they are, and does not keep the others from running.
     pub(super) async fn monitor_backlog(&self, job: Job<'_>) {
         let limits = &self.settings.backlog;
         let mut previous = None;
         loop {
             // Counting one event past the limit shows whether it is exceeded.
             let outbox = job.call(self.view.outbox(limits.unresolved.saturating_add(1))).await;
-            let mut round = Ok(());
-            let outbox = outbox.map_err(|error| round = Err(error)).ok();
-            let cutover = job.call(self.view.cutover()).await;
-            let mut by_cutover = false;
-            if let Ok(cutover) = &cutover {
-                by_cutover = cutover.as_ref().is_some_and(|cutover| cutover.frozen);
-                let stalled = cutover.iter().filter_map(Finding::cutover_stalled);
-                self.health.set_findings("cutover", stalled.collect());
-            }
+            let (outbox, outbox_error) = match outbox {
+                Ok(outbox) => (Some(outbox), None),
+                Err(error) => (None, Some(error)),
+            };
+            let cutover_freeze = self.report_cutover(&job).await;
+            let frozen_by_cutover = matches!(cutover_freeze, Ok(true));
 
             if let Some(outbox) = &outbox {
                 let failed = usize::try_from(outbox.failed_events()).unwrap_or(usize::MAX);
@@ -34,7 +37,7 @@ impl BackgroundJobs {
                 let findings = breaches(limits, &outbox.backlog, previous.as_ref())
                     .into_iter()
                     .map(|breach| limit_exceeded(breach, limits, &outbox.backlog))
-                    .chain(outbox.epoch.frozen.then(|| appends_frozen(by_cutover)))
+                    .chain(outbox.epoch.frozen.then(|| appends_frozen(frozen_by_cutover)))
                     .chain(outbox.pauses.iter().filter_map(paused));
                 self.health.set_findings("backlog", findings.collect());
                 previous = Some(outbox.backlog);
@@ -42,27 +45,49 @@ impl BackgroundJobs {
 
             let contracts = super::failing_contracts::findings(&*self.view, &job).await;
             let contracts = contracts.map(|found| self.health.set_findings("contracts", found));
-            let depth = match &self.queue {
-                Some(queue) => queue.depth().await.map_err(|error| round = Err(error)).ok(),
-                None => None,
+            let (depth, depth_error) = match self.report_unverified_events().await {
+                Ok(depth) => (depth, None),
+                Err(error) => (None, Some(error)),
             };
-            if let Some(depth) = &depth {
-                self.health.set_findings("unverified", unverified(depth).into_iter().collect());
-            }
 
             self.observer.observe(Observation::Backlog {
                 depth: depth.as_ref(),
                 blocked_aggregates: outbox.map(|outbox| outbox.aggregates),
             });
-            job.check(round.and(cutover).and(contracts));
+
+            // The round counts as failed if any of its queries failed.
+            let error = depth_error.or(outbox_error).or(cutover_freeze.err()).or(contracts.err());
+            job.check(error.map_or(Ok(()), Err));
             self.timer.sleep(INTERVAL).await;
         }
+    }
+
+    /// Reports a stalled cutover, and returns whether a cutover has frozen appends.
+    async fn report_cutover(&self, job: &Job<'_>) -> Result<bool, StoreError> {
+        let cutover = job.call(self.view.cutover()).await?;
+        let stalled = cutover.iter().filter_map(Finding::cutover_stalled);
+        self.health.set_findings("cutover", stalled.collect());
+        Ok(cutover.as_ref().is_some_and(|cutover| cutover.frozen))
+    }
+
+    /// Reports unverified events, and returns the event counts; `None` if the store has no queue.
+    async fn report_unverified_events(&self) -> Result<Option<Depth>, StoreError> {
+        let Some(queue) = &self.queue else {
+            return Ok(None);
+        };
+        let depth = queue.depth().await?;
+        self.health.set_findings("unverified", unverified(&depth).into_iter().collect());
+        Ok(Some(depth))
     }
 }
 
 /// Appends still succeed beyond a limit.
 /// The size limits make the append role unready, so that callers can shed load.
-fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSample) -> Finding {
+fn limit_exceeded(
+    breach: CapacityBreach,
+    limits: &BacklogQuota,
+    sample: &BacklogSample,
+) -> Finding {
     let (code, stops, text): (_, &[Role], _) = match breach {
         CapacityBreach::Unresolved => (
             code::BACKLOG_EVENTS,
@@ -93,7 +118,7 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
             &[Role::Append],
             format!(
                 "the outbox tables use {} bytes, above the limit of {} (backlog.maximum-bytes)",
-                now.store_bytes, limits.store_bytes
+                sample.store_bytes, limits.store_bytes
             ),
         ),
     };

@@ -12,8 +12,10 @@ impl BackgroundJobs {
     pub(super) async fn run_erasures(&self, job: Job<'_>, store: &dyn ErasureStore) {
         job.allow_long_calls();
         loop {
+            // `None` advances any erasure. The result says whether more can be done at once.
             let pause = match store.advance(None).await {
-                // The job for bulk actions reports a user without an operator's privileges.
+                // The database user lacks an operator's privileges, which is normal for a relay.
+                // The job for bulk actions reports that.
                 Err(StoreError::Refused { unready: true, .. }) => {
                     job.succeeded();
                     BULK_REFUSED_INTERVAL

@@ -1,4 +1,4 @@
-//! Reports contracts of which a large share of events fails, as after a bad deploy.
+//! Reports contracts (event types) of which a large share of events fails, as after a bad deploy.
 
 use crate::health::{About, Finding};
 use crate::operator::ports::OperatorView;

@@ -41,7 +41,8 @@ impl BackgroundJobs {
         loop {
             let mut round = Ok(());
             for (destination, topic) in &watch.inspector.topics() {
-                // The relay reports unavailable brokers and missing topics.
+                // Without an identity, skip the topic: the relay already reports unavailable
+                // brokers and missing topics.
                 if let Some(identity) = job.call(watch.inspector.identify(topic)).await {
                     let recorded = watch.store.record_topic(destination, topic, &identity);
                     round = round.and(job.call(recorded).await);
@@ -56,7 +57,7 @@ impl BackgroundJobs {
         job.allow_long_calls();
         loop {
             if let Some(mut due) = job.check(watch.store.due_handovers().await) {
-                // Another service's destination may be on another cluster, or need another login.
+                // Another service's destination may be on another cluster, or need credentials.
                 let own = watch.inspector.topics();
                 due.retain(|handover| own.iter().any(|(name, _)| *name == handover.destination));
                 if due.is_empty() {
@@ -69,7 +70,9 @@ impl BackgroundJobs {
                         Ok(()) => self
                             .observer
                             .observe(Observation::HandoverCompleted(&handover.destination)),
-                        Err(reason) => findings.push(waiting(&handover.destination, &reason)),
+                        Err(reason) => {
+                            findings.push(waiting_finding(&handover.destination, &reason))
+                        }
                     }
                 }
                 self.health.set_findings("handovers", findings);
@@ -91,6 +94,8 @@ impl TopicWatch {
                 .await
                 .map_err(|reason| Incomplete::Offsets { group: group.clone(), reason })?;
 
+            // The first reading fixes the offsets that every group must reach. They are measured
+            // again if the topic was recreated, because the old ones then mean nothing.
             if handover.end_offsets.is_none() || handover.identity.change_to(&identity).is_some() {
                 handover.end_offsets =
                     Some(offsets.iter().map(|partition| partition.end).collect());
@@ -116,11 +121,14 @@ impl TopicWatch {
 
 /// The records below `target` that are still in the log and that the group has not committed.
 fn remaining(offsets: &PartitionOffsets, target: i64, identity: &TopicIdentity) -> i64 {
+    // Revision 0 accepts a commit however often the group's offsets have been reset.
     let committed = offsets.commit.as_ref().and_then(|commit| commit.offset_in(identity, 0));
-    (target.min(offsets.end) - committed.unwrap_or(0).max(offsets.start)).max(0)
+    let first_unread = committed.unwrap_or(0).max(offsets.start);
+    let end = target.min(offsets.end);
+    (end - first_unread).max(0)
 }
 
-fn waiting(destination: &str, reason: &Incomplete) -> Finding {
+fn waiting_finding(destination: &str, reason: &Incomplete) -> Finding {
     Finding {
         code: code::HANDOVER_WAITS,
         about: destination.parse().map_or(About::Whole("outbox"), About::Destination),

@@ -1,6 +1,10 @@
 //! The background jobs that run beside the relay.
 //! `serve` and programs that embed the relay run the same list.
 //!
+//! The relay sends the outbox's events to the broker, through one *lane* for each partition. The
+//! jobs do maintenance, and report *findings*: problems that the health report lists. A *bulk
+//! action* is an operator's action on many events, which is applied in small steps.
+//!
 //! Invariant: no job decides an event's outcome, and any number of processes may run the jobs at
 //! once.
 
@@ -60,9 +64,10 @@ pub struct BackgroundJobs {
     pub view: Arc<dyn OperatorView>,
     /// Runs approved bulk actions, which needs an operator's privileges.
     pub operator_store: Arc<dyn OperatorStore>,
-    /// Required for PostgreSQL. `None` for SQLite, which releases parked events in one transaction.
+    /// Required for PostgreSQL. `None` for SQLite, which needs no job to release the events that
+    /// were parked behind a failed one.
     pub queue: Option<Arc<dyn MaintenanceStore>>,
-    /// `None` for a store without adopted tables.
+    /// `None` for a store without adopted tables (applications' own outbox tables).
     pub adoptions: Option<Arc<dyn AdoptionQueue>>,
     /// `None` for a store without scheduled events.
     pub schedule: Option<Arc<dyn Schedule>>,
@@ -176,7 +181,8 @@ impl BackgroundJobs {
         }
     }
 
-    /// Another profile may share the store, so the step's period is the store's answer.
+    /// Deletes a batch of expired events. Services with other retention periods may share the
+    /// store, so this declares its own period first, and uses the one that the store returns.
     async fn retention_step(
         &self,
         limit: u32,
@@ -192,8 +198,10 @@ impl BackgroundJobs {
         let mut reported = false;
         loop {
             let pause = match self.operator_store.advance(BULK_STEP_EVENTS).await {
+                // The database user lacks an operator's privileges, which is normal for a relay.
                 Err(StoreError::Refused { what, unready: true }) => {
-                    if !std::mem::replace(&mut reported, true) {
+                    if !reported {
+                        reported = true;
                         self.observer.observe(Observation::BulkActionsUnavailable(&what));
                     }
                     job.succeeded();

@@ -1,6 +1,9 @@
 //! Ports for the background jobs: queue maintenance, topic tracking and handovers to added
 //! partitions. An incarnation is one topic id in one cluster, so a recreated topic is a new
 //! incarnation.
+//!
+//! A *destination* is a logical name that a *binding* maps to a topic, and a *lane* is the part of
+//! the outbox that goes to one partition. The *profile* is a service's configuration file.
 
 pub use crate::health::jobs::{Depth, FailedCount, Waiting};
 
@@ -13,12 +16,13 @@ use domain_core::topic::{Commit, TopicIdentity};
 /// A store whose pending queue needs regular maintenance.
 #[async_trait::async_trait]
 pub trait MaintenanceStore: Send + Sync {
-    /// Continues large releases of parked events and reclaims queue space. Each call MUST do a
-    /// bounded amount of work, and several processes MAY call it at once.
+    /// Continues large releases of events that were parked behind a failed one, and reclaims queue
+    /// space. Each call MUST do a bounded amount of work, and several processes MAY call it at
+    /// once.
     async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError>;
 
-    /// Makes `period` the retention period of these destinations, and returns the period of what no
-    /// profile has declared. That MUST NOT be shorter than any destination's.
+    /// Makes `period` the retention period of these destinations, and returns the period for the
+    /// events that no profile covers. That MUST NOT be shorter than any destination's.
     async fn declare_retention(
         &self,
         destinations: &[String],

@@ -32,11 +32,11 @@ impl BackgroundJobs {
         job.allow_long_calls();
 
         let mut sizes = BTreeMap::new();
-        // The time slept since the brokers were asked for offsets.
-        // Ask once per `INTERVAL`, even while catching up.
-        let mut paused = INTERVAL;
+        // Ask the brokers for offsets only once per `INTERVAL`, even while catching up.
+        let mut slept_since_offsets = INTERVAL;
         loop {
             let served = topics.topics();
+            let reads_offsets = slept_since_offsets >= INTERVAL;
             let mut pause = INTERVAL;
 
             // One destination's success must not hide another's failure.
@@ -46,7 +46,7 @@ impl BackgroundJobs {
                     name: topic,
                     compacted: topics.allows_compaction(destination),
                     shared: topics.is_shared(destination),
-                    bounds: if paused >= INTERVAL {
+                    bounds: if reads_offsets {
                         job.call(topics.log_bounds(topic)).await
                     } else {
                         None
@@ -64,24 +64,34 @@ impl BackgroundJobs {
             }
 
             // The findings stay while the store is unavailable, because an outage repairs nothing.
-            let mut accounts = store.accounts().await.map_err(|error| round = Err(error)).ok();
-            job.check(round);
-            if let Some(accounts) = &mut accounts {
-                accounts.retain(|account| {
-                    let own = account.destination.as_ref();
-                    own.is_some_and(|own| served.iter().any(|(name, _)| name == own.as_str()))
-                });
-                self.health
-                    .set_findings("reconciliation", accounts.iter().flat_map(findings).collect());
+            match store.accounts().await {
+                Ok(accounts) => {
+                    job.check(round);
+                    self.report_accounts(accounts, &served);
+                }
+                Err(error) => {
+                    job.check::<()>(Err(error));
+                    self.observer.observe(Observation::Reconciled(&[]));
+                }
             }
 
-            self.observer.observe(Observation::Reconciled(accounts.as_deref().unwrap_or_default()));
-            paused = if paused >= INTERVAL { pause } else { paused + pause };
+            slept_since_offsets = if reads_offsets { pause } else { slept_since_offsets + pause };
             self.timer.sleep(pause).await;
         }
     }
+
+    /// Reports the accounts of this process's destinations, which `served` lists with their topics.
+    fn report_accounts(&self, mut accounts: Vec<Account>, served: &[(String, String)]) {
+        accounts.retain(|account| {
+            let destination = account.destination.as_ref();
+            destination.is_some_and(|own| served.iter().any(|(name, _)| name == own.as_str()))
+        });
+        self.health.set_findings("reconciliation", accounts.iter().flat_map(findings).collect());
+        self.observer.observe(Observation::Reconciled(&accounts));
+    }
 }
 
+/// An account's problems, for the health report.
 pub(crate) fn findings(account: &Account) -> Vec<Finding> {
     let Some(destination) = &account.destination else {
         return Vec::new();
@@ -115,11 +125,29 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
         .as_deref()
         .map(|error| Finding::verification_pending(about.clone(), Some(error)));
 
+    let finding =
+        |code: &'static str, text: String| Finding { code, about: about.clone(), stops: &[], text };
+    let mut problems = Vec::new();
+    if account.missing > 0 {
+        problems.push(finding(code::EVENTS_MISSING, missing));
+    }
+    if account.unexplained > 0 {
+        problems.push(finding(code::UNEXPLAINED_RECORDS, unexplained));
+    }
+    if let Some(text) = describe_stall(account) {
+        problems.push(finding(code::RECONCILIATION_STALLED, text));
+    }
+    problems.extend(unverified);
+    problems
+}
+
+/// Why the account's newer events are not being checked, if they are not.
+fn describe_stall(account: &Account) -> Option<String> {
     let minutes = account.behind.unwrap_or_default().as_secs() / 60;
     let behind = format!(
         "the events of the last {minutes} minutes are not checked, so a loss would go unnoticed"
     );
-    let stalled = account.stall.as_ref().map(|stall| match stall {
+    account.stall.as_ref().map(|stall| match stall {
         Stall::Full => "too many events are pending, failed or unread, \
                         so newer ones are not checked and a loss would go unnoticed. \
                         Resolve the backlog; see `countersign reconciliation status`"
@@ -137,16 +165,5 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
         Stall::Behind(None) => {
             format!("{behind}. Check the relays' logs for failures of the reconciliation job")
         }
-    });
-
-    [
-        (account.missing, code::EVENTS_MISSING, missing),
-        (account.unexplained, code::UNEXPLAINED_RECORDS, unexplained),
-    ]
-    .into_iter()
-    .filter_map(|(count, code, text)| (count > 0).then_some((code, text)))
-    .chain(stalled.map(|text| (code::RECONCILIATION_STALLED, text)))
-    .map(|(code, text)| Finding { code, about: about.clone(), stops: &[], text })
-    .chain(unverified)
-    .collect()
+    })
 }

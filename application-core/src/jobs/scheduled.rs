@@ -13,8 +13,11 @@ const BUSY_PAUSE: Duration = Duration::from_millis(40);
 impl BackgroundJobs {
     pub(super) async fn release_scheduled(&self, job: Job<'_>, schedule: &dyn Schedule) {
         loop {
+            // `None` after a failure, `Some(None)` if no event is due, and otherwise the number of
+            // events that were moved or deferred.
             let step = job.check(schedule.release_due().await);
             let stall = match step {
+                // The schedule cannot be stalled if nothing is due.
                 Some(None) => Ok(None),
                 _ => job.call(schedule.stall()).await,
             };

@@ -1,6 +1,11 @@
 //! Starts (admits) a NATS operation: validates the caller's input, stores the operation, then
 //! publishes its first requests. The operation id is derived from the caller's idempotency key, so
 //! a repeated call finds the same record.
+//!
+//! The application's AsyncAPI *contract* declares three kinds of operation. An *interaction* sends
+//! requests to a set of peers and gathers their results, a *sending operation* sends one message,
+//! and a *pipeline* runs those in sequence. *Adapters* are the hooks that the contract names. An
+//! *admission* is an operation's immutable start data, and a *draft* is one that is not stored yet.
 
 use super::adapters::{PULLING, find, unsupported};
 use super::cache::{Home, Key, Transaction};
@@ -21,6 +26,16 @@ const MAX_KEY_BYTES: usize = 512;
 const MAX_INPUT_BYTES: usize = 1 << 20;
 /// How long an admission waits for the Core subscriptions that will receive its results.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A revision that no operation reaches. Loading the entries after it reads only the revision.
+const BEYOND_ALL_REVISIONS: u64 = u32::MAX as u64;
+
+/// Whether the process that starts an operation stays until its outcome.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Waits,
+    Detaches,
+}
 
 /// A request to start an operation.
 #[derive(Debug, Clone)]
@@ -66,7 +81,7 @@ impl Executor {
         invocation: &Invocation,
         admitted: impl FnOnce(&str),
     ) -> Result<String, Error> {
-        self.admit(invocation, true, admitted).await
+        self.admit(invocation, Caller::Waits, admitted).await
     }
 
     /// Like [`start`](Self::start), but leaves a first step that awaits a reply to a running
@@ -76,43 +91,34 @@ impl Executor {
     /// As for [`start`](Self::start).
     #[doc(hidden)]
     pub async fn start_detached(&self, invocation: &Invocation) -> Result<String, Error> {
-        self.admit(invocation, false, |_| {}).await
+        self.admit(invocation, Caller::Detaches, |_| {}).await
     }
 
     async fn admit(
         &self,
         invocation: &Invocation,
-        waits: bool,
+        caller: Caller,
         admitted: impl FnOnce(&str),
     ) -> Result<String, Error> {
+        // A shutdown waits until this reference is dropped.
         let _call = self.lifecycle.calls.clone();
         let contract = &self.setup.contract;
         let name = &invocation.name;
-        if !(1..=MAX_KEY_BYTES).contains(&invocation.key.len()) {
-            return Err(Error::Input(format!("the key must have 1 to {MAX_KEY_BYTES} bytes")));
-        }
-
-        if !is_shallow(&invocation.input, MAX_DEPTH)
-            || invocation.input.to_string().len() > MAX_INPUT_BYTES
-        {
-            return Err(Error::Input(format!(
-                "the input exceeds {MAX_INPUT_BYTES} bytes or {MAX_DEPTH} levels of nesting; pass a reference to the data instead"
-            )));
-        }
+        check_limits(invocation)?;
 
         let identity = &self.setup.identity;
         let draft = self.draft(invocation, &identity.principal, &identity.sender_peer);
-        let composed =
+        let binds_own_subjects =
             contract.interactions.contains_key(name) || contract.pipelines.contains_key(name);
 
-        if composed && !invocation.parameters.is_empty() {
+        if binds_own_subjects && !invocation.parameters.is_empty() {
             Err(Error::Input(format!(
                 "`{name}` binds its own subjects; remove the subject parameters"
             )))
         } else if contract.interactions.contains_key(name) {
             self.start_interaction(draft).await.inspect(|id| admitted(id))
-        } else if composed || contract.senders.contains_key(name) {
-            self.start_pipeline(draft, waits, admitted).await
+        } else if binds_own_subjects || contract.senders.contains_key(name) {
+            self.start_pipeline(draft, caller == Caller::Waits, admitted).await
         } else if contract.workflows.contains(name) {
             Err(Error::Unsupported(format!(
                 "`{name}` is a workflow; workflows are checked but cannot be run. Start its interactions, or express it as a pipeline"
@@ -272,6 +278,8 @@ impl Executor {
         Ok(())
     }
 
+    /// Stores an interaction with its peers, publishes its first requests, and returns its id. A
+    /// repeated invocation only returns the id.
     pub(super) async fn start_interaction(&self, mut draft: Admission) -> Result<String, Error> {
         let interaction = self.interaction(&draft.name)?;
         self.check_adapters(interaction)?;
@@ -284,23 +292,29 @@ impl Executor {
         let action = Action::Interaction(draft.name.clone());
         let actions = Vec::from_iter(draft.parent.is_none().then_some(&action));
 
+        // A failed precondition is reported later, because it must not reject a repeat.
         let mut rejection = self.check_preconditions(&draft.principal, &actions).await.err();
-        let mut conflict = None;
+        let mut attempted_revision = None;
         loop {
             let mut transaction = self.begin(&key).await?;
             if self.is_repeated(&transaction, &draft)? {
                 return Ok(key.id);
             }
-            if conflict.replace(transaction.record.revision) == Some(transaction.record.revision) {
+            if attempted_revision == Some(transaction.record.revision) {
                 // The record did not change, so the conflict was with another record's key.
                 return Err(key_reused());
             }
+            attempted_revision = Some(transaction.record.revision);
+            if let Some(error) = rejection.take() {
+                return Err(error);
+            }
 
-            rejection.take().map_or(Ok(()), Err)?;
+            // Choose the peers, and apply any results that arrived before the operation existed.
             let run = self.plan(interaction, &mut transaction, draft.clone()).await?;
             let early = std::mem::take(&mut transaction.record.early);
             self.replay_early(&run, &mut transaction, &early).await?;
 
+            // Build the first requests, and publish them only once they are committed.
             let batch = self.claim(&run, &mut transaction).await?;
             if let Some(why) = &transaction.record.progress.last_error {
                 return Err(Error::Input(why.clone()));
@@ -318,8 +332,11 @@ impl Executor {
         key: &Key,
         draft: &Admission,
     ) -> Result<(), Error> {
-        let other = self.store(Home::of(key.home == Home::Memory));
-        match other.load(&draft.invocation, u64::from(u32::MAX)).await {
+        let other = self.store(match key.home {
+            Home::Memory => Home::Durable,
+            Home::Durable => Home::Memory,
+        });
+        match other.load(&draft.invocation, BEYOND_ALL_REVISIONS).await {
             Ok(loaded) if loaded.revision > 0 => Err(key_reused()),
             // An in-memory interaction does not depend on the database.
             _ => Ok(()),
@@ -372,12 +389,30 @@ impl Executor {
     }
 }
 
+/// Rejects a key or an input that is too large to store and send.
+fn check_limits(invocation: &Invocation) -> Result<(), Error> {
+    if !(1..=MAX_KEY_BYTES).contains(&invocation.key.len()) {
+        return Err(Error::Input(format!("the key must have 1 to {MAX_KEY_BYTES} bytes")));
+    }
+
+    if !is_shallow(&invocation.input, MAX_DEPTH)
+        || invocation.input.to_string().len() > MAX_INPUT_BYTES
+    {
+        return Err(Error::Input(format!(
+            "the input exceeds {MAX_INPUT_BYTES} bytes or {MAX_DEPTH} levels of nesting; pass a reference to the data instead"
+        )));
+    }
+    Ok(())
+}
+
 impl Interaction {
+    /// Whether the caller supplies the operation id that messages carry.
     fn takes_operation_id(&self) -> bool {
         self.inputs.get("operationId").is_some_and(|input| !matches!(input, Input::Generated))
     }
 }
 
+/// The string argument `name`. An absent `operationId` stands for the generated id.
 pub(super) fn text_input(admission: &Admission, name: &str) -> Result<String, Error> {
     match admission.input[name].as_str() {
         Some(text) => Ok(text.to_owned()),

@@ -20,6 +20,9 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// The nesting that an aggregation may add around results that are already at [`MAX_DEPTH`].
+const AGGREGATION_DEPTH: usize = 32;
+
 /// A running interaction's definition, start data and current time, for one load and commit of its
 /// record.
 pub(super) struct Run<'a> {
@@ -51,12 +54,12 @@ impl Run<'_> {
 
     /// Whether cancel requests are still sent.
     pub(super) fn is_cancelling(&self, record: &Record) -> bool {
-        let both = self.cancellation().zip(record.decision());
-        both.is_some_and(|(cancellation, decision)| {
+        self.cancellation().zip(record.decision()).is_some_and(|(cancellation, decision)| {
             self.context.now_ms < decision.at_ms + cancellation.timeout_ms
         })
     }
 
+    /// Describes a branch's current attempt for the application's hooks (adapters).
     pub(super) fn claim_of<'b>(&self, branch: &'b BranchRecord) -> Claim<'b> {
         let consumer =
             self.interaction.peer_consumer.as_ref().filter(|_| !branch.subject.is_empty());
@@ -101,16 +104,17 @@ impl Run<'_> {
             .map_or(self.deadline_ms(), |decision| decision.at_ms + delivery.settlement_grace_ms);
         for branch in record.branches().iter().filter(|branch| branch.at.state.is_open()) {
             let state = branch.at.state;
-            let times = [
-                (state == BranchState::Waiting)
-                    .then(|| branch.until_ms.unwrap_or_default().min(self.deadline_ms())),
-                (active && state == BranchState::Claimed).then_some(progress.resend_ms),
-                branch
-                    .until_ms
-                    .filter(|_| active && state.is_in_flight())
-                    .map(|lease| lease.min(progress.renew_ms)),
-                (cancelling && branch.cancellation.is_none()).then_some(progress.cancel_ms),
-            ];
+            let next_attempt = (state == BranchState::Waiting)
+                .then(|| branch.until_ms.unwrap_or_default().min(self.deadline_ms()));
+            // A claimed branch's request is not yet known to be published.
+            let resend = (active && state == BranchState::Claimed).then_some(progress.resend_ms);
+            let lease_check = branch
+                .until_ms
+                .filter(|_| active && state.is_in_flight())
+                .map(|lease| lease.min(progress.renew_ms));
+            let cancel_request =
+                (cancelling && branch.cancellation.is_none()).then_some(progress.cancel_ms);
+            let times = [next_attempt, resend, lease_check, cancel_request];
             due = times.into_iter().flatten().fold(due, u64::min);
         }
         Some(due)
@@ -118,6 +122,7 @@ impl Run<'_> {
 }
 
 impl Executor {
+    /// Does everything that is due for an operation in one commit, and then publishes its requests.
     pub(super) async fn advance(&self, key: &Key) -> Result<(), Error> {
         loop {
             let mut transaction = self.begin(key).await?;
@@ -132,6 +137,9 @@ impl Executor {
             // Another process may have the adapters that this one lacks.
             self.check_adapters(self.interaction(&admission.name)?)?;
             let run = self.resume(admission, &mut transaction)?;
+
+            // Another executor may have acknowledged results that it could not evaluate. They are
+            // read from the stream again, and the note about them stays until that is done.
             let progress = &mut transaction.record.progress;
             progress.reread.take_if(|span| self.reread(&run, key, *span) == Reread::Done);
             self.expire(&run, &mut transaction).await;
@@ -172,38 +180,7 @@ impl Executor {
         transaction: &mut Transaction,
     ) -> Result<Run<'_>, Error> {
         let interaction = self.interaction(&admission.name)?;
-        let awaits_result = interaction.results.is_some();
-        let core = interaction.request.as_ref().is_some_and(|request| request.stream.is_none());
-        let Transaction { record, slot, confirmed, .. } = transaction;
-        let confirmations = lock(&slot.confirmations);
-        *confirmed = confirmations.len();
-
-        for Confirmation { batch, branch, attempt, cancel, outcome } in confirmations.iter() {
-            if !cancel {
-                record.count_publication(*batch, *branch, outcome);
-            }
-
-            let published = BranchEvent::Published { attempt: *attempt, awaits_result };
-            let event = match outcome {
-                Published::Acknowledged if *cancel => {
-                    record.edit(*branch).cancellation.get_or_insert_with(|| "requested".into());
-                    None
-                }
-                Published::Acknowledged => Some(published),
-                // Core NATS does not deduplicate, so a request that may have arrived is not
-                // repeated.
-                Published::Unknown(_) if core && !cancel => {
-                    Some(if awaits_result { published } else { BranchEvent::Abandon })
-                }
-                Published::Unknown(_) | Published::Refused(_) => None,
-            };
-
-            if let Published::Unknown(why) | Published::Refused(why) = outcome {
-                record.progress.last_error = Some(why.clone());
-            }
-            event.map(|event| record.apply(*branch, event).ok());
-        }
-        drop(confirmations);
+        record_confirmations(interaction, transaction);
 
         let run =
             Run { interaction, context: self.context(&admission, transaction.now_ms), admission };
@@ -223,6 +200,8 @@ impl Executor {
         self.commit(transaction, due).await
     }
 
+    /// Decides the outcome if the branches determine it. If the decision forbids further requests,
+    /// withdraws the branches that wait for one.
     fn conclude(&self, run: &Run<'_>, record: &mut Record) {
         let rule = run.interaction.rule;
         if record.decision().is_none()
@@ -240,6 +219,8 @@ impl Executor {
         }
     }
 
+    /// Records the outcome with its aggregated output, unless there is a decision. `reason` is kept
+    /// for every outcome but success.
     fn decide(&self, run: &Run<'_>, record: &mut Record, outcome: Outcome, reason: &str) {
         if record.decision().is_some() {
             return;
@@ -293,8 +274,7 @@ impl Executor {
         let output = catch_panic("aggregator", || aggregator(&run.context, adapter, &results))??;
         self.validate(adapter.output_schema.as_ref(), &output)?;
 
-        // An aggregation may wrap results that are already at the limit.
-        let shallow = is_shallow(&output, MAX_DEPTH + 32);
+        let shallow = is_shallow(&output, MAX_DEPTH + AGGREGATION_DEPTH);
         shallow.then_some(Some(output)).ok_or(MessageError::TooDeep("its output"))
     }
 
@@ -305,9 +285,8 @@ impl Executor {
         let delivery = &run.interaction.delivery;
         let consumer =
             run.interaction.results.as_ref().and_then(|results| results.receiver.consumer.as_ref());
-        let Some(consumer) = consumer.filter(|_| {
-            delivery.durable && (limit_ms..limit_ms + delivery.recovery_grace_ms).contains(&now)
-        }) else {
+        let is_in_grace = (limit_ms..limit_ms + delivery.recovery_grace_ms).contains(&now);
+        let Some(consumer) = consumer.filter(|_| delivery.durable && is_in_grace) else {
             return now >= limit_ms;
         };
 
@@ -320,7 +299,7 @@ impl Executor {
     }
 
     /// Like [`has_passed`](Self::has_passed), for a limit that can change the outcome: the results
-    /// that the consumer may have lost are judged first.
+    /// that the consumer may have lost are first read from the stream again and applied.
     pub(super) async fn has_expired(&self, run: &Run<'_>, key: &Key, limit_ms: u64) -> bool {
         if !self.has_passed(run, limit_ms).await {
             return false;
@@ -336,8 +315,9 @@ impl Executor {
         }
     }
 
-    /// Enforces the deadline and the settlement grace. A result that another executor commits in
-    /// the meantime makes this transaction conflict.
+    /// Enforces the deadline, and the settlement grace: the time that open branches have to end
+    /// after the decision. A result that another executor commits in the meantime makes this
+    /// transaction conflict.
     async fn expire(&self, run: &Run<'_>, transaction: &mut Transaction) {
         let record = &mut *transaction.record;
         if record.is_settled() {
@@ -401,5 +381,43 @@ impl Executor {
             keep
         });
         Ok(branches)
+    }
+}
+
+/// Applies the publish outcomes that this process has collected for the operation to its record.
+fn record_confirmations(interaction: &Interaction, transaction: &mut Transaction) {
+    let awaits_result = interaction.results.is_some();
+    let uses_core_nats =
+        interaction.request.as_ref().is_some_and(|request| request.stream.is_none());
+    let Transaction { record, slot, confirmed, .. } = transaction;
+    let confirmations = lock(&slot.confirmations);
+    *confirmed = confirmations.len();
+
+    for Confirmation { batch, branch, attempt, cancel, outcome } in confirmations.iter() {
+        if !cancel {
+            record.count_publication(*batch, *branch, outcome);
+        }
+
+        let published = BranchEvent::Published { attempt: *attempt, awaits_result };
+        let event = match outcome {
+            Published::Acknowledged if *cancel => {
+                record.edit(*branch).cancellation.get_or_insert_with(|| "requested".into());
+                None
+            }
+            Published::Acknowledged => Some(published),
+            // Core NATS does not deduplicate, so a request that may have arrived is not repeated.
+            Published::Unknown(_) if uses_core_nats && !cancel => {
+                Some(if awaits_result { published } else { BranchEvent::Abandon })
+            }
+            Published::Unknown(_) | Published::Refused(_) => None,
+        };
+
+        if let Published::Unknown(why) | Published::Refused(why) = outcome {
+            record.progress.last_error = Some(why.clone());
+        }
+        if let Some(event) = event {
+            // A branch that has moved on in the meantime ignores the event.
+            record.apply(*branch, event).ok();
+        }
     }
 }

@@ -17,6 +17,8 @@ use domain_core::interaction::{Branch, MAX_BRANCHES, Unit};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+const MAX_BRANCH_ID_BYTES: usize = 128;
+
 impl Executor {
     /// Completes a new operation's admission, and adds it to the transaction's uncommitted record.
     pub(super) async fn plan<'a>(
@@ -211,15 +213,15 @@ fn manifest(
         )));
     }
 
-    let mut seen = BTreeSet::new();
+    let mut used_ids = BTreeSet::new();
     let mut branches = Vec::new();
     for (index, item) in items.iter().enumerate() {
         let [id, peer] =
             ["branchId", "peerId"].map(|field| item[field].as_str().unwrap_or_default());
         // The id becomes part of a message header.
-        if !(1..=128).contains(&id.len())
+        if !(1..=MAX_BRANCH_ID_BYTES).contains(&id.len())
             || !id.bytes().all(|byte| byte.is_ascii_graphic())
-            || !seen.insert(id)
+            || !used_ids.insert(id)
         {
             return Err(Error::Input(format!(
                 "/{input}/{index}/branchId must be unique, and 1 to 128 visible ASCII characters"

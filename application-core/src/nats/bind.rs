@@ -47,7 +47,7 @@ pub(super) struct Sources<'a> {
     pub(super) context: &'a Context,
     /// An interaction's arguments, or a step's input.
     pub(super) input: &'a Value,
-    /// The branch, with its input from the manifest.
+    /// The branch, with the input that the caller's list of branches gives it.
     pub(super) branch: Option<(&'a BranchRecord, &'a Value)>,
 }
 
@@ -82,7 +82,7 @@ impl Sources<'_> {
             // An absent optional source leaves its destination out; the schema decides if that is
             // valid.
             if let Some(value) = self.value(binding) {
-                *destination(&mut payload, pointer)
+                *field_at(&mut payload, pointer)
                     .ok_or_else(|| MessageError::Unbindable(pointer.clone()))? = value;
             }
         }
@@ -109,6 +109,7 @@ impl Sources<'_> {
                     "peerId" => Some(branch.peer.as_str().into()),
                     "attempt" => Some(branch.at.attempt.into()),
                     "fence" => Some(branch.at.fence.into()),
+                    // The only other field that a contract may name is `input`.
                     _ => Some(input.clone()),
                 }
             }
@@ -117,7 +118,7 @@ impl Sources<'_> {
 }
 
 /// Follows a JSON Pointer, and creates the objects on the way.
-fn destination<'a>(payload: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
+fn field_at<'a>(payload: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
     pointer.split('/').skip(1).try_fold(payload, |parent, name| {
         let name = name.replace("~1", "/").replace("~0", "~");
         Some(parent.as_object_mut()?.entry(name).or_insert_with(|| Value::Object(Map::new())))

@@ -49,12 +49,16 @@ pub(super) struct Slot {
     pub(super) completed: Signal,
     /// When renewing the leases last worked again after a failure; `u64::MAX` while it fails.
     pub(super) recovered_ms: AtomicU64,
-    idle: AtomicU32,
+    /// The polls since the slot was last used.
+    idle_polls: AtomicU32,
 }
 
+/// The outcome of publishing one message to a peer.
 #[derive(Clone)]
 pub(super) struct Confirmation {
+    /// The number of the message's batch within its operation.
     pub(super) batch: u64,
+    /// The index of the branch, which is one peer's part of the operation.
     pub(super) branch: usize,
     pub(super) attempt: u32,
     /// Whether the message was a cancel request.
@@ -96,7 +100,7 @@ impl Cache {
             slots.retain(|_, slot| slot.is_needed());
         }
         let slot = slots.entry(key.clone()).or_default();
-        slot.idle.store(0, Ordering::Relaxed);
+        slot.idle_polls.store(0, Ordering::Relaxed);
         slot.clone()
     }
 
@@ -104,7 +108,7 @@ impl Cache {
     pub(super) fn sweep(&self) -> Vec<Key> {
         let mut slots = lock(&self.0);
         slots.retain(|_, slot| {
-            slot.is_needed() || slot.idle.fetch_add(1, Ordering::Relaxed) < IDLE_POLLS
+            slot.is_needed() || slot.idle_polls.fetch_add(1, Ordering::Relaxed) < IDLE_POLLS
         });
         let pending = slots.iter().filter(|(_, slot)| slot.has_confirmations());
         pending.map(|(key, _)| key.clone()).collect()
@@ -119,11 +123,13 @@ impl Executor {
         }
     }
 
+    /// Locks the operation's cached record, and brings it up to date with the store.
     pub(super) async fn begin(&self, key: &Key) -> Result<Transaction, Error> {
         let store = self.store(key.home);
         let id = &key.id;
         let slot = self.cache.slot(key);
         let mut record = slot.record.clone().lock_owned().await;
+        // Discard the changes of a transaction that was dropped without a commit.
         record.roll_back();
 
         let mut loaded = store.load(id, record.revision).await?;
@@ -173,6 +179,7 @@ impl Executor {
     }
 
     /// Stores the changes, if there are any. After a conflict, the caller begins again.
+    /// `due_ms` is when the operation next needs an executor; `None` if it never does.
     pub(super) async fn commit(
         &self,
         transaction: &mut Transaction,
@@ -185,22 +192,7 @@ impl Executor {
             let admission = admission.as_deref();
 
             let commit = Commit {
-                summary: Summary {
-                    id: id.clone(),
-                    name: admission.map(|admission| admission.name.clone()).unwrap_or_default(),
-                    closure_digest: admission
-                        .map_or(&self.setup.contract.closure_digest, |admission| {
-                            &admission.closure_digest
-                        })
-                        .clone(),
-                    state: record
-                        .decision()
-                        .map_or("RUNNING", |decision| decision.outcome.as_str())
-                        .to_owned(),
-                    created_ms: admission.map_or(*now_ms, |admission| admission.created_ms),
-                    updated_ms: *now_ms,
-                    due_ms,
-                },
+                summary: self.summary_row(id, record, *now_ms, due_ms),
                 expected: record.revision,
                 invocation: admission.map_or(&*id, |admission| &admission.invocation).clone(),
                 entry,
@@ -222,13 +214,36 @@ impl Executor {
             record.committed(snapshot);
             if record.is_complete() {
                 slot.completed.raise();
+                // The pipeline of which this operation is a step can now continue.
                 if let Some(parent) = admission.and_then(|admission| admission.parent.clone()) {
                     self.wake(Key { home: Home::Durable, id: parent });
                 }
             }
         }
 
+        // Confirmations that arrived during this transaction stay for the next one.
         lock(&slot.confirmations).drain(..std::mem::take(confirmed));
         Ok(Committed::Saved)
+    }
+
+    /// The row by which the store lists and schedules the operation. A record without an admission
+    /// only holds results that arrived before their operation started, and has no name.
+    fn summary_row(&self, id: &str, record: &Record, now_ms: u64, due_ms: Option<u64>) -> Summary {
+        let (name, closure_digest, created_ms) = match record.admission.as_deref() {
+            Some(admission) => {
+                (admission.name.clone(), admission.closure_digest.clone(), admission.created_ms)
+            }
+            None => (String::new(), self.setup.contract.closure_digest.clone(), now_ms),
+        };
+        let state = record.decision().map_or("RUNNING", |decision| decision.outcome.as_str());
+        Summary {
+            id: id.to_owned(),
+            name,
+            closure_digest,
+            state: state.to_owned(),
+            created_ms,
+            updated_ms: now_ms,
+            due_ms,
+        }
     }
 }

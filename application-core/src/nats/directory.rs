@@ -10,10 +10,13 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 
+/// A revision is the start of the SHA-256 of the list that it identifies.
+const REVISION_HEX_DIGITS: usize = 16;
+
 /// Groups of peers, and the peers and principals whose authorization is revoked.
 ///
 /// Membership only selects the peers of new operations. Every id that is not revoked is authorized,
-/// so removing a peer from a group leaves its open branches alone.
+/// so removing a peer from a group leaves its open branches (its work in progress) alone.
 #[derive(Debug)]
 pub struct Directory(RwLock<Arc<Contents>>);
 
@@ -55,8 +58,10 @@ impl Directory {
 
 impl Contents {
     fn new(groups: BTreeMap<String, Vec<String>>, revoked: BTreeSet<String>) -> Arc<Self> {
-        let revision =
-            |value: Value| Sha256Digest::of(value.to_string().as_bytes()).to_hex()[..16].to_owned();
+        let revision = |value: Value| {
+            Sha256Digest::of(value.to_string().as_bytes()).to_hex()[..REVISION_HEX_DIGITS]
+                .to_owned()
+        };
         Arc::new(Self {
             groups_revision: revision(json!(groups)),
             policy_revision: revision(json!(revoked)),
@@ -76,9 +81,11 @@ impl AudienceResolver for Directory {
                 contents.groups.get(id).cloned().unwrap_or_default()
             }
         };
+        // The directory knows nothing about connections.
+        let is_online = true;
         Ok(Members {
             revision: contents.groups_revision.clone(),
-            peers: peers.into_iter().map(|peer| (peer, true)).collect(),
+            peers: peers.into_iter().map(|peer| (peer, is_online)).collect(),
         })
     }
 }
@@ -93,8 +100,9 @@ impl Authorizer for Directory {
         _: &Value,
     ) -> Result<Allowed, Cause> {
         let contents = self.contents();
-        let principal = !contents.revoked.contains(&context.principal_id);
-        let allowed = peers.iter().filter(|peer| principal && !contents.revoked.contains(**peer));
+        let is_principal_allowed = !contents.revoked.contains(&context.principal_id);
+        let allowed =
+            peers.iter().filter(|peer| is_principal_allowed && !contents.revoked.contains(**peer));
         Ok(Allowed {
             revision: contents.policy_revision.clone(),
             peers: allowed.map(|peer| (*peer).to_owned()).collect(),

@@ -1,6 +1,7 @@
 //! Builds a NATS interaction's requests and cancel requests, and publishes them once they are
 //! committed. A branch (one peer's part of the work) is `Claimed`, and its request resent, until
-//! the publication is confirmed.
+//! the publication is confirmed. Before each attempt it is `Waiting`. `branch.at` holds that state,
+//! with the attempt's number and fencing token.
 
 use super::adapters::{Access, find};
 use super::advance::Run;
@@ -47,6 +48,8 @@ impl Executor {
         }
 
         let Transaction { key, slot, record, .. } = transaction;
+        // While this reference exists, `claim` does not resend the requests. Dropping the record
+        // unlocks it for the results.
         let publishing = slot.publishing.clone();
         drop(record);
 
@@ -93,11 +96,12 @@ impl Executor {
             return Ok(batch);
         };
 
-        // Check `publishing` first: a publisher adds its confirmations before it drops that count,
-        // so none is missed.
-        let idle = Arc::strong_count(&transaction.slot.publishing) == 1
+        // Resend only if this process has no publication in flight and no unrecorded outcome. Check
+        // `publishing` first: a publisher adds its confirmations before it drops that reference, so
+        // none is missed.
+        let all_recorded = Arc::strong_count(&transaction.slot.publishing) == 1
             && lock(&transaction.slot.confirmations).len() == transaction.confirmed;
-        let resend = idle && record.progress.resend_ms <= now;
+        let resend = all_recorded && record.progress.resend_ms <= now;
         let due = record.select(|branch| match branch.at.state {
             BranchState::Waiting => branch.until_ms.is_none_or(|backoff| backoff <= now),
             state => resend && state == BranchState::Claimed,
@@ -136,7 +140,8 @@ impl Executor {
         Ok(batch)
     }
 
-    /// Picks the peer for a later attempt of a `one-eligible` branch.
+    /// Picks the peer for a later attempt under `one-eligible` dispatch, in which the only branch
+    /// can go to any of the operation's peers.
     async fn reassign(
         &self,
         run: &Run<'_>,
@@ -194,6 +199,7 @@ impl Executor {
 
         let schema =
             interaction.delivery.adapter.as_ref().and_then(|adapter| adapter.input_schema.as_ref());
+        // Building the message already validates it against the request's own schemas.
         let schema = schema.filter(|schema| !request.payloads.contains(schema));
         let message = sources.message(request, &interaction.bindings, self.setup.schemas.as_ref());
         let message = message.and_then(|(subject, payload)| {
@@ -216,6 +222,7 @@ impl Executor {
             Err(why) => {
                 record.progress.last_error =
                     Some(format!("cannot build the request for peer {:?}: {why}", branch.peer));
+                // With no attempts left, a retry ends the branch.
                 record.apply(index, BranchEvent::Retry { max_attempts: 0 }).ok();
             }
         }
@@ -236,9 +243,7 @@ impl Executor {
         };
 
         let filter = request.address.filter();
-        for index in
-            record.select(|branch| branch.at.state.is_in_flight() && branch.cancellation.is_none())
-        {
+        for index in record.select(needs_cancel_request) {
             let BranchRecord { id, peer, at, .. } = &record.branches()[index];
             let subject = filter.replace('*', peer);
             if !request.address.contains(&subject) {
@@ -259,14 +264,15 @@ impl Executor {
             batch.messages.push(message);
         }
 
-        if record
-            .branches()
-            .iter()
-            .any(|branch| branch.at.state.is_in_flight() && branch.cancellation.is_none())
-        {
+        if record.branches().iter().any(needs_cancel_request) {
             record.progress.cancel_ms = now + RESEND_MS;
         }
     }
+}
+
+/// Whether an attempt is in flight, and no cancel request is known to have been published for it.
+fn needs_cancel_request(branch: &BranchRecord) -> bool {
+    branch.at.state.is_in_flight() && branch.cancellation.is_none()
 }
 
 /// The request of a branch's current attempt.

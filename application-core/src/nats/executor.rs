@@ -24,6 +24,9 @@ use std::time::Duration;
 /// How often the store is polled for due operations and for other executors' changes.
 pub(super) const POLL: Duration = Duration::from_millis(100);
 
+/// How long [`Executor::wait`] pauses after the store has failed.
+const WAIT_BACKOFF: Duration = POLL.saturating_mul(10);
+
 /// Starts, advances and reads the operations of one contract.
 ///
 /// Operations make progress while [`run`](Self::run) is polled, in this process or, for durable
@@ -195,7 +198,7 @@ impl Executor {
                 }
                 Err(error) => {
                     self.observe(Event::Failed(&error));
-                    self.setup.timer.sleep(POLL * 10).await;
+                    self.setup.timer.sleep(WAIT_BACKOFF).await;
                 }
             }
         }

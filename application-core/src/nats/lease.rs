@@ -15,6 +15,9 @@ use super::{Error, Event, Executor};
 use crate::signal::lock;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// The value of a slot's `recovered_ms` while the leases cannot be checked.
+const CHECK_FAILING: u64 = u64::MAX;
+
 impl Executor {
     /// Renews the leases that peers still hold, and ends the attempts whose leases expired.
     pub(super) async fn renew(
@@ -25,10 +28,12 @@ impl Executor {
     ) {
         let record = &mut *transaction.record;
         let now = run.context.now_ms;
-        let all = record.progress.renew_ms <= now;
+        // A branch is one peer's part of the work, and its `until_ms` is the end of its lease.
+        // Between the regular renewals, only the leases that have run out are checked.
+        let is_renewal_due = record.progress.renew_ms <= now;
         let leased = record.select(|branch| {
             branch.at.state.is_in_flight()
-                && branch.until_ms.is_some_and(|lease| all || lease <= now)
+                && branch.until_ms.is_some_and(|lease| is_renewal_due || lease <= now)
         });
         if leased.is_empty() || !run.is_active(record) {
             return;
@@ -40,22 +45,23 @@ impl Executor {
         let held = match self.are_held(run, ownership, &claims).await {
             Ok(held) => held,
             Err(error) => {
-                recovered_ms.store(u64::MAX, Relaxed);
+                recovered_ms.store(CHECK_FAILING, Relaxed);
                 return self.observe(Event::Failed(&error));
             }
         };
 
-        // `u64::MAX` marks a failed check.
-        // The first success replaces it with `now`, and leases then count from there.
+        // The first success after an outage replaces `CHECK_FAILING` with `now`.
         let recovered_ms = recovered_ms.fetch_min(now, Relaxed).min(now);
         let may_expire = self.connected_ms(run).await >= ownership.lease_ms;
-        if all {
+        if is_renewal_due {
             record.progress.renew_ms = now + ownership.renew_every_ms;
         }
 
         let mut expired = Vec::new();
         for (index, held) in leased.into_iter().zip(held) {
-            let until_ms = Some(if held { now } else { recovered_ms } + ownership.lease_ms);
+            // Even a peer that does not hold its lease gets a whole one from the end of an outage.
+            let lease_start_ms = if held { now } else { recovered_ms };
+            let until_ms = Some(lease_start_ms + ownership.lease_ms);
             if held || record.branches()[index].until_ms < until_ms {
                 record.edit(index).until_ms = until_ms;
             } else if let Some(lease) =
@@ -65,6 +71,7 @@ impl Executor {
             }
         }
 
+        // A result that was stored before its lease ran out must be applied first.
         if let Some((latest, _)) = expired.iter().max()
             && self.has_expired(run, &transaction.key, *latest).await
         {
@@ -72,7 +79,8 @@ impl Executor {
         }
     }
 
-    /// How long the current connection had been in use when the transaction began.
+    /// How long the current connection had been in use when the transaction began. The first call
+    /// on a connection starts the measurement, and returns 0.
     async fn connected_ms(&self, run: &Run<'_>) -> u64 {
         let connection = self.setup.transport.connections();
         let contact = lock(&self.contact).filter(|contact| contact.connection == connection);
@@ -92,6 +100,8 @@ impl Executor {
         0
     }
 
+    /// Whether each claim's peer still holds its lease. The built-in adapter `pulling.v1` says so
+    /// while the peer pulls from its consumer, and always if the contract declares no consumer.
     async fn are_held(
         &self,
         run: &Run<'_>,

@@ -17,8 +17,8 @@ pub(super) struct Lifecycle {
 #[derive(Default)]
 struct State {
     draining: bool,
-    /// In a short-lived process, the pipelines that it waits for.
-    own: Option<BTreeSet<String>>,
+    /// In a short-lived process, the ids of the pipelines that it waits for; otherwise `None`.
+    awaited_pipelines: Option<BTreeSet<String>>,
 }
 
 impl Lifecycle {
@@ -31,22 +31,26 @@ impl Lifecycle {
     }
 
     pub(super) fn is_short_lived(&self) -> bool {
-        lock(&self.state).own.is_some()
+        lock(&self.state).awaited_pipelines.is_some()
     }
 
     pub(super) fn add_own(&self, id: &str) {
-        if let Some(own) = &mut lock(&self.state).own {
-            own.insert(id.to_owned());
+        if let Some(awaited_pipelines) = &mut lock(&self.state).awaited_pipelines {
+            awaited_pipelines.insert(id.to_owned());
         }
     }
 
     pub(super) fn set_short_lived(&self) {
-        lock(&self.state).own.get_or_insert_default();
+        lock(&self.state).awaited_pipelines.get_or_insert_default();
     }
 
     /// Whether the process will wait for a step of this pipeline.
     pub(super) fn outlives(&self, id: &str) -> bool {
         let state = lock(&self.state);
-        !state.draining && state.own.as_ref().is_none_or(|own| own.contains(id))
+        !state.draining
+            && state
+                .awaited_pipelines
+                .as_ref()
+                .is_none_or(|awaited_pipelines| awaited_pipelines.contains(id))
     }
 }

@@ -18,7 +18,9 @@ use std::sync::{Arc, Mutex};
 /// Keeps operations in the process. They are lost when it ends.
 pub struct MemoryStore {
     clock: Arc<dyn Clock>,
-    origin: (MonotonicInstant, u64),
+    /// When the store was created, by `clock` and in Unix milliseconds.
+    started: MonotonicInstant,
+    started_epoch_ms: u64,
     tables: Mutex<Tables>,
 }
 
@@ -27,6 +29,7 @@ struct Tables {
     rows: BTreeMap<String, Row>,
     /// The operation id of each invocation.
     invocations: BTreeMap<String, String>,
+    /// The `due_ms` and id of each operation that has work left, earliest first.
     due: BTreeSet<(u64, String)>,
 }
 
@@ -41,13 +44,13 @@ struct Row {
 impl MemoryStore {
     /// An empty store whose clock reads `epoch_ms` now and then follows `clock`.
     pub fn new(clock: Arc<dyn Clock>, epoch_ms: u64) -> Self {
-        let origin = (clock.now(), epoch_ms);
-        Self { clock, origin, tables: Mutex::default() }
+        let started = clock.now();
+        Self { clock, started, started_epoch_ms: epoch_ms, tables: Mutex::default() }
     }
 
     fn now_ms(&self) -> u64 {
-        let elapsed = self.origin.0.until(self.clock.now()).as_millis();
-        self.origin.1.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
+        let elapsed = self.started.until(self.clock.now()).as_millis();
+        self.started_epoch_ms.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 }
 

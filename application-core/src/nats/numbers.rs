@@ -18,7 +18,7 @@ pub fn has_oversized_integer(json: &str) -> bool {
     let unescaped = json.replace(r"\\", "").replace(r#"\""#, "");
     let outside_strings = unescaped.split('"').step_by(2);
     let mut tokens = outside_strings
-        .flat_map(|part| part.split(|it: char| "[]{},:".contains(it) || it.is_ascii_whitespace()));
+        .flat_map(|part| part.split(|c: char| "[]{},:".contains(c) || c.is_ascii_whitespace()));
     tokens.any(is_oversized)
 }
 
@@ -29,10 +29,15 @@ mod tests {
     #[test]
     fn finds_only_integers_beyond_64_bits_outside_strings() {
         for (json, expected) in [
+            // `u64::MAX + 1`.
             ("18446744073709551616", true),
+            // `i64::MIN - 1`, after a string that ends with an escaped backslash.
             (r#"{"a\\":[-9223372036854775809]}"#, true),
+            // `u64::MAX` and `i64::MIN` themselves.
             ("[18446744073709551615, -9223372036854775808]", false),
+            // Floating-point numbers.
             ("[1e30, 18446744073709551616.5, 0.18446744073709551616]", false),
+            // Inside a string, after an escaped quote.
             (r#""a\" 18446744073709551616 ""#, false),
         ] {
             assert_eq!(has_oversized_integer(json), expected, "{json}");

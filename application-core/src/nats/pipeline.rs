@@ -1,6 +1,10 @@
 //! Runs a NATS pipeline, in which each step's output is the next one's input.
 //! A single send is a pipeline of one step.
 //!
+//! A step sends one message, or runs an *interaction*: a child operation that sends requests to
+//! peers and gathers their results. An *admission* is an operation's immutable start data. An
+//! operation is *decided* when it has an outcome, and *settled* when all its work has ended too.
+//!
 //! Invariant: a step is committed before it starts. A durable interaction or a JetStream
 //! publication can then be repeated safely by any executor. Any other step is run only by the call
 //! that committed it, and is indeterminate if that call is lost. `drain` decides which executor may
@@ -11,7 +15,7 @@ use super::admit::key_reused;
 use super::bind::{MessageError, Sources, matches_any};
 use super::cache::{Home, Key, Transaction};
 use super::contain::catch_panic;
-use super::definition::{Action, Binding, Bindings, Sender, Step, Token};
+use super::definition::{Action, Binding, Bindings, Interaction, Sender, Step, Token};
 use super::ports::Committed;
 use super::record::{
     Admission, Decision, MAX_DEPTH, Progress, Record, StepAttempt, StepRecord, is_shallow,
@@ -27,6 +31,14 @@ use std::time::Duration;
 /// How long after a step's commit the pipeline is due again, so that any executor can check on the
 /// step.
 const CHECK_MS: u64 = 1_000;
+
+/// How long a step may take.
+struct TimeLimits {
+    /// The time until the step's deadline.
+    limit_ms: u64,
+    /// The further time that the executor waits for the outcome to be recorded.
+    grace_ms: u64,
+}
 
 impl Step {
     fn name(&self) -> &str {
@@ -55,12 +67,13 @@ impl Executor {
             self.lifecycle.add_own(&key.id);
         }
 
+        // Only the process that begins such a step gets its response, so it must stay for it.
         let defers = self.awaits_response(&steps[0]) && (!waits || self.lifecycle.is_draining());
         let actions = Vec::from_iter(steps.iter().map(|step| &step.action));
 
         // A failed precondition is reported later, because it must not reject a repeat.
         let mut rejection = self.check_preconditions(&draft.principal, &actions).await.err();
-        let mut conflicts = 0;
+        let mut has_conflicted = false;
         loop {
             let mut transaction = self.begin(&key).await?;
             if self.is_repeated(&transaction, &draft)? {
@@ -69,11 +82,13 @@ impl Executor {
             }
 
             // The commit conflicted, yet this is no repeat, so another operation has the key.
-            if conflicts > 0 {
+            if has_conflicted {
                 return Err(key_reused());
             }
 
-            rejection.take().map_or(Ok(()), Err)?;
+            if let Some(error) = rejection.take() {
+                return Err(error);
+            }
             draft.created_ms = transaction.now_ms;
             self.check_steps(&draft, &steps).await?;
 
@@ -90,7 +105,7 @@ impl Executor {
             if self.commit_pipeline(&mut transaction).await? == Committed::Saved {
                 break;
             }
-            conflicts += 1;
+            has_conflicted = true;
         }
 
         admitted(&key.id);
@@ -114,6 +129,7 @@ impl Executor {
         }
     }
 
+    /// The pipeline's steps. For a single send, that is one step whose payload is the whole input.
     fn steps(&self, admission: &Admission) -> Cow<'_, [Step]> {
         if let Some(steps) = self.setup.contract.pipelines.get(&admission.name) {
             return Cow::Borrowed(steps);
@@ -149,51 +165,65 @@ impl Executor {
                 find(&self.setup.adapters.transforms, adapter)?;
             }
 
-            if let Action::Interaction(name) = &step.action {
-                let interaction = self.interaction(name)?;
-                self.check_adapters(interaction)?;
-                if index == 0 {
-                    let mut child = self.child(draft, 0, name, &draft.input);
-                    let key = self.check_arguments(interaction, &mut child)?;
-                    // The transaction is dropped, so this only tries the admission.
-                    let mut transaction = self.begin(&key).await?;
-                    if !self.is_repeated(&transaction, &child)? {
-                        let run = self.plan(interaction, &mut transaction, child).await?;
-                        self.claim(&run, &mut transaction).await?;
-                        if let Some(why) = &transaction.record.progress.last_error {
-                            return Err(Error::Input(why.clone()));
-                        }
+            // Only the first step's input is known yet.
+            let is_first = index == 0;
+            match &step.action {
+                Action::Interaction(name) => {
+                    let interaction = self.interaction(name)?;
+                    self.check_adapters(interaction)?;
+                    if is_first {
+                        self.try_first_interaction(draft, name, interaction).await?;
                     }
                 }
-                continue;
+                Action::Send(name, _) => self.check_send_step(draft, name, is_first)?,
             }
+        }
+        Ok(())
+    }
 
-            let sender = self.sender(step.name())?;
-            if sender.reply.is_some() {
-                self.setup
-                    .evidence
-                    .request_reply(step.name(), draft.created_ms)
-                    .map_err(Error::Evidence)?;
+    /// Checks that the first step's interaction can start, by choosing its peers and building its
+    /// requests in a transaction that is never committed.
+    async fn try_first_interaction(
+        &self,
+        draft: &Admission,
+        name: &str,
+        interaction: &Interaction,
+    ) -> Result<(), Error> {
+        let mut child = self.child(draft, 0, name, &draft.input);
+        let key = self.check_arguments(interaction, &mut child)?;
+        let mut transaction = self.begin(&key).await?;
+        if !self.is_repeated(&transaction, &child)? {
+            let run = self.plan(interaction, &mut transaction, child).await?;
+            self.claim(&run, &mut transaction).await?;
+            if let Some(why) = &transaction.record.progress.last_error {
+                return Err(Error::Input(why.clone()));
             }
+        }
+        Ok(())
+    }
 
-            if index == 0 {
-                matches_any(self.setup.schemas.as_ref(), &sender.payloads, &draft.input)
-                    .map_err(|why| Error::Input(format!("the payload is invalid: {why}")))?;
-            }
+    /// Checks that only permitted responders can reply to a send, that a first step's payload is
+    /// valid, and that the subject has every parameter that the caller gave.
+    fn check_send_step(&self, draft: &Admission, name: &str, is_first: bool) -> Result<(), Error> {
+        let sender = self.sender(name)?;
+        if sender.reply.is_some() {
+            self.setup.evidence.request_reply(name, draft.created_ms).map_err(Error::Evidence)?;
+        }
 
-            let declared = |name: &String| {
-                sender
-                    .address
-                    .0
-                    .iter()
-                    .any(|token| matches!(token, Token::Parameter(it, _) if it == name))
-            };
-            if let Some(name) = draft.parameters.keys().find(|name| !declared(name)) {
-                return Err(Error::Input(format!(
-                    "`{}` has no subject parameter {name:?}",
-                    draft.name
-                )));
-            }
+        if is_first {
+            matches_any(self.setup.schemas.as_ref(), &sender.payloads, &draft.input)
+                .map_err(|why| Error::Input(format!("the payload is invalid: {why}")))?;
+        }
+
+        let is_declared = |given: &String| {
+            let mut tokens = sender.address.0.iter();
+            tokens.any(|token| matches!(token, Token::Parameter(declared, _) if declared == given))
+        };
+        if let Some(unknown) = draft.parameters.keys().find(|given| !is_declared(given)) {
+            return Err(Error::Input(format!(
+                "`{}` has no subject parameter {unknown:?}",
+                draft.name
+            )));
         }
         Ok(())
     }
@@ -222,21 +252,23 @@ impl Executor {
         context
     }
 
-    /// The time until a step's deadline, and the further time that the executor waits for its
-    /// outcome to be recorded.
-    fn time_limits(&self, step: &Step) -> Result<(u64, u64), Error> {
+    fn time_limits(&self, step: &Step) -> Result<TimeLimits, Error> {
         if let Action::Interaction(name) = &step.action {
             let interaction = self.interaction(name)?;
             let delivery = &interaction.delivery;
             let graces = delivery.recovery_grace_ms + delivery.settlement_grace_ms;
-            return Ok((interaction.deadline_ms, graces + MARGIN_MS));
+            return Ok(TimeLimits {
+                limit_ms: interaction.deadline_ms,
+                grace_ms: graces + MARGIN_MS,
+            });
         }
 
         let sender = self.sender(step.name())?;
         Ok(match (&sender.stream, &sender.reply) {
-            (Some(stream), _) => (stream.duplicate_window_ms, 0),
-            (None, Some(reply)) => (reply.timeout_ms, MARGIN_MS),
-            (None, None) => (MARGIN_MS, 0),
+            // A publication can be repeated only while the stream recognizes it as a duplicate.
+            (Some(stream), _) => TimeLimits { limit_ms: stream.duplicate_window_ms, grace_ms: 0 },
+            (None, Some(reply)) => TimeLimits { limit_ms: reply.timeout_ms, grace_ms: MARGIN_MS },
+            (None, None) => TimeLimits { limit_ms: MARGIN_MS, grace_ms: 0 },
         })
     }
 
@@ -262,9 +294,10 @@ impl Executor {
         let mut input = if index == 0 {
             admission.input.clone()
         } else {
+            // The previous step's output.
             progress.stage.take().unwrap_or_default()
         };
-        let (limit_ms, grace_ms) = self.time_limits(step)?;
+        let TimeLimits { limit_ms, grace_ms } = self.time_limits(step)?;
         context.deadline_ms = Some(now + limit_ms);
 
         let until_ms = now + limit_ms + grace_ms;
@@ -323,6 +356,7 @@ impl Executor {
         Some(next)
     }
 
+    /// Commits the pipeline with the time at which an executor should next check on it.
     pub(super) async fn commit_pipeline(
         &self,
         transaction: &mut Transaction,
@@ -349,6 +383,7 @@ impl Executor {
     async fn run_steps(&self, key: &Key, mut begun: Option<usize>) -> Result<(), Error> {
         // A shutdown waits until this reference is dropped.
         let _call = self.lifecycle.calls.clone();
+        // Only the main loop's scheduler calls this without having begun a step.
         let scheduled = begun.is_none();
 
         loop {
@@ -358,6 +393,8 @@ impl Executor {
             let Some(admission) = unsettled else {
                 return Ok(());
             };
+
+            // Between two steps, begin the next one.
             let Some(attempt) = record.progress.attempt.clone() else {
                 let steps = self.steps(&admission);
                 let Some(next) = self.begin_next(&admission, &steps, &mut transaction) else {
@@ -370,6 +407,7 @@ impl Executor {
             };
 
             let index = record.progress.steps.len() - 1;
+            // Only a cancellation decides a pipeline in the middle of a step.
             let cancelled_ms = record.decision().map(|decision| decision.at_ms);
             let current = Current {
                 admission,
@@ -387,6 +425,7 @@ impl Executor {
                     self.run_interaction(name, &current, cancelled_ms).await?
                 }
                 Action::Send(..) if cancelled_ms.is_some() => {
+                    // If another call began the step, it may have sent the message.
                     let outcome =
                         if current.first { Outcome::Cancelled } else { Outcome::Indeterminate };
                     Some(End::stopped(outcome, "cancelled"))
@@ -394,17 +433,26 @@ impl Executor {
                 Action::Send(name, _) => self.run_send(name, key, &current).await?,
             };
             let Some(end) = end else { return Ok(()) };
+            begun = self.end_step_with_retries(key, &current, &steps, &end).await?;
+        }
+    }
 
-            // A reply or a Core publication cannot be repeated, so retry saving its outcome if the
-            // store fails.
-            let mut retries = MARGIN_MS / CHECK_MS;
-            begun = loop {
-                match self.end_step(key, &current, &steps, &end).await {
-                    Err(Error::Store(_)) if current.first && retries > 0 => retries -= 1,
-                    ended => break ended?,
-                }
-                self.setup.timer.sleep(Duration::from_millis(CHECK_MS)).await;
-            };
+    /// Like [`end_step`](Self::end_step). A reply or a Core publication cannot be repeated, so the
+    /// call that began the step keeps trying to save its outcome if the store fails.
+    async fn end_step_with_retries(
+        &self,
+        key: &Key,
+        current: &Current,
+        steps: &[Step],
+        end: &End,
+    ) -> Result<Option<usize>, Error> {
+        let mut retries = MARGIN_MS / CHECK_MS;
+        loop {
+            match self.end_step(key, current, steps, end).await {
+                Err(Error::Store(_)) if current.first && retries > 0 => retries -= 1,
+                ended => return ended,
+            }
+            self.setup.timer.sleep(Duration::from_millis(CHECK_MS)).await;
         }
     }
 
@@ -421,6 +469,7 @@ impl Executor {
             let mut transaction = self.begin(key).await?;
             let progress = &transaction.record.progress;
             if progress.steps.len() != next || progress.attempt.is_none() {
+                // Another call has already ended the step.
                 return Ok(None);
             }
 

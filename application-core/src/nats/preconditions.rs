@@ -81,13 +81,13 @@ impl Executor {
     }
 
     /// The streams that need room.
-    /// An interaction that only gathers needs none, because its results may be stored already.
+    /// An interaction that sends no request and only gathers results needs none, because its
+    /// results may be stored already.
     fn interaction_streams(&self, name: &str) -> Vec<&str> {
-        let Some((interaction, request)) = self
-            .interaction(name)
-            .ok()
-            .and_then(|interaction| Some((interaction, interaction.request.as_ref()?)))
-        else {
+        let Ok(interaction) = self.interaction(name) else {
+            return Vec::new();
+        };
+        let Some(request) = &interaction.request else {
             return Vec::new();
         };
 

@@ -1,6 +1,8 @@
 //! The state of one NATS operation, and its stored form: a log of JSON entries that each hold what
 //! one commit changed. A branch is one peer's part of the work. An operation is settled once it is
-//! decided and no branch or step is open.
+//! decided and no branch or step is open. It is either an *interaction*, which sends requests to
+//! peers and gathers their results, or a *pipeline* of steps. Fields that end in `_ms` are Unix
+//! milliseconds.
 //!
 //! Invariant: field and state names here are a stored format. Changes are tracked, so that a failed
 //! commit is undone and a successful one costs only what it changed.
@@ -31,6 +33,8 @@ pub(super) struct Admission {
     pub(super) invocation: String,
     /// The id that messages carry. It differs from the record's if the caller supplied it.
     pub(super) operation_id: String,
+    /// A digest of all the contract's files. Only an executor with the same files continues the
+    /// operation.
     pub(super) closure_digest: String,
     pub(super) principal: String,
     pub(super) sender_peer: String,
@@ -42,14 +46,20 @@ pub(super) struct Admission {
     pub(super) fingerprint: String,
     pub(super) created_ms: u64,
     pub(super) deadline_ms: Option<u64>,
+    /// The `scopeId` that the application's hooks and the message bindings see.
     pub(super) scope: String,
+    /// Identifies the membership list from which `peers` was taken.
     pub(super) audience_revision: String,
+    /// Identifies the authorization policy that allowed those peers.
     pub(super) policy_revision: String,
     pub(super) peers: BTreeSet<String>,
+    /// Whether successes are counted by peer instead of by branch.
     pub(super) votes_by_peer: bool,
+    /// The number of successes that the operation needs.
     pub(super) needed: u64,
+    /// Whether a caller waits until the operation is settled, and not only decided.
     pub(super) wait_for_settled: bool,
-    /// Whether the executors of this bundle version act on [`Progress::reread`].
+    /// Whether the executors with these contract files act on [`Progress::reread`].
     /// Version 0.1.1 does not.
     #[serde(default)]
     pub(super) rereads: bool,
@@ -73,6 +83,7 @@ pub(super) struct Progress {
     pub(super) resend_ms: u64,
     /// When cancel requests are next published.
     pub(super) cancel_ms: u64,
+    /// When the peers' leases are next renewed.
     pub(super) renew_ms: u64,
     /// Results that did not count, by reason.
     pub(super) ignored: BTreeMap<String, u64>,
@@ -167,6 +178,7 @@ pub(super) struct EarlyResult {
     pub(super) stored_ms: u64,
 }
 
+/// One entry of the log: the changes of one commit, or the whole state.
 #[derive(Serialize, Deserialize)]
 struct Entry<'a> {
     /// Whether the entry replaces all earlier ones.
@@ -233,7 +245,9 @@ struct Saved {
     admitted: bool,
     decided: bool,
     progress: Progress,
+    /// The number of early results.
     early: usize,
+    /// The previous values of the branches that have been edited, by index.
     branches: BTreeMap<usize, BranchRecord>,
 }
 
@@ -307,10 +321,12 @@ impl Record {
         self.by_id.get(branch_id).copied()
     }
 
+    /// The indexes of the matching branches.
     pub(super) fn select(&self, wanted: impl Fn(&BranchRecord) -> bool) -> Vec<usize> {
         (0..self.branches.len()).filter(|index| wanted(&self.branches[*index])).collect()
     }
 
+    /// Borrows a branch for a change, which the next entry includes and a rollback undoes.
     pub(super) fn edit(&mut self, index: usize) -> &mut BranchRecord {
         let branch = &mut self.branches[index];
         if self.saved.admitted {
@@ -361,6 +377,8 @@ impl Record {
     /// every publication was refused.
     pub(super) fn exhaust_unsent(&mut self) {
         self.apply_to_all(BranchEvent::Deadline);
+        // `sent` can be trusted only if the outcome of every publication is recorded. A retry with
+        // no attempts left ends the branch.
         if self.progress.batches.is_some_and(|batches| batches.recorded == batches.begun) {
             for index in
                 self.select(|branch| branch.at.state == BranchState::Claimed && !branch.sent)
@@ -403,17 +421,19 @@ impl Record {
             self.saved.branches.keys().copied().collect()
         };
 
+        let decision = if snapshot { self.decision() } else { self.new_decision() };
+        let first_early = if snapshot { 0 } else { self.saved.early };
+
         let entry = Entry {
             snapshot,
             admission: self.admission.as_deref().filter(|_| snapshot).map(Cow::Borrowed),
-            decision: if snapshot { self.decision() } else { self.new_decision() }
-                .map(Cow::Borrowed),
+            decision: decision.map(Cow::Borrowed),
             progress: Cow::Borrowed(&self.progress),
             branches: branches
                 .into_iter()
                 .map(|index| (index, Cow::Borrowed(&self.branches[index])))
                 .collect(),
-            early: Cow::Borrowed(&self.early[if snapshot { 0 } else { self.saved.early }..]),
+            early: Cow::Borrowed(&self.early[first_early..]),
         };
         (serde_json::to_string(&entry).expect("maps have string keys"), snapshot)
     }
@@ -425,6 +445,8 @@ impl Record {
         self.mark_saved();
     }
 
+    /// Undoes the uncommitted changes. An uncommitted admission resets the whole record, so that
+    /// it is loaded from the store again.
     pub(super) fn roll_back(&mut self) {
         if self.admission.is_some() != self.saved.admitted {
             *self = Self::default();
@@ -499,6 +521,7 @@ pub(super) fn is_shallow(value: &Value, levels: usize) -> bool {
     }
 }
 
+/// Counts the record's branches or peers, whichever the completion rule counts, by their outcome.
 pub(super) fn tally(rule: Rule, record: &Record) -> Tally {
     rule.tally(record.branches().iter().map(|branch| (branch.peer.as_str(), branch.at.state)))
 }

@@ -1,6 +1,6 @@
 //! Rereads the results of NATS peers from their stream, because a shared consumer can lose them: it
 //! reaches its `max_deliver`, is deleted, or delivers to an executor with another version of the
-//! bundle.
+//! contract files. A *span* is a range of times at which the stream stored messages.
 //!
 //! Invariant: before a deadline or a lease expires, this executor has judged (accepted or ignored)
 //! every result that the stream stored until then. Judging a result twice changes nothing.
@@ -41,7 +41,8 @@ impl Executor {
         })
     }
 
-    /// Serves the requests of one interaction's operations until `stop`.
+    /// Rereads the spans that the operations of the interaction `name` ask for, and wakes each
+    /// operation afterwards. Returns `None` at `stop`, or at once if the transport cannot reread.
     pub(super) async fn serve_rereads(
         &self,
         name: &str,
@@ -51,6 +52,7 @@ impl Executor {
         let routes = self.routes_to_reread(name);
 
         loop {
+            // Start listening before taking the requests, so that none is missed.
             let requested = rereads.requested.changed(rereads.requested.count());
             let wanted = rereads.with(name, |progress| {
                 if progress.done.0.len() > MAX_SPANS && !progress.wanted.is_empty() {
@@ -62,6 +64,7 @@ impl Executor {
                 unless(&mut stop, requested).await?;
             }
 
+            // The count spans the operations, so that during an outage the later ones fail at once.
             let mut failures = 0;
             for (id, span) in wanted {
                 while let Some(gap) = rereads.with(name, |progress| progress.done.gap(span)) {

@@ -6,7 +6,7 @@
 //! Invariant: the publishing peer is read from the subject, which NATS permissions protect. The
 //! payload and the record must agree with it.
 
-use super::adapters::{Access, Verdict, find};
+use super::adapters::{Access, Verdict, Verifier, find};
 use super::advance::Run;
 use super::bind::MessageError;
 use super::cache::{Key, Transaction};
@@ -32,7 +32,8 @@ const CONCURRENCY: usize = 8;
 /// chose.
 const MAX_VIOLATION_CHARS: usize = 300;
 
-/// The results, or the cancellation answers, of the interaction `name`, and where they arrive.
+/// The results, or the cancellation answers, of the interaction `name`, and where they arrive. An
+/// interaction is a kind of operation, which sends requests to peers and gathers their results.
 #[derive(Clone, Copy)]
 pub(super) struct Route<'a> {
     name: &'a str,
@@ -75,9 +76,25 @@ struct Matched {
 /// `Ok` if a message counted.
 type Judgement = Result<(), IgnoreReason>;
 
-/// A batch's messages by route number and operation: their positions in the batch, and their
-/// contents.
-type Groups<'a> = BTreeMap<(usize, Key), (Vec<usize>, Vec<Candidate<'a>>)>;
+/// The messages of a batch that name the same operation on the same route.
+#[derive(Default)]
+struct Group<'a> {
+    /// Each candidate's position in the batch.
+    positions: Vec<usize>,
+    candidates: Vec<Candidate<'a>>,
+}
+
+/// A batch's messages by route number and operation.
+type Groups<'a> = BTreeMap<(usize, Key), Group<'a>>;
+
+/// JSON Pointers to the fields by which a message names the attempt that it answers.
+struct Pointers<'a> {
+    operation: &'a str,
+    branch: &'a str,
+    peer: &'a str,
+    attempt: &'a str,
+    fence: &'a str,
+}
 
 impl Route<'_> {
     /// Where the route's messages are read. An in-memory operation is known only to its own
@@ -89,13 +106,25 @@ impl Route<'_> {
         }
     }
 
-    /// The pointers to the operation, the branch, the peer, the attempt and the fence.
-    fn pointers(&self) -> [&str; 5] {
-        let at = &self.results.correlation;
+    /// A cancellation answer has fixed field names, and a result has those of the contract.
+    fn pointers(&self) -> Pointers<'_> {
         if self.cancel {
-            ["/operationId", "/branchId", "/peerId", "/attempt", "/fence"]
+            Pointers {
+                operation: "/operationId",
+                branch: "/branchId",
+                peer: "/peerId",
+                attempt: "/attempt",
+                fence: "/fence",
+            }
         } else {
-            [&at.operation, &at.branch, &at.peer, &at.attempt, &at.fence]
+            let correlation = &self.results.correlation;
+            Pointers {
+                operation: &correlation.operation,
+                branch: &correlation.branch,
+                peer: &correlation.peer,
+                attempt: &correlation.attempt,
+                fence: &correlation.fence,
+            }
         }
     }
 }
@@ -147,18 +176,18 @@ impl Executor {
         let (groups, mut judgements) =
             self.group_by_operation(routes, batch, &parsed, should_report);
 
-        let mut admissions = Vec::new();
-        for ((number, key), (positions, candidates)) in &groups {
-            admissions.push(async move {
-                (positions, self.admit_group(routes[*number], key, candidates).await)
+        let mut commits = Vec::new();
+        for ((number, key), Group { positions, candidates }) in &groups {
+            commits.push(async move {
+                (positions, self.judge_and_commit(routes[*number], key, candidates).await)
             });
         }
-        let admitted: Vec<_> =
-            futures_util::stream::iter(admissions).buffer_unordered(CONCURRENCY).collect().await;
+        let outcomes: Vec<_> =
+            futures_util::stream::iter(commits).buffer_unordered(CONCURRENCY).collect().await;
 
         // A message counts if any route accepted it. It is redelivered if any of its groups failed.
         let mut dispositions = vec![Disposition::Acknowledge; batch.len()];
-        for (positions, outcome) in admitted {
+        for (positions, outcome) in outcomes {
             match outcome {
                 Ok(judged) => {
                     for (position, judgement) in positions.iter().zip(judged.into_iter().flatten())
@@ -208,7 +237,7 @@ impl Executor {
                     break;
                 };
 
-                let pointer = route.pointers()[0];
+                let pointer = route.pointers().operation;
                 let Some(id) = value.pointer(pointer).and_then(Value::as_str) else {
                     violation =
                         Some((peer, format!("at {pointer}: expected the request's operation id")));
@@ -218,7 +247,7 @@ impl Executor {
                 judgements[position] = Err(IgnoreReason::UnknownOperation);
                 let key = self.key_of(route.name, route.interaction, id);
                 if domain_core::subject::is_token(&key.id) {
-                    let (positions, candidates) = groups.entry((number, key)).or_default();
+                    let Group { positions, candidates } = groups.entry((number, key)).or_default();
                     positions.push(position);
                     candidates.push(Candidate {
                         subject: &message.subject,
@@ -244,7 +273,7 @@ impl Executor {
     /// Judges one operation's messages and commits, starting again after a conflict. Returns `None`
     /// if the route has no such operation to judge them for. `admission` describes how the
     /// operation was started, and is absent until then.
-    async fn admit_group(
+    async fn judge_and_commit(
         &self,
         route: Route<'_>,
         key: &Key,
@@ -258,19 +287,15 @@ impl Executor {
                     if route.reread || transaction.record.is_settled() {
                         return Ok(None);
                     }
+                    // The operation's own executors do not reread, so fail with the reason, which
+                    // has the messages redelivered.
                     if !admission.rereads {
                         self.check_can_judge(route, &transaction)?;
                     }
 
-                    // Acknowledge the results, and note their times for an executor that can judge
-                    // them to reread. Redelivery could keep returning them here until the consumer
-                    // drops them.
-                    let span = &mut transaction.record.progress.reread;
-                    for time in candidates.iter().filter_map(|candidate| candidate.stored_ms) {
-                        let (first, last) = span.unwrap_or((time, time));
-                        *span = Some((first.min(time), last.max(time)));
-                    }
-
+                    // Acknowledge the results, and leave them to an executor that can judge them.
+                    // Redelivery could keep returning them here until the consumer drops them.
+                    request_reread(&mut transaction.record, candidates);
                     let due = Some(transaction.now_ms);
                     let committed = self.commit(&mut transaction, due).await?;
                     (committed, vec![Ok(()); candidates.len()])
@@ -287,6 +312,7 @@ impl Executor {
                     }
                     (committed, judgements)
                 }
+                // The operation has not started, and another application sends its requests.
                 None if !route.cancel
                     && !route.reread
                     && matches!(route.interaction.dispatch, Dispatch::None(_)) =>
@@ -303,7 +329,8 @@ impl Executor {
         }
     }
 
-    /// Checks that this executor has the operation's version of the bundle, and its adapters.
+    /// Checks that this executor has the operation's contract files, and implements the hooks
+    /// (adapters) that they name.
     fn check_can_judge(&self, route: Route<'_>, transaction: &Transaction) -> Result<(), Error> {
         match self.admission(transaction)? {
             Some(admission) if admission.name == route.name => {
@@ -400,7 +427,48 @@ impl Executor {
         record: &mut Record,
         candidates: &[Candidate<'_>],
     ) -> Result<Vec<Judgement>, Error> {
-        // Match each message to an attempt in flight.
+        let matches = self.match_attempts(run, route, record, candidates)?;
+
+        // Check that the peers of those branches are still authorized.
+        let action = if route.cancel { Access::Cancel } else { Access::Result };
+        let branches = matches.iter().flatten().map(|matched| matched.index).collect();
+        let mut authorized = self.keep_authorized(run, record, action, branches).await?;
+        authorized.sort_unstable();
+
+        // Apply the messages in order.
+        let verifier = find(&self.setup.adapters.verifiers, &route.results.verifier)?;
+        let mut judgements = Vec::new();
+        for (candidate, matched) in candidates.iter().zip(matches) {
+            let judgement = matched.and_then(|matched| {
+                authorized.binary_search(&matched.index).map_err(|_| IgnoreReason::Revoked)?;
+                // An earlier message of this batch may have ended the attempt.
+                record.branches()[matched.index].at.expects(matched.attempt, matched.fence)?;
+
+                if route.cancel {
+                    apply_cancellation_answer(record, candidate, matched)
+                } else {
+                    self.apply_result(run, route, verifier, record, candidate, matched)
+                }
+            });
+
+            if let Err(reason) = judgement
+                && !route.reread
+            {
+                *record.progress.ignored.entry(reason.as_str().to_owned()).or_default() += 1;
+            }
+            judgements.push(judgement);
+        }
+        Ok(judgements)
+    }
+
+    /// Matches each message to an attempt in flight, and notes the last invalid one in `record`.
+    fn match_attempts(
+        &self,
+        run: &Run<'_>,
+        route: Route<'_>,
+        record: &mut Record,
+        candidates: &[Candidate<'_>],
+    ) -> Result<Vec<Result<Matched, IgnoreReason>>, Error> {
         let mut matches = Vec::new();
         for candidate in candidates {
             let matched = match self.read_attempt(route, candidate.value) {
@@ -425,63 +493,39 @@ impl Executor {
             }
             matches.push(matched);
         }
+        Ok(matches)
+    }
 
-        // Check that the peers of those branches are still authorized.
-        let action = if route.cancel { Access::Cancel } else { Access::Result };
-        let branches = matches.iter().flatten().map(|matched| matched.index).collect();
-        let mut authorized = self.keep_authorized(run, record, action, branches).await?;
-        authorized.sort_unstable();
+    /// Passes a result to the application's verifier. An accepted result ends its branch.
+    fn apply_result(
+        &self,
+        run: &Run<'_>,
+        route: Route<'_>,
+        verifier: &Verifier,
+        record: &mut Record,
+        candidate: &Candidate<'_>,
+        Matched { index, attempt, fence }: Matched,
+    ) -> Judgement {
+        let claim = run.claim_of(&record.branches()[index]);
+        let verify = || verifier(&run.context, &claim, candidate.subject, candidate.value);
+        let verdict = catch_panic("verifier", verify).unwrap_or_else(|panicked| {
+            self.observe(Event::Failed(&panicked.into()));
+            Verdict::Retry
+        });
 
-        // Apply the messages in order. A result must also pass the verifier.
-        let verifier = find(&self.setup.adapters.verifiers, &route.results.verifier)?;
-        let mut judgements = Vec::new();
-        for (candidate, matched) in candidates.iter().zip(matches) {
-            let judgement = matched.and_then(|Matched { index, attempt, fence }| {
-                authorized.binary_search(&index).map_err(|_| IgnoreReason::Revoked)?;
-                // An earlier message of this batch may have ended the attempt.
-                record.branches()[index].at.expects(attempt, fence)?;
-
-                if route.cancel {
-                    let answer = candidate.value["state"].as_str().unwrap_or("unknown");
-                    record.edit(index).cancellation = Some(answer.to_owned());
-                    if answer == "stopped" {
-                        record.apply(index, BranchEvent::Stopped { attempt, fence })?;
-                    }
-                    return Ok(());
-                }
-
-                let claim = run.claim_of(&record.branches()[index]);
-                let verify = || verifier(&run.context, &claim, candidate.subject, candidate.value);
-                let verdict = catch_panic("verifier", verify).unwrap_or_else(|panicked| {
-                    self.observe(Event::Failed(&panicked.into()));
-                    Verdict::Retry
-                });
-
-                match verdict {
-                    Verdict::Reject => return Err(IgnoreReason::Rejected),
-                    Verdict::Retry => run.retry(record, index),
-                    Verdict::Accept => {
-                        let (field, expected) = &route.results.success;
-                        let successful = candidate
-                            .value
-                            .pointer(field)
-                            .is_some_and(|found| equal(found, expected));
-                        let branch = record
-                            .apply(index, BranchEvent::Result { attempt, fence, successful })?;
-                        branch.result = Some(candidate.payload.to_owned());
-                    }
-                }
-                Ok(())
-            });
-
-            if let Err(reason) = judgement
-                && !route.reread
-            {
-                *record.progress.ignored.entry(reason.as_str().to_owned()).or_default() += 1;
+        match verdict {
+            Verdict::Reject => return Err(IgnoreReason::Rejected),
+            Verdict::Retry => run.retry(record, index),
+            Verdict::Accept => {
+                let (field, expected) = &route.results.success;
+                let successful =
+                    candidate.value.pointer(field).is_some_and(|found| equal(found, expected));
+                let branch =
+                    record.apply(index, BranchEvent::Result { attempt, fence, successful })?;
+                branch.result = Some(candidate.payload.to_owned());
             }
-            judgements.push(judgement);
         }
-        Ok(judgements)
+        Ok(())
     }
 
     /// Validates a message, and returns its correlation fields or the violation.
@@ -495,7 +539,7 @@ impl Executor {
         self.validate(Some(schema), value)?;
         self.validate(stricter.filter(|other| !route.cancel && *other != schema), value)?;
 
-        let [_, branch, peer, attempt, fence] = route.pointers();
+        let Pointers { branch, peer, attempt, fence, .. } = route.pointers();
         let field = |pointer| value.pointer(pointer).unwrap_or(&Value::Null);
         let expected =
             |pointer: &str, field| MessageError::Correlation { pointer: pointer.to_owned(), field };
@@ -514,6 +558,29 @@ impl Executor {
         let violation = &violation.replace(char::is_control, "\u{fffd}");
         self.observe(Event::InvalidResult { peer, violation });
         format!("peer {peer}: {violation}")
+    }
+}
+
+/// Stores a peer's answer to a cancel request. Only the answer `stopped` ends the branch.
+fn apply_cancellation_answer(
+    record: &mut Record,
+    candidate: &Candidate<'_>,
+    Matched { index, attempt, fence }: Matched,
+) -> Judgement {
+    let answer = candidate.value["state"].as_str().unwrap_or("unknown");
+    record.edit(index).cancellation = Some(answer.to_owned());
+    if answer == "stopped" {
+        record.apply(index, BranchEvent::Stopped { attempt, fence })?;
+    }
+    Ok(())
+}
+
+/// Widens the time span that is to be read from the stream again, so that it covers the messages.
+fn request_reread(record: &mut Record, candidates: &[Candidate<'_>]) {
+    let span = &mut record.progress.reread;
+    for time in candidates.iter().filter_map(|candidate| candidate.stored_ms) {
+        let (first, last) = span.unwrap_or((time, time));
+        *span = Some((first.min(time), last.max(time)));
     }
 }
 

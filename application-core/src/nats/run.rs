@@ -1,6 +1,7 @@
 //! The NATS executor's main loop: receives results, polls the stores for due operations, and
 //! advances them. `Home` selects the in-memory or the durable store. Loading the empty id only
-//! probes a store and reads its clock.
+//! probes a store and reads its clock. To *wake* an operation is to queue it for the scheduler. An
+//! operation is *settled* once it has an outcome and all its work has ended.
 
 use super::cache::{Home, Key};
 use super::contain::catch_panic;
@@ -29,7 +30,13 @@ pub(super) const BACKOFF: Duration = Duration::from_secs(1);
 const LAST_PULL: Duration = Duration::from_secs(3);
 /// How long another version's operation may stay due before that is reported.
 const ORPHANED_MS: u64 = 60_000;
+/// The polls between purges, and between reviews of the unsettled operations: about a minute.
 const POLLS_PER_PURGE: u64 = 600;
+/// The poll interval of an executor that leaves due operations to others.
+const YIELDING_POLL: Duration = POLL.saturating_mul(5);
+/// A poll takes due operations only until this many wait for the scheduler.
+const MAX_WOKEN: usize = 4 * CONCURRENCY;
+/// The operations that one call lists or purges.
 const PAGE: u32 = 500;
 /// The longest time that a settled operation stays in memory.
 const MEMORY_RETENTION: Duration = Duration::from_secs(3600);
@@ -60,6 +67,8 @@ impl Executor {
         with_stop(stop, |stopped| self.run_and_drain(stopped)).await;
     }
 
+    /// Runs the receivers, the rereads of lost results, the pollers and the scheduler. After
+    /// `stop`, it *drains*: it waits for the work that only this process can finish.
     async fn run_and_drain(&self, stop: Stopped) {
         self.lifecycle.set_draining(false);
         let stop = stop.map(|()| self.lifecycle.set_draining(true));
@@ -109,9 +118,10 @@ impl Executor {
         let mut running = FuturesUnordered::new();
         let mut active = BTreeSet::new();
         let mut stopping = false;
-
         let mut flushed = false;
         loop {
+            // Start the woken operations for which there is room. One that is already running
+            // stays queued, so that it runs again afterwards.
             let woken = self.wakeup.changed(self.wakeup.count());
             lock(&self.woken).retain(|key| {
                 let awaiting = lock(&self.awaiting_reply);
@@ -133,9 +143,11 @@ impl Executor {
             });
 
             if stopping && running.is_empty() {
-                if std::mem::replace(&mut flushed, true) {
+                if flushed {
                     return;
                 }
+                // One last round stores the publish outcomes that are still only in memory.
+                flushed = true;
                 self.cache.sweep().into_iter().for_each(|key| self.wake(key));
                 continue;
             }
@@ -146,13 +158,17 @@ impl Executor {
                 Either::Right(running.next())
             };
             match select(select(finished, &mut producers), woken).await {
+                // An operation has been advanced.
                 Either::Left((Either::Left((Some(key), _)), _)) => drop(active.remove(&key)),
+                // The producers have ended.
                 Either::Left((Either::Right(_), _)) => stopping = true,
+                // An operation was woken, or a slot was released.
                 _ => {}
             }
         }
     }
 
+    /// Receives from one source until `stop`, and subscribes again after each error.
     async fn receive(
         &self,
         source: &Source,
@@ -207,10 +223,10 @@ impl Executor {
             };
             drop(next);
 
-            let Some(batch) =
-                batch.transpose().or_else(|cause| if stopping { Ok(None) } else { Err(cause) })?
-            else {
-                return Ok(());
+            let batch = match batch {
+                Some(Ok(batch)) => batch,
+                Some(Err(cause)) if !stopping => return Err(cause),
+                Some(Err(_)) | None => return Ok(()),
             };
 
             let dispositions = match routes {
@@ -234,55 +250,63 @@ impl Executor {
         }
     }
 
+    /// Wakes a store's due operations at each poll. Less often, it reviews the unsettled ones and
+    /// purges old ones.
     async fn poll(&self, home: Home, mut stop: impl Future<Output = ()> + Unpin) {
         let mut policies = Vec::new();
         let mut next_purge = 0;
         for round in 0.. {
             let polled = async {
                 self.wake_due(home).await?;
-                let current: Vec<_> = self
-                    .setup
-                    .adapters
-                    .authorizers
-                    .values()
-                    .map(|authorizer| catch_panic("authorizer", || authorizer.revision()).ok())
-                    .collect();
 
-                if current != policies || round % POLLS_PER_PURGE == 0 {
-                    self.review_unsettled(home, current != policies).await?;
+                let current = self.policy_revisions();
+                let policy_changed = current != policies;
+                if policy_changed || round % POLLS_PER_PURGE == 0 {
+                    self.review_unsettled(home, policy_changed).await?;
                     policies = current;
                 }
+
                 if round >= next_purge {
                     next_purge = round + POLLS_PER_PURGE;
+                    // After a full page there may be more, so purge again at the next poll.
                     if self.purge(home).await? == u64::from(PAGE) {
                         next_purge = round;
                     }
                 }
-                Ok(())
+                Ok::<(), Error>(())
             };
 
-            let pause = polled.await.map_or_else(
-                |error| {
+            let pause = match polled.await {
+                Ok(()) if self.yields(home) => YIELDING_POLL,
+                Ok(()) => POLL,
+                Err(error) => {
                     self.observe(Event::Failed(&error));
                     BACKOFF
-                },
-                |()| if self.yields(home) { POLL * 5 } else { POLL },
-            );
+                }
+            };
             if self.pause(pause, &mut stop).await.is_none() {
                 return;
             }
         }
     }
 
-    /// Whether to poll less often and leave due operations visible to others: a short-lived
-    /// executor skips some steps.
+    /// Each authorizer's policy revision, if it reports one. The outer `None` stands for a panic.
+    fn policy_revisions(&self) -> Vec<Option<Option<String>>> {
+        let authorizers = self.setup.adapters.authorizers.values();
+        authorizers
+            .map(|authorizer| catch_panic("authorizer", || authorizer.revision()).ok())
+            .collect()
+    }
+
+    /// Whether to poll less often and leave due operations visible to others. A short-lived
+    /// executor, which exits with its own operations, skips some steps of the others.
     fn yields(&self, home: Home) -> bool {
         home == Home::Durable && self.lifecycle.is_short_lived()
     }
 
     async fn wake_due(&self, home: Home) -> Result<(), Error> {
         let postpone_ms = if self.yields(home) { 0 } else { POSTPONE_MS };
-        let room = (4 * CONCURRENCY).saturating_sub(lock(&self.woken).len());
+        let room = MAX_WOKEN.saturating_sub(lock(&self.woken).len());
         let digest = &self.setup.contract.closure_digest;
         let due = self
             .store(home)
@@ -295,9 +319,9 @@ impl Executor {
         Ok(())
     }
 
-    /// Reports an operation of another bundle version that no executor advances. With `wake`, has
-    /// this version's operations checked against a changed authorization policy.
-    async fn review_unsettled(&self, home: Home, wake: bool) -> Result<(), Error> {
+    /// Reports one overdue operation that was started under other contract files. If the
+    /// authorization policy has changed, wakes this version's operations to be checked against it.
+    async fn review_unsettled(&self, home: Home, policy_changed: bool) -> Result<(), Error> {
         let now_ms = self.store(home).load("", 0).await?.now_ms;
         let mut reported = false;
         let mut filter = ListFilter { unsettled: true, limit: PAGE, ..ListFilter::default() };
@@ -311,9 +335,10 @@ impl Executor {
             for row in page {
                 let ours = row.closure_digest == self.setup.contract.closure_digest;
                 let overdue = row.due_ms.is_some_and(|due| due + ORPHANED_MS < now_ms);
-                if ours && wake {
+                if ours && policy_changed {
                     self.wake(Key { home, id: row.id });
-                } else if !ours && overdue && !std::mem::replace(&mut reported, true) {
+                } else if !ours && overdue && !reported {
+                    reported = true;
                     self.observe(Event::Failed(&Error::ContractChanged(row.id)));
                 }
             }

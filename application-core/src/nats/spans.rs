@@ -17,6 +17,7 @@ pub(super) enum Reread {
     Done,
     /// The operation is woken when that changes.
     Pending,
+    /// The stream could not be read.
     Failed,
 }
 
@@ -30,9 +31,11 @@ pub(super) struct Rereads {
 
 #[derive(Default)]
 pub(super) struct Progress {
+    /// The spans that have been reread.
     pub(super) done: Spans,
-    /// By operation id.
+    /// The spans that are still to be reread, by operation id.
     pub(super) wanted: BTreeMap<String, Span>,
+    /// The ids of the operations whose spans could not be read.
     pub(super) failed: BTreeSet<String>,
 }
 
@@ -52,13 +55,14 @@ impl Spans {
         (from <= until).then_some((from, until))
     }
 
+    /// Inserts a span, and merges it with those that it overlaps or touches.
     pub(super) fn add(&mut self, span: Span) {
         self.0.push(span);
         self.0.sort_unstable();
-        self.0.dedup_by(|next, kept| {
-            let touches = next.0 <= kept.1 + 1;
+        self.0.dedup_by(|(next_first, next_last), (_, kept_last)| {
+            let touches = *next_first <= *kept_last + 1;
             if touches {
-                kept.1 = kept.1.max(next.1);
+                *kept_last = (*kept_last).max(*next_last);
             }
             touches
         });
@@ -78,18 +82,19 @@ mod tests {
     #[test]
     fn finds_the_first_gap_between_merged_spans() {
         let mut spans = Spans::default();
+        // The second and third touch, and the last lies within the first.
         for span in [(20, 29), (5, 9), (10, 12), (22, 23)] {
             spans.add(span);
         }
         assert_eq!(spans.0, [(5, 12), (20, 29)]);
 
         for (span, gap) in [
-            ((0, 40), Some((0, 4))),
-            ((5, 12), None),
-            ((7, 40), Some((13, 19))),
-            ((7, 15), Some((13, 15))),
-            ((20, 30), Some((30, 30))),
-            ((29, 29), None),
+            ((0, 40), Some((0, 4))),    // starts before the first span
+            ((5, 12), None),            // equals the first span
+            ((7, 40), Some((13, 19))),  // crosses the gap between the spans
+            ((7, 15), Some((13, 15))),  // ends in that gap
+            ((20, 30), Some((30, 30))), // ends just after the last span
+            ((29, 29), None),           // the last span includes its end
         ] {
             assert_eq!(spans.gap(span), gap, "{span:?}");
         }

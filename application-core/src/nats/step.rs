@@ -1,9 +1,13 @@
 //! Runs one step of a NATS pipeline, after its start was committed. A result of `None` means that
 //! it has not ended. Any executor may repeat a durable interaction or a JetStream send. Other steps
 //! would run twice, so only the call that committed them runs them.
+//!
+//! A step sends one message, or runs an *interaction*: a child operation that sends requests to
+//! peers and gathers their results. It is *indeterminate* if it may or may not have run.
 
 use super::bind::matches_any;
 use super::cache::Key;
+use super::definition::Reply;
 use super::ports::{Published, Response};
 use super::record::{Admission, StepAttempt};
 use super::{Error, Executor};
@@ -21,6 +25,7 @@ pub(super) struct End {
     pub(super) outcome: Outcome,
     pub(super) reason: Option<String>,
     pub(super) output: Option<Value>,
+    /// An interaction's scope id and authorization policy revision, which later steps inherit.
     pub(super) inherited: Option<(String, String)>,
 }
 
@@ -55,6 +60,8 @@ impl Current {
 }
 
 impl Executor {
+    /// Starts, cancels or checks on the step's child operation. `cancelled_ms` is when the pipeline
+    /// was cancelled, if it was.
     pub(super) async fn run_interaction(
         &self,
         name: &str,
@@ -84,17 +91,12 @@ impl Executor {
             (false, None) if current.first || (durable && current.overdue().is_none()) => {
                 match self.start_interaction(child).await {
                     Ok(_) => {}
-                    Err(
-                        error @ (Error::Store(_)
-                        | Error::Unavailable(_)
-                        | Error::Evidence(_)
-                        | Error::Unsupported(_)),
-                    ) if durable => {
-                        return Err(error);
-                    }
+                    // The step stays open, so that this or another executor tries again.
+                    Err(error) if durable && is_environmental(&error) => return Err(error),
                     Err(error) => return Ok(Some(End::stopped(Outcome::Failed, error))),
                 }
             }
+            // This call may not start the interaction, so it can only wait for the time limit.
             (false, _) => return Ok(current.overdue()),
         }
 
@@ -109,6 +111,7 @@ impl Executor {
         }))
     }
 
+    /// Sends the step's message, and waits for the reply if it is a request. `key` is the pipeline.
     pub(super) async fn run_send(
         &self,
         name: &str,
@@ -135,6 +138,7 @@ impl Executor {
                 return Ok(Some(End::stopped(Outcome::Failed, Error::Evidence(why))));
             }
 
+            // Waiting for the reply must not count towards the scheduler's concurrency limit.
             let _released = current.scheduled.then(|| self.release_slot(key));
             let response = transport
                 .request(&subject, payload.as_bytes(), Duration::from_millis(reply.timeout_ms))
@@ -143,22 +147,13 @@ impl Executor {
             return Ok(Some(match response {
                 Response::Refused(why) => End::stopped(Outcome::Failed, why),
                 Response::Unknown(why) => End::stopped(Outcome::Indeterminate, why),
-                Response::Received(bytes) => {
-                    let value = super::results::parse(&bytes)
-                        .map(|(_, value)| value)
-                        .ok_or_else(|| format!("it {}", super::results::unparsable()));
-
-                    match value.and_then(|value| {
-                        matches_any(self.setup.schemas.as_ref(), &reply.payloads, &value)
-                            .map(|()| value)
-                    }) {
-                        Ok(value) => End::succeeded(Some(value)),
-                        Err(why) => End::stopped(
-                            Outcome::Failed,
-                            format!("the first response is invalid: {why}"),
-                        ),
-                    }
-                }
+                Response::Received(bytes) => match self.parse_reply(reply, &bytes) {
+                    Ok(value) => End::succeeded(Some(value)),
+                    Err(why) => End::stopped(
+                        Outcome::Failed,
+                        format!("the first response is invalid: {why}"),
+                    ),
+                },
             }));
         }
 
@@ -166,6 +161,7 @@ impl Executor {
         Ok(match transport.publish(&[message]).await.pop() {
             None => None,
             Some(Published::Acknowledged) => Some(End::succeeded(None)),
+            // JetStream deduplicates, so the step stays open and is published again.
             Some(Published::Refused(why) | Published::Unknown(why)) if sender.stream.is_some() => {
                 let mut transaction = self.begin(key).await?;
                 transaction.record.progress.last_error = Some(why.clone());
@@ -176,4 +172,20 @@ impl Executor {
             Some(Published::Unknown(why)) => Some(End::stopped(Outcome::Indeterminate, why)),
         })
     }
+
+    /// Parses a response and checks it against the reply's schemas, or says why it is invalid.
+    fn parse_reply(&self, reply: &Reply, bytes: &[u8]) -> Result<Value, String> {
+        let (_, value) = super::results::parse(bytes)
+            .ok_or_else(|| format!("it {}", super::results::unparsable()))?;
+        matches_any(self.setup.schemas.as_ref(), &reply.payloads, &value)?;
+        Ok(value)
+    }
+}
+
+/// Whether an error comes from an outage or from this executor's setup, and not from the input.
+fn is_environmental(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Store(_) | Error::Unavailable(_) | Error::Evidence(_) | Error::Unsupported(_)
+    )
 }

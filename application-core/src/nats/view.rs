@@ -126,6 +126,7 @@ impl Transaction {
         let admission = record.admission.as_ref()?;
         let decision = record.decision();
         let unit = if admission.votes_by_peer { Unit::Peer } else { Unit::Branch };
+        // Counting depends only on the unit, so the rule's other fields are arbitrary.
         let rule = Rule { mode: CompletionMode::AllTerminal, unit, partial_on_timeout: false };
         let tally = super::record::tally(rule, record);
 

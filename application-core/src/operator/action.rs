@@ -3,6 +3,9 @@
 //! [`submit`] takes the first two steps. The store takes the others in one transaction,
 //! by calling [`apply_once`](super::execute::apply_once).
 //!
+//! A *principal* is an authenticated operator. Under the *two-person rule*, one operator approves a
+//! destructive action and a different one starts it.
+//!
 //! Invariant: a denied request and a refused self-approval are audited and change nothing else.
 
 use super::access::authorize;
@@ -30,7 +33,7 @@ pub(crate) trait Action: Sync {
     async fn requirements(
         &self,
         use_cases: &Self::UseCases,
-        who: &Principal,
+        principal: &Principal,
     ) -> Result<Requirements, Denial>;
 
     /// Its store call.
@@ -89,9 +92,9 @@ pub struct Justification {
 
 impl Justification {
     /// Adds the principal and the permission that allowed the request.
-    pub(super) fn of(self, who: &Principal, allowed: Option<Permission>) -> ActionContext {
+    pub(super) fn of(self, principal: &Principal, allowed: Option<Permission>) -> ActionContext {
         ActionContext {
-            operator: who.name.clone(),
+            operator: principal.name.clone(),
             permission: allowed.map_or("", Permission::as_str),
             reason_code: self.reason_code,
             reason: self.reason,
@@ -104,29 +107,31 @@ impl Justification {
 /// Runs an action at most once per idempotency key `id`.
 pub(crate) async fn submit<A: Action>(
     use_cases: &A::UseCases,
-    who: &Principal,
+    principal: &Principal,
     id: &CommandId,
-    why: Justification,
+    justification: Justification,
     action: &A,
 ) -> Result<Result<ActionOutcome, A::Refusal>, Denial> {
     let operators = use_cases.as_ref();
     let (name, subject) = action.audited_as(id);
-    let authorized = action.requirements(use_cases, who).await.and_then(|required| {
-        authorize(who, required.in_reach, required.permissions).map(|()| required)
+    let authorized = action.requirements(use_cases, principal).await.and_then(|required| {
+        authorize(principal, required.in_reach, required.permissions).map(|()| required)
     });
-    let required = operators.audit_denial(who, &name, &subject, authorized).await?;
-    if required.approval == ApprovalClass::Reference && why.approval.is_none() {
+    let required = operators.audit_denial(principal, &name, &subject, authorized).await?;
+    if required.approval == ApprovalClass::Reference && justification.approval.is_none() {
         return Ok(Err(Refusal::NoApproval.into()));
     }
 
-    let context = why.of(who, required.permissions.last().copied());
+    let context = justification.of(principal, required.permissions.last().copied());
     let result = action.call(use_cases, id, &context).await?;
+
+    // Audit the refusal only if this person also took the earlier step, under any of their names.
     if result.as_ref().is_err_and(A::lacks_second_operator)
         && let ApprovalClass::SecondOperator { other_than: Some(earlier) } = &required.approval
-        && (who.name.is_person(earlier)
-            || operators.store.share_identity(who.name.as_str(), earlier).await?)
+        && (principal.name.is_person(earlier)
+            || operators.store.share_identity(principal.name.as_str(), earlier).await?)
     {
-        let entry = self_approval_entry(&who.name, &name, &subject, earlier);
+        let entry = self_approval_entry(&principal.name, &name, &subject, earlier);
         operators.store.note(&entry).await?;
     }
     Ok(result)
@@ -136,7 +141,7 @@ impl Operators {
     /// Returns the result of an authorization, after auditing it if it is a denial.
     pub(super) async fn audit_denial<T>(
         &self,
-        who: &Principal,
+        principal: &Principal,
         action: &str,
         subject: &str,
         authorized: Result<T, Denial>,
@@ -144,7 +149,7 @@ impl Operators {
         if let Err(denial) = &authorized
             && !matches!(denial, Denial::Store(_))
         {
-            let entry = denial_entry(&who.name, action, subject, &denial.audit_reason());
+            let entry = denial_entry(&principal.name, action, subject, &denial.audit_reason());
             self.store.note(&entry).await?;
         }
         authorized

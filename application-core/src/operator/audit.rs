@@ -36,25 +36,25 @@ impl Operators {
     /// [`Denial`]; a principal limited to some tenants or destinations cannot read the log.
     pub async fn search_audit(
         &self,
-        who: &Principal,
+        principal: &Principal,
         criteria: &AuditCriteria,
         page: PageRequest,
     ) -> Result<Vec<AuditRow>, Denial> {
-        let covers_everything = !who.is_limited();
-        authorize(who, covers_everything, &[Permission::Audit])?;
+        let covers_everything = !principal.is_limited();
+        authorize(principal, covers_everything, &[Permission::Audit])?;
         Ok(self.view.search_audit(criteria, page).await?)
     }
 
     /// How the actions of these audit rows were approved. A row without an approval is left out.
     pub async fn approvals(
         &self,
-        who: &Principal,
+        principal: &Principal,
         rows: &[AuditRow],
     ) -> Result<Vec<Approval>, Denial> {
         // The rows come from the audit log or from an event's history, so either permission will
         // do.
-        if !who.may(Permission::Audit) {
-            may_read(who)?;
+        if !principal.may(Permission::Audit) {
+            may_read(principal)?;
         }
 
         let jobs = rows.iter().filter_map(audited_approval::job_of).collect();
@@ -66,10 +66,10 @@ impl Operators {
     /// operator sees who asked and why.
     pub async fn bulk_requests(
         &self,
-        who: &Principal,
+        principal: &Principal,
         bulks: &[BulkStatus],
     ) -> Result<Vec<AuditRow>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         let ids = bulks.iter().map(|bulk| bulk.id.as_str());
         self.rows_about(ids.collect(), CREATE_BULK_ACTIONS).await
     }
@@ -78,10 +78,10 @@ impl Operators {
     /// consumer, and its `command` is its replay's id.
     pub async fn replay_requests(
         &self,
-        who: &Principal,
+        principal: &Principal,
         replays: &[ReplayStatus],
     ) -> Result<Vec<AuditRow>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         let consumers = replays.iter().map(|replay| replay.consumer.id.as_str());
         self.rows_about(consumers.collect(), &["replay"]).await
     }
@@ -89,10 +89,10 @@ impl Operators {
     /// The audit row that requested an erasure.
     pub async fn erasure_request(
         &self,
-        who: &Principal,
+        principal: &Principal,
         erasure: &CommandId,
     ) -> Result<Option<AuditRow>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         Ok(self.rows_about([erasure.as_str()].into(), &["request_erasure"]).await?.pop())
     }
 
@@ -100,10 +100,10 @@ impl Operators {
     /// Newest first.
     pub async fn approvals_of(
         &self,
-        who: &Principal,
+        principal: &Principal,
         ids: BTreeSet<&str>,
     ) -> Result<Vec<AuditRow>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         self.rows_about(ids, APPROVE_ACTIONS).await
     }
 

@@ -1,6 +1,10 @@
 //! Decides which operator actions, such as requeue or skip, can succeed on an event and should be
 //! offered.
 //!
+//! To *requeue* a failed event is to send the same bytes again. That is allowed only within its
+//! *requeue horizon*, a period after its append, and while the relay (`PollingV2`) is the
+//! *authority*: the system that publishes the outbox.
+//!
 //! Invariant: requeue is offered only where the store accepts it and the relay can send the event.
 
 use super::{Denial, Operators, Principal};
@@ -39,12 +43,13 @@ impl Operators {
     /// [`Denial::Unknown`] also for an event that the principal may not see.
     pub async fn available_actions(
         &self,
-        who: &Principal,
+        principal: &Principal,
         event_id: &EventId,
     ) -> Result<AvailableActions, Denial> {
-        let event = self.seen(who, event_id).await?;
+        let event = self.seen(principal, event_id).await?;
         let state = event.delivery.state;
         let class = event.failure.map(|failure| failure.class);
+        // If the schema can be edited, an invalid payload may pass the next time.
         let is_fixable =
             class == Some(FailureClass::InvalidPayload) && self.view.has_editable_schemas().await?;
 
@@ -57,7 +62,9 @@ impl Operators {
                     let passed = self.view.is_past_horizon(event_id).await?;
                     passed.then_some(RequeueObstacle::HorizonPassed)
                 }
+                // Another authority was to publish the event, and there is no proof that it did.
                 (State::LegacyRecordedUnverified, _) => {
+                    // Only the authority is needed, so the backlog is counted up to one event.
                     let authority = self.view.outbox(1).await?.epoch.authority;
                     (authority != Authority::PollingV2).then_some(RequeueObstacle::NotPolling)
                 }

@@ -52,9 +52,9 @@ impl<E> From<Refusal> for NotApplied<E> {
     }
 }
 
-/// What an applied [`OperatorAction`] reports.
+/// The outcome that is saved and audited for an applied [`OperatorAction`].
 enum Report {
-    /// Its own arguments.
+    /// It has nothing to report but its own arguments.
     Arguments,
     Outcome(Value),
 }
@@ -232,7 +232,7 @@ async fn make_changes<T: ActionTransaction>(
     }
 }
 
-/// Refuses an action that found everything as it was asked to leave it.
+/// Refuses an action that changed nothing, because the requested state was already in effect.
 fn require_change<E>(has_changed: Result<bool, E>) -> Result<Report, NotApplied<E>> {
     if has_changed.map_err(StoreFailed)? {
         Ok(Report::Arguments)
@@ -256,6 +256,8 @@ fn from_port<E>(applied: Result<Applied, E>) -> Result<Report, NotApplied<E>> {
     Ok(outcome.map_or(Report::Arguments, Report::Outcome))
 }
 
+/// Hands publication to another system (authority), which starts a new epoch. If the store declines
+/// although `expected` is the current epoch, the outbox is not frozen and drained.
 async fn switch_epoch<T: ActionTransaction>(
     tx: &mut T,
     expected: i64,
@@ -271,6 +273,7 @@ async fn switch_epoch<T: ActionTransaction>(
     }
 }
 
+/// Applies a disposition, such as requeue, hold, skip or compensate, to one event.
 async fn dispose<T: ActionTransaction>(
     tx: &mut T,
     request: &DispositionRequest,
@@ -280,6 +283,7 @@ async fn dispose<T: ActionTransaction>(
     let event = event.ok_or(Refusal::NoEvent)?;
 
     let before = event.details.delivery;
+    // A requeue sends the same bytes, so it is futile unless the schema can change.
     if request.disposition == Disposition::Requeue
         && has_invalid_payload(&event)
         && !tx.has_editable_schemas().await.map_err(StoreFailed)?
@@ -295,6 +299,8 @@ async fn dispose<T: ActionTransaction>(
         return Err(Refusal::NoCompensation.into());
     }
 
+    // A resend takes over an event that another system was to publish, which is possible only while
+    // the relay (`PollingV2`) publishes.
     if !request.is_resend(before.state) {
         tx.set_status(&event, after).await.map_err(StoreFailed)?;
     } else if tx.epoch().await.map_err(StoreFailed)?.authority == Authority::PollingV2 {
@@ -318,8 +324,9 @@ async fn disposition_outcome<T: EventTransaction>(
     let details = &event.details;
     let mut outcome = request.outcome(details.delivery, after, details.failure.as_ref());
     outcome["schemaSha256"] = tx.schema_hash(event).await?.into();
-    outcome["contract"] = details.contract.0.as_str().into();
-    outcome["version"] = details.contract.1.into();
+    let (contract, version) = &details.contract;
+    outcome["contract"] = contract.as_str().into();
+    outcome["version"] = (*version).into();
     outcome["destination"] = details.destination.as_str().into();
     outcome["recordKey"] = details.key.as_str().into();
     Ok(outcome)

@@ -1,4 +1,5 @@
-//! Exports the events of a bulk action, so that a skip need not lose them.
+//! Exports the events that a bulk action has selected, so that an operator can save them before
+//! skipping (abandoning) them.
 //!
 //! Invariant: each event is audited in the transaction that reads it.
 
@@ -18,16 +19,17 @@ impl Operators {
     /// [`Denial::Unknown`] also for a bulk action that the principal may not see.
     pub async fn export_bulk(
         &self,
-        who: &Principal,
+        principal: &Principal,
         bulk: &CommandId,
         after: i64,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
     ) -> Result<ExportPage, Denial> {
-        let visible = self.bulk(who, bulk).await;
-        let authorized = visible.and_then(|_| require(who, &[Permission::Payload]));
-        self.audit_denial(who, ACTION, bulk.as_str(), authorized).await?;
-        let context = why.of(who, Some(Permission::Payload));
+        let visible = self.bulk(principal, bulk).await;
+        let authorized = visible.and_then(|_| require(principal, &[Permission::Payload]));
+        self.audit_denial(principal, ACTION, bulk.as_str(), authorized).await?;
+        let context = justification.of(principal, Some(Permission::Payload));
+        // The store copies the entry for each event, with that event as its subject.
         let mut entry = context.entry(ACTION, "", &json!({ "bulkId": bulk.as_str() }));
         entry.command = Some(id.to_string());
         Ok(self.store.export_bulk(bulk, after, &entry).await?)

@@ -17,12 +17,12 @@ impl Operators {
     /// [`Denial`]; inside, why the action was rejected.
     pub async fn invoke(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
         invocation: &Invocation,
     ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
-        submit(self, who, id, why, invocation).await
+        submit(self, principal, id, justification, invocation).await
     }
 }
 
@@ -31,13 +31,13 @@ impl ActionKind {
     /// `destination` is the action's subject, if that is a destination.
     pub(super) fn requirements(
         self,
-        who: &Principal,
+        principal: &Principal,
         destination: Option<&LogicalDestinationId>,
     ) -> Requirements {
         let descriptor = self.descriptor();
         let in_reach = match destination {
-            Some(destination) => covers_destination(who, destination),
-            None => !who.is_limited(),
+            Some(destination) => covers_destination(principal, destination),
+            None => !principal.is_limited(),
         };
         let approval = ApprovalClass::reference_if(descriptor.needs_approval);
         Requirements::new(descriptor.permissions, in_reach).with_approval(approval)
@@ -54,8 +54,12 @@ impl Action for Invocation {
         (name.to_owned(), self.subject().to_owned())
     }
 
-    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
-        Ok(self.kind().requirements(who, self.destination().as_ref()))
+    async fn requirements(
+        &self,
+        _: &Operators,
+        principal: &Principal,
+    ) -> Result<Requirements, Denial> {
+        Ok(self.kind().requirements(principal, self.destination().as_ref()))
     }
 
     async fn call(

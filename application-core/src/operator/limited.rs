@@ -1,5 +1,5 @@
-//! Counts the failed events that a principal with limited roles can list. The store's own counts
-//! cover every destination and tenant.
+//! Counts the failed events that a principal (an authenticated operator) can list if its roles are
+//! limited to some destinations or tenants. The store's own counts cover all of them.
 
 use super::ports::{EventSummary, Filter, OutboxStatus};
 use super::{Denial, Operators, Principal};
@@ -7,7 +7,7 @@ use domain_core::delivery::State;
 use domain_core::severity::code;
 
 /// The number of events at which counting stops.
-const COUNTED: usize = 10_000;
+const MAX_COUNTED_EVENTS: usize = 10_000;
 const PAGE: u32 = 1_000;
 
 impl Operators {
@@ -15,27 +15,28 @@ impl Operators {
     /// principal. Returns its events that need an operator.
     pub(crate) async fn count_visible_failures(
         &self,
-        who: &Principal,
+        principal: &Principal,
         status: &mut OutboxStatus,
     ) -> Result<Vec<EventSummary>, Denial> {
         let mut events = Vec::new();
         let mut cursor = Some(0);
-        while let Some(after) = cursor.filter(|_| events.len() < COUNTED) {
-            let page = self.events(who, Filter::default(), after, PAGE).await?;
+        while let Some(after) = cursor.filter(|_| events.len() < MAX_COUNTED_EVENTS) {
+            let page = self.events(principal, Filter::default(), after, PAGE).await?;
             events.extend(page.events);
             cursor = page.next;
         }
 
-        let count = |state| events.iter().filter(|it| it.delivery.state == state).count() as u64;
+        let count =
+            |state| events.iter().filter(|event| event.delivery.state == state).count() as u64;
         status.exhausted = count(State::Exhausted);
         status.held = count(State::Hold);
         status.aggregates =
-            self.blocked_aggregates(who, 0, EventSummary::COUNTED).await?.events.len() as u64;
+            self.blocked_aggregates(principal, 0, EventSummary::COUNTED).await?.events.len() as u64;
         Ok(events)
     }
 }
 
-/// Whether a finding with this code counts the events or tables of all destinations together.
+/// Whether a health finding with this code counts the events or tables of all destinations.
 pub fn mixes_destinations(code: &str) -> bool {
     matches!(code, code::TROUBLE | code::UNVERIFIED_EVENTS)
         || code.starts_with("BACKLOG_")

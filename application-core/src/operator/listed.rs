@@ -18,13 +18,13 @@ impl Operators {
     /// [`Denial`]; inside, why the selection was rejected.
     pub async fn select_listed(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
         mut selection: ListedSelection,
     ) -> Result<Result<ActionOutcome, Rejection>, Denial> {
-        selection.filter = within_reach(who, selection.filter);
-        submit(self, who, id, why, &selection).await
+        selection.filter = within_reach(principal, selection.filter);
+        submit(self, principal, id, justification, &selection).await
     }
 }
 
@@ -37,10 +37,14 @@ impl Action for ListedSelection {
         (Self::ACTION.to_owned(), id.to_string())
     }
 
-    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
+    async fn requirements(
+        &self,
+        _: &Operators,
+        principal: &Principal,
+    ) -> Result<Requirements, Denial> {
         use Permission::{Destroy, Dispose, Read};
         // The filter limits events, but a topic's records mix destinations and tenants.
-        let in_reach = matches!(self.items, ListedItems::Events(_)) || !who.is_limited();
+        let in_reach = matches!(self.items, ListedItems::Events(_)) || !principal.is_limited();
         Ok(Requirements::new(&[Read, Dispose, Destroy], in_reach))
     }
 

@@ -1,5 +1,9 @@
 //! Permissions and approvals of the actions on events, the outbox, held records, bulk actions and
 //! replays.
+//!
+//! A *principal* is an authenticated operator, and its *reach* is the destinations and tenants that
+//! its roles cover. A *disposition* is an action on one event, such as requeue or skip. A
+//! destructive action needs a ticket reference or, for many items, a second operator's approval.
 
 use super::access::{covers_destination, may_read, within_reach};
 use super::action::{Action, Requirements, submit};
@@ -34,27 +38,27 @@ impl Operators {
     /// [`Denial`]; nothing has changed then, unless the store says that the outcome is unknown.
     pub async fn act(
         &self,
-        who: &Principal,
+        principal: &Principal,
         request: ActionRequest,
     ) -> Result<ActionOutcome, Denial> {
         let mut action = request.action;
         if let OperatorAction::Select(selection) = &mut action {
-            selection.filter = within_reach(who, std::mem::take(&mut selection.filter));
+            selection.filter = within_reach(principal, std::mem::take(&mut selection.filter));
         }
-        Ok(submit(self, who, &request.id, request.why, &action).await??)
+        Ok(submit(self, principal, &request.id, request.why, &action).await??)
     }
 
     /// Checks that the principal may see the event of a disposition, and its compensating event.
     async fn check_visible(
         &self,
-        who: &Principal,
+        principal: &Principal,
         request: &DispositionRequest,
     ) -> Result<(), Denial> {
-        self.seen(who, &request.event_id).await?;
+        self.seen(principal, &request.event_id).await?;
         let Some(compensating) = &request.compensating_event else {
             return Ok(());
         };
-        match self.seen(who, compensating).await {
+        match self.seen(principal, compensating).await {
             Err(Denial::Unknown) => Err(Refusal::NoCompensation.into()),
             other => other.map(drop),
         }
@@ -73,46 +77,50 @@ impl Action for OperatorAction {
     async fn requirements(
         &self,
         operators: &Operators,
-        who: &Principal,
+        principal: &Principal,
     ) -> Result<Requirements, Denial> {
         // These actions report a limited role before a missing permission.
-        if !is_in_reach(who, self) {
+        if !is_in_reach(principal, self) {
             return Err(Denial::Beyond);
         }
 
         Ok(match self {
             Self::Dispose(request) => {
-                operators.check_visible(who, request).await?;
+                operators.check_visible(principal, request).await?;
                 let destructive = request.disposition.is_destructive();
-                to_dispose(destructive).with_approval(ApprovalClass::reference_if(destructive))
+                disposition_permissions(destructive)
+                    .with_approval(ApprovalClass::reference_if(destructive))
             }
             Self::Resume(request) => {
                 let destructive = request.how == Resume::Skip;
-                to_dispose(destructive).with_approval(ApprovalClass::reference_if(destructive))
+                disposition_permissions(destructive)
+                    .with_approval(ApprovalClass::reference_if(destructive))
             }
             Self::Select(selection) => {
-                may_read(who)?;
-                to_dispose(selection.disposition.is_destructive())
+                may_read(principal)?;
+                disposition_permissions(selection.disposition.is_destructive())
             }
             Self::Bulk { bulk, step } => {
-                let bulk = operators.bulk(who, bulk).await?;
+                let bulk = operators.bulk(principal, bulk).await?;
                 let starts = matches!(step, BulkStep::Apply | BulkStep::Resume);
                 let other_than = bulk.approver.filter(|_| starts);
-                to_dispose(bulk.disposition.is_destructive())
+                disposition_permissions(bulk.disposition.is_destructive())
                     .with_approval(ApprovalClass::SecondOperator { other_than })
             }
-            Self::Replay(request) => to_dispose(request.reprocess),
+            Self::Replay(request) => disposition_permissions(request.reprocess),
             Self::ReplayStep { replay, step } => {
                 let replay = operators.view.replays(Some(replay), 1).await?.pop();
                 let reprocesses = replay.as_ref().is_some_and(ReplayStatus::reprocesses);
+                // The approver must not be the requester, and the starter must not be the approver.
                 let other_than = replay.and_then(|replay| match step {
                     BulkStep::Approve => Some(replay.asked_by),
                     _ => replay.approver,
                 });
-                to_dispose(reprocesses).with_approval(ApprovalClass::SecondOperator { other_than })
+                disposition_permissions(reprocesses)
+                    .with_approval(ApprovalClass::SecondOperator { other_than })
             }
             Self::LegalHold { event_id, .. } => {
-                operators.seen(who, event_id).await?;
+                operators.seen(principal, event_id).await?;
                 Requirements::of_permissions(&[Permission::Control])
             }
             Self::Pause { .. }
@@ -137,13 +145,13 @@ impl Action for OperatorAction {
 }
 
 /// The permissions to retry something or, if `destructive`, to discard or reprocess it.
-fn to_dispose(destructive: bool) -> Requirements {
+fn disposition_permissions(destructive: bool) -> Requirements {
     let disposition = if destructive { Disposition::Skip } else { Disposition::Requeue };
     Requirements::of_permissions(Permission::of(disposition))
 }
 
 /// Whether the principal's destinations and tenants cover everything that the action affects.
-fn is_in_reach(who: &Principal, action: &OperatorAction) -> bool {
+fn is_in_reach(principal: &Principal, action: &OperatorAction) -> bool {
     match action {
         // Events and bulk actions outside the roles are reported as not found, and a selection is
         // narrowed.
@@ -152,7 +160,7 @@ fn is_in_reach(who: &Principal, action: &OperatorAction) -> bool {
         | OperatorAction::Select(_)
         | OperatorAction::Bulk { .. } => true,
         OperatorAction::Pause { pause: PauseTarget::Destination(destination), .. }
-        | OperatorAction::Rebind { destination } => covers_destination(who, destination),
-        _ => !who.is_limited(),
+        | OperatorAction::Rebind { destination } => covers_destination(principal, destination),
+        _ => !principal.is_limited(),
     }
 }

@@ -22,15 +22,15 @@ impl Operators {
     /// [`Denial::Unknown`] also for an event that the principal may not see.
     pub async fn payload(
         &self,
-        who: &Principal,
+        principal: &Principal,
         event_id: &EventId,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
     ) -> Result<(EventDetails, String), Denial> {
-        let seen = readable(who, self.seen(who, event_id).await);
-        let event = self.audit_denial(who, ACTION, event_id.as_str(), seen).await?;
+        let authorized = readable(principal, self.seen(principal, event_id).await);
+        let event = self.audit_denial(principal, ACTION, event_id.as_str(), authorized).await?;
         let details = json!({ "sensitivity": event.sensitivity });
-        let entry = audit_entry(who, event_id, id, why, &details);
+        let entry = audit_entry(principal, event_id, id, justification, &details);
         let document = self.store.document(event_id, &entry).await?;
         Ok((event, payload_of(&document.ok_or(Denial::Unknown)?)))
     }
@@ -41,15 +41,15 @@ impl Operators {
     /// [`Denial::Unknown`] also for an event that the principal may not see.
     pub async fn scheduled_payload(
         &self,
-        who: &Principal,
+        principal: &Principal,
         event_id: &EventId,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
     ) -> Result<(ScheduledEvent, String), Denial> {
-        let seen = readable(who, self.scheduled_event(who, event_id).await);
-        let event = self.audit_denial(who, ACTION, event_id.as_str(), seen).await?;
+        let authorized = readable(principal, self.scheduled_event(principal, event_id).await);
+        let event = self.audit_denial(principal, ACTION, event_id.as_str(), authorized).await?;
         let details = json!({ "sensitivity": event.sensitivity, "scheduled": true });
-        let entry = audit_entry(who, event_id, id, why, &details);
+        let entry = audit_entry(principal, event_id, id, justification, &details);
         let schedule = self.schedule.as_deref().ok_or(Denial::Unknown)?;
         let document = schedule.envelope(event_id, &entry).await?;
         Ok((event, payload_of(&document.ok_or(Denial::Unknown)?)))
@@ -57,9 +57,9 @@ impl Operators {
 }
 
 /// Requires the payload permission, but reveals that only for an event that the principal may see.
-fn readable<T>(who: &Principal, seen: Result<T, Denial>) -> Result<T, Denial> {
-    seen.and_then(|event| {
-        if who.may(Permission::Payload) {
+fn readable<T>(principal: &Principal, lookup: Result<T, Denial>) -> Result<T, Denial> {
+    lookup.and_then(|event| {
+        if principal.may(Permission::Payload) {
             Ok(event)
         } else {
             Err(Denial::Missing(Permission::Payload))
@@ -68,13 +68,13 @@ fn readable<T>(who: &Principal, seen: Result<T, Denial>) -> Result<T, Denial> {
 }
 
 fn audit_entry(
-    who: &Principal,
+    principal: &Principal,
     event_id: &EventId,
     id: &CommandId,
-    why: Justification,
+    justification: Justification,
     details: &Value,
 ) -> AuditEntry {
-    let context = why.of(who, Some(Permission::Payload));
+    let context = justification.of(principal, Some(Permission::Payload));
     let mut entry = context.entry(ACTION, event_id.as_str(), details);
     entry.command = Some(id.to_string());
     entry

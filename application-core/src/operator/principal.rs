@@ -119,6 +119,7 @@ mod tests {
         LogicalDestinationId::parse(name).expect("a destination")
     }
 
+    /// A role for these destinations, or for all if none is listed.
     fn role(permission: Permission, destinations: &[&str]) -> Role {
         Role {
             permissions: [permission].into(),
@@ -142,6 +143,7 @@ mod tests {
         assert!(ada.may(Permission::Read) && ada.may(Permission::Control));
         assert!(!ada.may(Permission::Destroy));
 
+        // Only `shop` is allowed by both restricted roles.
         let reached =
             ["shop", "stock", "mail"].map(|name| ada.destinations.covers(&destination(name)));
         assert_eq!(reached, [true, false, false]);

@@ -1,4 +1,6 @@
-//! Read-only queries, limited to the principal's permissions, destinations and tenants.
+//! Operators' read-only queries. Each is limited to the permissions, destinations and tenants of
+//! the *principal*, the authenticated operator. `narrowed(…, None)` lists all that the principal
+//! may see, and is `None` if there is no restriction.
 
 use super::access::{authorize, may_read, may_read_all, narrowed, within_reach};
 use super::{Denial, Operators, Principal};
@@ -19,13 +21,18 @@ impl Operators {
     ///
     /// # Errors
     /// [`Denial::Unknown`] if the event does not exist, or the principal may not see it.
-    pub async fn seen(&self, who: &Principal, event_id: &EventId) -> Result<EventDetails, Denial> {
-        if !who.may(Permission::Read) {
+    pub async fn seen(
+        &self,
+        principal: &Principal,
+        event_id: &EventId,
+    ) -> Result<EventDetails, Denial> {
+        if !principal.may(Permission::Read) {
             return Err(Denial::Unknown);
         }
         let event = self.view.event_details(event_id).await?;
         let visible = |event: &EventDetails| {
-            who.destinations.covers(&event.destination) && who.tenants.covers(&event.tenant)
+            principal.destinations.covers(&event.destination)
+                && principal.tenants.covers(&event.tenant)
         };
         event.filter(visible).ok_or(Denial::Unknown)
     }
@@ -36,18 +43,22 @@ impl Operators {
     /// [`Denial::Unknown`] if the event does not exist, or the principal may not see it.
     pub async fn event_with_history(
         &self,
-        who: &Principal,
+        principal: &Principal,
         event_id: &EventId,
     ) -> Result<(EventDetails, EventHistory), Denial> {
-        let event = self.seen(who, event_id).await?;
+        let event = self.seen(principal, event_id).await?;
         Ok((event, self.view.history(event_id).await?))
     }
 
     /// The legal hold and the failures of an event from [`Self::seen`].
-    pub async fn notes(&self, who: &Principal, event: &EventDetails) -> Result<EventNotes, Denial> {
-        let in_reach =
-            who.destinations.covers(&event.destination) && who.tenants.covers(&event.tenant);
-        authorize(who, in_reach, &[Permission::Read])?;
+    pub async fn notes(
+        &self,
+        principal: &Principal,
+        event: &EventDetails,
+    ) -> Result<EventNotes, Denial> {
+        let in_reach = principal.destinations.covers(&event.destination)
+            && principal.tenants.covers(&event.tenant);
+        authorize(principal, in_reach, &[Permission::Read])?;
         Ok(self.view.notes(event.position).await?)
     }
 
@@ -55,36 +66,36 @@ impl Operators {
     /// see.
     pub async fn events(
         &self,
-        who: &Principal,
+        principal: &Principal,
         filter: Filter,
         after: i64,
         limit: u32,
     ) -> Result<Page, Denial> {
-        may_read(who)?;
-        let filter = within_reach(who, filter);
+        may_read(principal)?;
+        let filter = within_reach(principal, filter);
         Ok(self.view.events(&filter, after, limit).await?)
     }
 
     /// The first event of each blocked or paused aggregate that the principal may see.
     pub async fn blocked_aggregates(
         &self,
-        who: &Principal,
+        principal: &Principal,
         after: i64,
         limit: u32,
     ) -> Result<Page, Denial> {
-        may_read(who)?;
-        let destinations = narrowed(&who.destinations, None);
-        let tenants = narrowed(&who.tenants, None);
+        may_read(principal)?;
+        let destinations = narrowed(&principal.destinations, None);
+        let tenants = narrowed(&principal.tenants, None);
         let aggregates =
             self.view.blocked_aggregates(destinations.as_deref(), tenants.as_deref(), after, limit);
         Ok(aggregates.await?)
     }
 
     /// The failed events that the principal may see, grouped by cause.
-    pub async fn causes(&self, who: &Principal) -> Result<Groups, Denial> {
-        may_read(who)?;
-        let destinations = narrowed(&who.destinations, None);
-        let tenants = narrowed(&who.tenants, None);
+    pub async fn causes(&self, principal: &Principal) -> Result<Groups, Denial> {
+        may_read(principal)?;
+        let destinations = narrowed(&principal.destinations, None);
+        let tenants = narrowed(&principal.tenants, None);
         let groups = self.view.groups(destinations.as_deref(), tenants.as_deref());
         Ok(groups.await?)
     }
@@ -92,14 +103,18 @@ impl Operators {
     /// The failing fields of a group from [`Self::causes`].
     pub async fn failing_fields(
         &self,
-        who: &Principal,
+        principal: &Principal,
         group: &Group,
     ) -> Result<Vec<FailingField>, Denial> {
-        authorize(who, who.destinations.covers(&group.destination), &[Permission::Read])?;
+        authorize(
+            principal,
+            principal.destinations.covers(&group.destination),
+            &[Permission::Read],
+        )?;
         if group.class != Some(FailureClass::InvalidPayload) {
             return Ok(Vec::new());
         }
-        let tenants = narrowed(&who.tenants, None);
+        let tenants = narrowed(&principal.tenants, None);
         let fields =
             self.view.failing_fields(&group.destination, &group.contract, tenants.as_deref());
         Ok(fields.await?)
@@ -110,19 +125,23 @@ impl Operators {
     /// # Errors
     /// [`Denial::Unknown`] also for one whose filter covers destinations or tenants outside the
     /// principal's roles.
-    pub async fn bulk(&self, who: &Principal, bulk: &CommandId) -> Result<BulkStatus, Denial> {
-        if !who.may(Permission::Read) {
+    pub async fn bulk(
+        &self,
+        principal: &Principal,
+        bulk: &CommandId,
+    ) -> Result<BulkStatus, Denial> {
+        if !principal.may(Permission::Read) {
             return Err(Denial::Unknown);
         }
-        let status = self.view.bulk(bulk).await?.filter(|bulk| is_visible(who, bulk));
+        let status = self.view.bulk(bulk).await?.filter(|bulk| is_visible(principal, bulk));
         status.ok_or(Denial::Unknown)
     }
 
     /// The latest bulk actions that the principal may see, newest first.
-    pub async fn bulks(&self, who: &Principal) -> Result<Vec<BulkStatus>, Denial> {
-        may_read(who)?;
-        let destinations = narrowed(&who.destinations, None);
-        let tenants = narrowed(&who.tenants, None);
+    pub async fn bulks(&self, principal: &Principal) -> Result<Vec<BulkStatus>, Denial> {
+        may_read(principal)?;
+        let destinations = narrowed(&principal.destinations, None);
+        let tenants = narrowed(&principal.tenants, None);
         let bulks =
             self.view.bulks(destinations.as_deref(), tenants.as_deref(), BulkStatus::LISTED);
         Ok(bulks.await?)
@@ -134,12 +153,12 @@ impl Operators {
     /// [`Denial`]; a principal limited to some destinations or tenants cannot read the log.
     pub async fn audit(
         &self,
-        who: &Principal,
+        principal: &Principal,
         filter: &AuditFilter,
         from: Option<i64>,
         limit: u32,
     ) -> Result<Vec<AuditRow>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Audit])?;
+        authorize(principal, !principal.is_limited(), &[Permission::Audit])?;
         Ok(self.view.audit(filter, from, limit).await?)
     }
 
@@ -147,26 +166,29 @@ impl Operators {
     /// Counting stops at `count_limit`.
     pub async fn outbox_status(
         &self,
-        who: &Principal,
+        principal: &Principal,
         count_limit: u64,
     ) -> Result<OutboxStatus, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         let mut status = self.view.outbox(count_limit).await?;
-        if who.is_limited() {
-            self.count_visible_failures(who, &mut status).await?;
+        if principal.is_limited() {
+            self.count_visible_failures(principal, &mut status).await?;
         }
         status.pauses.retain(|pause| match pause {
             PauseTarget::Everything => true,
-            PauseTarget::Destination(destination) => who.destinations.covers(destination),
+            PauseTarget::Destination(destination) => principal.destinations.covers(destination),
             // An ordering key does not reveal its destination or tenant.
-            PauseTarget::Aggregate(_) => !who.is_limited(),
+            PauseTarget::Aggregate(_) => !principal.is_limited(),
         });
         Ok(status)
     }
 
     /// The whole outbox's recent throughput, per minute.
-    pub async fn minutes(&self, who: &Principal) -> Result<[Minute; Minute::REPORTED], Denial> {
-        may_read(who)?;
+    pub async fn minutes(
+        &self,
+        principal: &Principal,
+    ) -> Result<[Minute; Minute::REPORTED], Denial> {
+        may_read(principal)?;
         Ok(self.view.minutes().await?)
     }
 
@@ -176,11 +198,11 @@ impl Operators {
     /// [`Denial::Beyond`] for a limited principal, because a topic mixes destinations and tenants.
     pub async fn held(
         &self,
-        who: &Principal,
+        principal: &Principal,
         only: Option<&HeldRecord>,
         limit: u32,
     ) -> Result<Vec<Hold>, Denial> {
-        may_read_all(who)?;
+        may_read_all(principal)?;
         Ok(self.view.holds(only, limit).await?)
     }
 
@@ -190,17 +212,17 @@ impl Operators {
     /// [`Denial::Beyond`] for a limited principal, as for [`Self::held`].
     pub async fn replays(
         &self,
-        who: &Principal,
+        principal: &Principal,
         only: Option<&CommandId>,
         limit: u32,
     ) -> Result<Vec<ReplayStatus>, Denial> {
-        may_read_all(who)?;
+        may_read_all(principal)?;
         Ok(self.view.replays(only, limit).await?)
     }
 }
 
 /// Whether a bulk action's filter is within the principal's destinations and tenants.
-fn is_visible(who: &Principal, bulk: &BulkStatus) -> bool {
-    who.destinations.holds(bulk.filter.destinations.as_deref())
-        && who.tenants.holds(bulk.filter.tenants.as_deref())
+fn is_visible(principal: &Principal, bulk: &BulkStatus) -> bool {
+    principal.destinations.holds(bulk.filter.destinations.as_deref())
+        && principal.tenants.holds(bulk.filter.tenants.as_deref())
 }

@@ -1,4 +1,5 @@
-//! Lists held and retrying records.
+//! Lists the records that consumers could not apply: those that are *held* for an operator, and
+//! those that are retrying automatically.
 //!
 //! Invariant: a filter applies before the page's limit, also in a store that cannot filter.
 
@@ -14,10 +15,10 @@ impl Operators {
     /// As [`Self::held`].
     pub async fn search_held(
         &self,
-        who: &Principal,
+        principal: &Principal,
         search: &RecordSearch,
     ) -> Result<RecordPage<Hold>, Denial> {
-        may_read_all(who)?;
+        may_read_all(principal)?;
         if let Some(admin) = &self.subscriptions {
             return Ok(admin.search_held(search).await?);
         }
@@ -31,10 +32,10 @@ impl Operators {
     /// As [`Self::held`].
     pub async fn search_retrying(
         &self,
-        who: &Principal,
+        principal: &Principal,
         search: &RecordSearch,
     ) -> Result<RecordPage<VersionedRetry>, Denial> {
-        may_read_all(who)?;
+        may_read_all(principal)?;
         match &self.subscriptions {
             Some(admin) => Ok(admin.search_retrying(search).await?),
             None => Ok(RecordPage::default()),
@@ -42,7 +43,8 @@ impl Operators {
     }
 }
 
-/// Filters in memory, where no record has a known contract.
+/// Filters, counts and pages in memory. Such records have no known contract, so a contract filter
+/// matches none. The cursor is the index of the next page's first record among the matches.
 fn page_of(all: Vec<Hold>, search: &RecordSearch) -> RecordPage<Hold> {
     let mut page = RecordPage::default();
     for hold in all {
@@ -59,7 +61,9 @@ fn page_of(all: Vec<Hold>, search: &RecordSearch) -> RecordPage<Hold> {
 
         let index = page.counts.total.cast_signed();
         page.counts.total += 1;
-        page.counts.released += u64::from(hold.released);
+        if hold.released {
+            page.counts.released += 1;
+        }
         *page.counts.subscriptions.entry(name).or_default() += 1;
         *page.counts.failures.entry(failure).or_default() += 1;
         if page.records.len() == search.limit as usize {

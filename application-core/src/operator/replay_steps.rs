@@ -1,4 +1,5 @@
-//! The steps that an operator may take on a replay.
+//! The steps that an operator may take on a replay, in which a consumer reads part of a topic
+//! again.
 //!
 //! Invariant: a replay is approved or started only after its events are counted. One that
 //! reprocesses applied events needs an approver who neither requested it nor starts it.
@@ -43,6 +44,7 @@ mod tests {
             id: CommandId::parse("r").expect("valid"),
             consumer: Consumer {
                 id: ConsumerId::parse("revenue").expect("valid"),
+                // A generation above 0 makes the replay reprocess applied events.
                 effect_generation: 1,
             },
             topic: "t".to_owned(),
@@ -55,25 +57,32 @@ mod tests {
             problem: None,
         };
         let begin = |replay: &ReplayStatus| replay.after(BulkStep::Apply, &operator("ada"));
+        let approve =
+            |replay: &ReplayStatus, name| replay.after(BulkStep::Approve, &operator(name));
 
-        let approve = |replay: &ReplayStatus, who| replay.after(BulkStep::Approve, &operator(who));
+        // Nothing is allowed before the events are counted.
         assert_eq!(begin(&replay), Err(Refusal::Uncounted));
         assert_eq!(approve(&replay, "grace"), Err(Refusal::Uncounted));
 
+        // Ada requested it, so she cannot approve it, however she spells her name. The count and
+        // the hash do not matter.
         replay.counted = Some((7, Sha256Digest::of(b"")));
         assert_eq!(begin(&replay), Err(Refusal::NoApproval));
         assert_eq!(approve(&replay, "Ada"), Err(Refusal::NoApproval));
         assert_eq!(approve(&replay, "grace"), Ok(BulkState::Previewed));
 
+        // Grace has approved it, so Ada can start it, but Grace cannot.
         replay.approver = Some("grace".to_owned());
         assert_eq!(begin(&replay), Ok(BulkState::Running));
         let other = replay.after(BulkStep::Apply, &operator("grace"));
         assert_eq!(other, Err(Refusal::NoApproval));
 
+        // A replay that does not reprocess needs no approval.
         replay.approver = None;
         replay.consumer.effect_generation = 0;
         assert_eq!(begin(&replay), Ok(BulkState::Running));
 
+        // It cannot be paused before it runs.
         let pause = replay.after(BulkStep::Pause, &operator("ada"));
         assert_eq!(pause, Err(Refusal::Bulk(Some(BulkState::Previewed))));
     }

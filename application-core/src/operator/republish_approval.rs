@@ -1,4 +1,7 @@
 //! The two-person rule for a republish, the bulk action that sends delivered events again.
+//!
+//! Consumers discard a resent event as a duplicate only within its *requeue horizon*, a period
+//! after its append. Past that, the approver must differ from the operator who starts it.
 
 use super::approval::is_second_operator;
 use super::ports::{Refusal, StoredBulk};
@@ -61,6 +64,7 @@ mod tests {
         }
 
         for Case { past_horizon, state, started_by, approver, step, expected } in [
+            // Within the horizon, no approval is needed.
             Case {
                 past_horizon: false,
                 state: Previewed,
@@ -69,6 +73,7 @@ mod tests {
                 step: Apply,
                 expected: Ok(Running),
             },
+            // Past it, starting needs an approval.
             Case {
                 past_horizon: true,
                 state: Previewed,
@@ -77,6 +82,7 @@ mod tests {
                 step: Apply,
                 expected: denied(),
             },
+            // Ada's own approval does not count, in any spelling, but Bob's does.
             Case {
                 past_horizon: true,
                 state: Previewed,
@@ -93,6 +99,7 @@ mod tests {
                 step: Apply,
                 expected: Ok(Running),
             },
+            // Resuming needs an approval too, and not by Bob, who started it.
             Case {
                 past_horizon: true,
                 state: Paused,
@@ -109,6 +116,7 @@ mod tests {
                 step: Resume,
                 expected: denied(),
             },
+            // Ada can approve it during the pause, and then resume it herself.
             Case {
                 past_horizon: true,
                 state: Paused,
@@ -125,6 +133,7 @@ mod tests {
                 step: Resume,
                 expected: Ok(Running),
             },
+            // Cancelling needs no approval.
             Case {
                 past_horizon: true,
                 state: Paused,

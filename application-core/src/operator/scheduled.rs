@@ -1,4 +1,5 @@
-//! Finds scheduled events.
+//! Finds scheduled events, which enter the outbox at a later time. A *principal* (an authenticated
+//! operator) sees only those of its own destinations and tenants.
 
 use super::access::{may_read, narrowed};
 use super::ports::scheduled::{ScheduleFilter, SchedulePage, ScheduledEvent};
@@ -10,14 +11,14 @@ impl Operators {
     /// The matching scheduled events of the principal's destinations and tenants.
     pub async fn scheduled_events(
         &self,
-        who: &Principal,
+        principal: &Principal,
         mut filter: ScheduleFilter,
         limit: u32,
     ) -> Result<SchedulePage, Denial> {
-        may_read(who)?;
-        filter.destinations = narrowed(&who.destinations, None)
+        may_read(principal)?;
+        filter.destinations = narrowed(&principal.destinations, None)
             .map(|all| all.iter().map(ToString::to_string).collect());
-        filter.tenants = narrowed(&who.tenants, None)
+        filter.tenants = narrowed(&principal.tenants, None)
             .map(|all| all.iter().map(|name| name.as_str().to_owned()).collect());
         Ok(match self.schedule.as_deref() {
             Some(schedule) => schedule.find(&filter, limit).await?,
@@ -31,15 +32,15 @@ impl Operators {
     /// [`Denial::Unknown`] also for an event that the principal may not see.
     pub async fn scheduled_event(
         &self,
-        who: &Principal,
+        principal: &Principal,
         event_id: &EventId,
     ) -> Result<ScheduledEvent, Denial> {
-        if !who.may(Permission::Read) {
+        if !principal.may(Permission::Read) {
             return Err(Denial::Unknown);
         }
         let filter =
             ScheduleFilter { event: Some(event_id.to_string()), ..ScheduleFilter::default() };
-        let mut found = self.scheduled_events(who, filter, 1).await?;
+        let mut found = self.scheduled_events(principal, filter, 1).await?;
         found.events.pop().ok_or(Denial::Unknown)
     }
 }

@@ -1,4 +1,6 @@
-//! Authorization of the operator views and actions for subscriptions.
+//! Authorization of the operator views and actions for subscriptions, which are named consumers of
+//! a topic. A *principal* is an authenticated operator. A *stored* record is one that a consumer
+//! keeps in the database, because it is *held* for an operator or waits for a retry.
 //!
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants or destinations sees no
 //! subscription.
@@ -17,8 +19,11 @@ use std::collections::BTreeMap;
 
 impl Operators {
     /// Lists subscriptions with their state and lag.
-    pub async fn subscriptions(&self, who: &Principal) -> Result<Vec<SubscriptionStatus>, Denial> {
-        may_read_all(who)?;
+    pub async fn subscriptions(
+        &self,
+        principal: &Principal,
+    ) -> Result<Vec<SubscriptionStatus>, Denial> {
+        may_read_all(principal)?;
         match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.statuses().await?),
             None => Ok(Vec::new()),
@@ -28,9 +33,9 @@ impl Operators {
     /// How many records each subscription has filtered out, by its name and topic.
     pub async fn filtered_counts(
         &self,
-        who: &Principal,
+        principal: &Principal,
     ) -> Result<BTreeMap<(String, String), u64>, Denial> {
-        may_read_all(who)?;
+        may_read_all(principal)?;
         match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.filtered_counts().await?),
             None => Ok(BTreeMap::new()),
@@ -40,9 +45,9 @@ impl Operators {
     /// The last hour of each subscription's deliveries, by its name.
     pub async fn delivery_history(
         &self,
-        who: &Principal,
+        principal: &Principal,
     ) -> Result<BTreeMap<String, DeliveryHistory>, Denial> {
-        may_read_all(who)?;
+        may_read_all(principal)?;
         match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.delivery_history().await?),
             None => Ok(BTreeMap::new()),
@@ -52,9 +57,9 @@ impl Operators {
     /// Lists the consumers that only call `countersign.receive`.
     pub async fn receive_only_consumers(
         &self,
-        who: &Principal,
+        principal: &Principal,
     ) -> Result<Vec<LatestReceipt>, Denial> {
-        may_read_all(who)?;
+        may_read_all(principal)?;
         match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.receive_only_consumers().await?),
             None => Ok(Vec::new()),
@@ -64,10 +69,10 @@ impl Operators {
     /// Lists up to `limit` records in backoff.
     pub async fn pending_retries(
         &self,
-        who: &Principal,
+        principal: &Principal,
         limit: u32,
     ) -> Result<Vec<PendingRetry>, Denial> {
-        may_read_all(who)?;
+        may_read_all(principal)?;
         match self.subscriptions.as_deref() {
             Some(admin) => Ok(admin.pending_retries(limit).await?),
             None => Ok(Vec::new()),
@@ -77,12 +82,12 @@ impl Operators {
     /// The details of stored records, by record id. A limited principal gets none.
     pub async fn retry_details(
         &self,
-        who: &Principal,
+        principal: &Principal,
         records: &[HeldRecord],
     ) -> Result<BTreeMap<String, RetryDetails>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         match self.subscriptions.as_deref() {
-            Some(admin) if !records.is_empty() && !who.is_limited() => {
+            Some(admin) if !records.is_empty() && !principal.is_limited() => {
                 let details = admin.retry_details(records).await?;
                 Ok(records.iter().map(ToString::to_string).zip(details).collect())
             }
@@ -93,13 +98,13 @@ impl Operators {
     /// The filters of those bulk decisions that are about held records, by id.
     pub async fn hold_filters(
         &self,
-        who: &Principal,
+        principal: &Principal,
         bulks: &[BulkStatus],
     ) -> Result<BTreeMap<String, Value>, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         let ids: Vec<_> = bulks.iter().map(|bulk| bulk.id.as_str()).collect();
         match self.subscriptions.as_deref() {
-            Some(admin) if !who.is_limited() => Ok(admin.hold_filters(&ids).await?),
+            Some(admin) if !principal.is_limited() => Ok(admin.hold_filters(&ids).await?),
             _ => Ok(BTreeMap::new()),
         }
     }
@@ -107,12 +112,12 @@ impl Operators {
     /// Performs an action if the principal is permitted to. A denial is audited.
     pub async fn administer(
         &self,
-        who: &Principal,
+        principal: &Principal,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
         action: &SubscriptionAction,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(submit(self, who, id, why, action).await??)
+        Ok(submit(self, principal, id, justification, action).await??)
     }
 
     /// Returns a stored record's failed attempts. A response can quote the payload, so this needs
@@ -122,16 +127,21 @@ impl Operators {
     /// [`Denial::Unknown`] if the record is not stored.
     pub async fn failed_attempts(
         &self,
-        who: &Principal,
+        principal: &Principal,
         record: &HeldRecord,
         id: &CommandId,
-        why: Justification,
+        justification: Justification,
     ) -> Result<Vec<Value>, Denial> {
         const ACTION: &str = "read_failed_attempts";
         let subject = record.to_string();
-        let allowed = authorize(who, !who.is_limited(), &[Permission::Read, Permission::Payload]);
-        self.audit_denial(who, ACTION, &subject, allowed).await?;
-        let mut entry = why.of(who, Some(Permission::Payload)).entry(ACTION, &subject, &json!({}));
+        let allowed =
+            authorize(principal, !principal.is_limited(), &[Permission::Read, Permission::Payload]);
+        self.audit_denial(principal, ACTION, &subject, allowed).await?;
+        let mut entry = justification.of(principal, Some(Permission::Payload)).entry(
+            ACTION,
+            &subject,
+            &json!({}),
+        );
         entry.command = Some(id.to_string());
         self.admin()?.failed_attempts(record, &entry).await?.ok_or(Denial::Unknown)
     }
@@ -150,9 +160,13 @@ impl Action for SubscriptionAction {
         (self.name().to_owned(), self.subject(id).to_owned())
     }
 
-    async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
+    async fn requirements(
+        &self,
+        _: &Operators,
+        principal: &Principal,
+    ) -> Result<Requirements, Denial> {
         use Permission::{Destroy, Dispose, Read};
-        let unlimited = |permissions| Requirements::new(permissions, !who.is_limited());
+        let unlimited = |permissions| Requirements::new(permissions, !principal.is_limited());
         Ok(match self {
             Self::Select(selection) if selection.disposition().is_destructive() => {
                 unlimited(&[Read, Dispose, Destroy])

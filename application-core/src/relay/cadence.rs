@@ -1,4 +1,7 @@
-//! Paces a worker while it keeps up with the writers.
+//! Paces a relay worker while it keeps up with the applications that append events.
+//!
+//! In each *cycle* the worker fetches pending events and sends them, in one batch for each *lane*
+//! (partition). The *tick* is the time from the start of one cycle to the start of the next.
 //!
 //! Most of a cycle's cost does not depend on the number of events, so the worker starts one cycle
 //! per tick and batches form in between. The tick grows with a cycle's duration, so that many lanes
@@ -6,8 +9,8 @@
 //! it. On a busy database most cycles are much slower than the fastest, so the tick then grows
 //! further and leaves more capacity to the writers. A distant database slows all cycles alike.
 //!
-//! A job that appends events, such as an adopted table's, wakes the worker. While it does so at
-//! every tick, the worker follows the job instead of its own clock.
+//! A job that appends events, such as the one that reads an application's own outbox table, wakes
+//! the worker. While it does so at every tick, the worker follows the job instead of its own clock.
 //!
 //! Invariant: the cadence only delays cycles. It never changes what is sent or recorded.
 
@@ -38,8 +41,8 @@ const WAKE_UP_GRACE: Duration = Duration::from_millis(5);
 /// How a relay without a backlog schedules its cycles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Polling {
-    /// Polls at [`Settings::poll_interval`](super::Settings::look_every), and sends and records events
-    /// at once.
+    /// Polls at [`Settings::poll_interval`](super::Settings::poll_interval), and sends and records
+    /// events at once.
     Fixed,
     /// Starts a cycle 8 to 22 ms after one with work, and 4 ms after an empty one. It slows to as
     /// much as 120 ms when the outbox is idle or the database is busy. This costs the database far
@@ -69,12 +72,16 @@ impl Cadence {
         self.samples.push_front(took);
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
+        let fastest = sorted[0];
+        let median = sorted[(sorted.len() - 1) / 2];
+
         // The median alone would keep the long tick for two seconds after the load has ended.
-        let latest = self.samples.iter().take(2).fold(took, |slowest, sample| slowest.max(*sample));
-        self.typical = sorted[(sorted.len() - 1) / 2].min(latest);
-        // Network jitter grows with distance.
-        let margin = SLOW_MARGIN.max(sorted[0] * 3 / 4);
-        self.extra = self.typical.saturating_sub(sorted[0] + margin) * SLOW_FACTOR;
+        let slower_of_last_two = self.samples.get(1).map_or(took, |previous| took.max(*previous));
+        self.typical = median.min(slower_of_last_two);
+
+        // Network jitter grows with distance, so the margin grows with the fastest cycle.
+        let margin = SLOW_MARGIN.max(fastest * 3 / 4);
+        self.extra = self.typical.saturating_sub(fastest + margin) * SLOW_FACTOR;
     }
 
     /// When the next cycle is due, given this one's start and whether it left or did any work.
@@ -113,6 +120,12 @@ mod tests {
     use super::super::fast_polls::EMPTY_TICK;
     use super::*;
 
+    /// Whether a cycle had work, as passed to `Cadence::next`.
+    const WORKED: bool = true;
+    const EMPTY: bool = false;
+    /// Cycle durations in milliseconds on a database so busy that the tick reaches its maximum.
+    const OVERLOADED: &[u64] = &[20, 300, 500];
+
     #[test]
     fn slows_down_after_a_quiet_second_and_recovers_at_once() {
         let mut cadence = Cadence::default();
@@ -120,11 +133,13 @@ mod tests {
             let started = MonotonicInstant::since_origin(Duration::from_millis(millis));
             started.until(cadence.next(started, worked))
         };
-        assert_eq!(gap(5_000, false), LIGHT_TICK);
-        assert_eq!(gap(5_999, false), LIGHT_TICK);
-        assert_eq!(gap(6_000, false), QUIET_TICK);
-        assert_eq!(gap(60_000, true), BUSY_TICK);
-        assert_eq!(gap(60_999, false), LIGHT_TICK);
+        // The quiet second counts from the first cycle, which starts at 5,000 ms.
+        assert_eq!(gap(5_000, EMPTY), LIGHT_TICK);
+        assert_eq!(gap(5_999, EMPTY), LIGHT_TICK);
+        assert_eq!(gap(6_000, EMPTY), QUIET_TICK);
+        // Work starts it again.
+        assert_eq!(gap(60_000, WORKED), BUSY_TICK);
+        assert_eq!(gap(60_999, EMPTY), LIGHT_TICK);
     }
 
     #[test]
@@ -134,37 +149,40 @@ mod tests {
         cadence.fast_polls.record_event(at(0));
         cadence.fast_polls.record_empty_poll(Duration::ZERO);
         for (millis, tick) in [(0, EMPTY_TICK), (59_999, LIGHT_TICK), (60_000, QUIET_TICK)] {
-            assert_eq!(at(millis).until(cadence.next(at(millis), false)), tick);
+            assert_eq!(at(millis).until(cadence.next(at(millis), EMPTY)), tick);
         }
     }
 
     #[test]
     fn the_tick_after_work_grows_with_a_cycles_duration() {
+        // In milliseconds: three times the cycle, from `BUSY_TICK` (8) to `LIGHT_TICK` (22).
         for (cycle, tick) in [(1, 8), (4, 12), (7, 21), (10, 22)] {
             let found = tick_after(&mut Cadence::default(), &[cycle], 100);
             assert_eq!(found, Duration::from_millis(tick), "{cycle}");
         }
     }
 
-    /// The tick after repeating cycles of these durations in milliseconds.
+    /// The tick after `cycles` cycles with work, whose durations in milliseconds repeat `pattern`.
     fn tick_after(cadence: &mut Cadence, pattern: &[u64], cycles: usize) -> Duration {
         for millis in pattern.iter().cycle().take(cycles) {
             cadence.record(Duration::from_millis(*millis));
         }
         let started = MonotonicInstant::since_origin(Duration::ZERO);
-        started.until(cadence.next(started, true))
+        started.until(cadence.next(started, WORKED))
     }
 
     #[test]
     fn slows_down_for_a_busy_database_but_not_for_one_stall() {
         let cadence = &mut Cadence::default();
         assert_eq!(tick_after(cadence, &[2], 100), BUSY_TICK);
+        // One stall of five seconds does not move the median.
         assert_eq!(tick_after(cadence, &[5_000], 1), BUSY_TICK);
+        // The median (17) exceeds the fastest cycle (6) and `SLOW_MARGIN` (6) by 5 ms.
         assert_eq!(
             tick_after(cadence, &[6, 17, 40], 100),
             LIGHT_TICK + Duration::from_millis(5) * SLOW_FACTOR
         );
-        assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);
+        assert_eq!(tick_after(cadence, OVERLOADED, 100), QUIET_TICK);
         assert_eq!(tick_after(cadence, &[2], SAMPLES), BUSY_TICK);
     }
 
@@ -175,13 +193,14 @@ mod tests {
         assert_eq!(tick_after(cadence, &[2], 100), APPENDING_JOB_TICK + WAKE_UP_GRACE);
         assert_eq!(cadence.earliest(started), started);
 
-        assert_eq!(tick_after(cadence, &[20, 300, 500], 100), QUIET_TICK);
+        assert_eq!(tick_after(cadence, OVERLOADED, 100), QUIET_TICK);
         assert_eq!(cadence.earliest(started), started.plus(QUIET_TICK));
     }
 
     #[test]
     fn keeps_the_tick_for_a_distant_database_also_after_a_failover() {
         let cadence = &mut Cadence::default();
+        // The cycles are slow but alike, before and after a failover to a more distant server.
         assert_eq!(tick_after(cadence, &[18, 20, 25], 100), LIGHT_TICK);
         assert_eq!(tick_after(cadence, &[50, 52, 57], SAMPLES), LIGHT_TICK);
     }
@@ -189,17 +208,21 @@ mod tests {
     #[test]
     fn recovers_from_a_burst_after_two_fast_cycles_or_an_empty_one() {
         let cadence = &mut Cadence::default();
-        assert_eq!(tick_after(cadence, &[20, 300, 500], 99), QUIET_TICK);
+        // After 99 cycles, the last is the pattern's slowest. One fast cycle is then not enough.
+        assert_eq!(tick_after(cadence, OVERLOADED, 99), QUIET_TICK);
         assert_eq!(tick_after(cadence, &[2], 1), QUIET_TICK);
         assert_eq!(tick_after(cadence, &[2], 1), BUSY_TICK);
-        assert_eq!(tick_after(cadence, &[20, 300, 500], 99), QUIET_TICK);
-        cadence.next(MonotonicInstant::since_origin(Duration::ZERO), false);
+
+        // It is enough after an empty cycle, which discards the samples.
+        assert_eq!(tick_after(cadence, OVERLOADED, 99), QUIET_TICK);
+        cadence.next(MonotonicInstant::since_origin(Duration::ZERO), EMPTY);
         assert_eq!(tick_after(cadence, &[2], 1), BUSY_TICK);
     }
 
     #[test]
     fn keeps_the_tick_for_a_distant_database_with_jitter() {
         let cadence = &mut Cadence::default();
+        // Each median exceeds the fastest cycle by less than three quarters of that cycle.
         assert_eq!(tick_after(cadence, &[20, 32, 45], 100), LIGHT_TICK);
         assert_eq!(tick_after(cadence, &[100, 130, 170], SAMPLES), LIGHT_TICK);
     }

@@ -1,6 +1,10 @@
 //! Validates an event before the relay sends it.
 //! A corrupt or invalid one goes to HOLD, an expired one to EXHAUSTED.
 //!
+//! The *envelope* is the stored JSON document with an event's metadata and payload. Its *contract*
+//! is its versioned type, which has a schema and a *requeue horizon*: how long after its append the
+//! event may be sent again. A *pin* is the registry schema that a wire format such as Avro uses.
+//!
 //! Invariant: a published event has the bytes that its writer committed, and satisfies its schema.
 
 use super::render::{UNPINNED, render};
@@ -41,7 +45,7 @@ pub(super) fn validate(
     format: Option<&EventFormat>,
     contracts: &dyn Contracts,
 ) -> Option<Verdict> {
-    let envelope = match read(&pending.event) {
+    let envelope = match read_verified(&pending.event) {
         Ok(envelope) => envelope,
         Err(error) => return Some(hold(FailureClass::RecordIntegrity, error.to_string())),
     };
@@ -61,6 +65,7 @@ pub(super) fn validate(
         Some(Err(error))
             if format.is_some_and(|format| format.destination.format.pin().is_some()) =>
         {
+            // Return `None` if the contract is not known yet.
             contracts.requeue_horizon(contract, version)?;
             let findings = contracts.check(contract, version, envelope.payload).err();
             return Some(hold(
@@ -76,8 +81,8 @@ pub(super) fn validate(
         return Some(hold(FailureClass::RecordIntegrity, reason.to_owned()));
     }
 
-    // A payload that its writer has validated is not checked again.
     let horizon = contracts.requeue_horizon(contract, version)?;
+    // A payload that its writer has validated is not checked again.
     if !pending.prevalidated
         && let Err(reason) = contracts.check(contract, version, envelope.payload)
     {
@@ -92,7 +97,7 @@ pub(super) fn validate(
 }
 
 /// Parses the stored envelope, and checks it against the row's hash and event id.
-fn read(event: &OutboxEvent) -> Result<Envelope<'_>, IntegrityError> {
+fn read_verified(event: &OutboxEvent) -> Result<Envelope<'_>, IntegrityError> {
     if envelope_sha256(&event.envelope).as_bytes() != &event.envelope_sha256 {
         return Err(IntegrityError::Hash);
     }
@@ -143,10 +148,10 @@ mod tests {
     const HORIZON: Duration = Duration::from_secs(4_000);
 
     /// One contract, whose payloads must not be empty.
-    struct One;
+    struct OneContract;
 
     #[async_trait::async_trait]
-    impl Contracts for One {
+    impl Contracts for OneContract {
         fn requeue_horizon(&self, contract_id: &str, version: u32) -> Option<Duration> {
             let known = (contract_id, version) == ("shop.order.placed", 1);
             known.then_some(HORIZON)
@@ -197,25 +202,33 @@ mod tests {
         }
     }
 
-    fn verdict(pending: &PendingEvent) -> Option<(State, FailureClass)> {
-        let verdict = validate(pending, None, &One).expect("the contract is known");
+    /// The state and failure class with which the event is rejected; `None` if it may be sent.
+    fn rejection(pending: &PendingEvent) -> Option<(State, FailureClass)> {
+        let verdict = validate(pending, None, &OneContract).expect("the contract is known");
         verdict.err().map(|(state, failure)| (state, failure.class))
     }
 
     #[test]
     fn accepts_an_unchanged_valid_event() {
         let good = pending(1, r#"{"total":1}"#);
-        assert_eq!(verdict(&good), None);
-        assert_eq!(validate(&pending(2, "{}"), None, &One), None, "the version is not known yet");
+        assert_eq!(rejection(&good), None);
+        assert_eq!(
+            validate(&pending(2, "{}"), None, &OneContract),
+            None,
+            "the version is not known yet"
+        );
     }
 
     #[test]
     fn a_damaged_row_is_held() {
         let damages: [fn(&mut OutboxEvent); 5] = [
+            // A flipped bit anywhere in the envelope, or in its hash.
             |event| event.envelope[40] ^= 1,
             |event| event.envelope_sha256[0] ^= 1,
+            // A row whose event id or ordering key disagrees with its envelope.
             |event| event.event_id.push('x'),
             |event| event.key = "0".repeat(64),
+            // A document that matches its hash, but is not an envelope.
             |event| {
                 event.envelope = b"{}".to_vec();
                 event.envelope_sha256 = *envelope_sha256(b"{}").as_bytes();
@@ -226,24 +239,24 @@ mod tests {
             let mut damaged = pending(1, r#"{"total":1}"#);
             damage(&mut damaged.event);
             let held = Some((State::Hold, FailureClass::RecordIntegrity));
-            assert_eq!(verdict(&damaged), held, "damage {number}");
+            assert_eq!(rejection(&damaged), held, "damage {number}");
         }
     }
 
     #[test]
     fn validates_a_payload_unless_it_was_prevalidated() {
         let mut empty = pending(1, "{}");
-        assert_eq!(verdict(&empty), Some((State::Hold, FailureClass::InvalidPayload)));
+        assert_eq!(rejection(&empty), Some((State::Hold, FailureClass::InvalidPayload)));
         empty.prevalidated = true;
-        assert_eq!(verdict(&empty), None);
+        assert_eq!(rejection(&empty), None);
     }
 
     #[test]
     fn an_event_is_given_up_after_three_quarters_of_its_horizon() {
         let mut old = pending(1, r#"{"total":1}"#);
         old.age = HORIZON * 3 / 4 - Duration::from_secs(1);
-        assert_eq!(verdict(&old), None);
+        assert_eq!(rejection(&old), None);
         old.age = HORIZON * 3 / 4;
-        assert_eq!(verdict(&old), Some((State::Exhausted, FailureClass::TooOld)));
+        assert_eq!(rejection(&old), Some((State::Exhausted, FailureClass::TooOld)));
     }
 }

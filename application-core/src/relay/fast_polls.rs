@@ -36,7 +36,8 @@ pub struct FastPolls {
 impl FastPolls {
     /// Starts the fast minute again.
     pub fn record_event(&mut self, now: MonotonicInstant) {
-        (self.last_event, self.is_drained) = (Some(now), false);
+        self.last_event = Some(now);
+        self.is_drained = false;
     }
 
     /// Takes the duration of a poll that found nothing.
@@ -51,8 +52,8 @@ impl FastPolls {
         self.fastest = None;
     }
 
-    /// Whether the next poll is so likely to be empty that a cheaper one is worth an extra round
-    /// trip for the next event.
+    /// Whether the next poll is so likely to be empty that it should start with a *probe*: a cheap
+    /// check for any pending event, which costs the next event an extra round trip.
     pub(super) fn prefers_probe(&self, now: MonotonicInstant) -> bool {
         let is_nearby = self.fastest.is_some_and(|fastest| fastest < NEARBY);
         self.silence(now).is_none() || (self.is_drained && is_nearby)
@@ -92,12 +93,26 @@ mod tests {
         let (mut polls, millis) = (FastPolls::default(), Duration::from_millis);
         polls.record_event(at(0));
 
-        // A distant database, one stall, dead rows, many dead rows, and a vacuum.
-        for (took, interval) in [(9, 4), (9, 4), (500, 4), (19, 50), (90, 50), (90, 120), (9, 4)] {
+        // Each empty poll's duration and the interval after it, in milliseconds.
+        for (took, interval) in [
+            // A distant database has no excess over its fastest poll.
+            (9, 4),
+            (9, 4),
+            // One stall is ignored.
+            (500, 4),
+            // Dead rows: the shorter of the last two polls takes 19, so 5 * (19 - 9).
+            (19, 50),
+            (90, 50),
+            // Many dead rows: `IDLE` is the limit.
+            (90, 120),
+            // A vacuum has removed them.
+            (9, 4),
+        ] {
             polls.record_empty_poll(millis(took));
             assert_eq!(polls.interval(at(0), IDLE), millis(interval), "{took}");
         }
 
+        // After a failover, slower polls are the new baseline.
         polls.record_failure();
         (0..2).for_each(|_| polls.record_empty_poll(millis(40)));
         assert_eq!(polls.interval(at(0), IDLE), EMPTY_TICK);
@@ -110,6 +125,7 @@ mod tests {
         assert_eq!(polls.interval(at(0), IDLE), BUSY_TICK);
 
         polls.record_empty_poll(Duration::ZERO);
+        // In milliseconds: the silence divided by 500, at most 22, and `IDLE` after a minute.
         for (silence, interval) in [(2_000, 4), (5_000, 10), (59_999, 22), (60_000, 120)] {
             assert_eq!(polls.interval(at(silence), IDLE), Duration::from_millis(interval));
         }
@@ -117,6 +133,7 @@ mod tests {
 
     #[test]
     fn a_distant_database_is_probed_only_after_the_fast_minute() {
+        // Round trips in microseconds, one below `NEARBY` and one above it.
         for (took, probes) in [(300, true), (3_000, false)] {
             let mut polls = FastPolls::default();
             polls.record_empty_poll(Duration::from_micros(took));

@@ -4,11 +4,11 @@
 use crate::relay::ports::{OutboxEvent, Revision};
 use domain_core::identity::ClaimToken;
 
-/// A lane's number in the outbox.
+/// The number of a lane, which is the part of the outbox that goes to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct LaneId(pub(super) i32);
 
-/// An event's position in the outbox.
+/// An event's sequence number in the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position(pub(super) i64);
 
@@ -21,7 +21,7 @@ impl Position {
         Self(event.position)
     }
 
-    /// The last position that the fetch with this revision found.
+    /// The last position that a fetch found. `revision` is the lane's version at that fetch.
     pub(super) fn last_fetched(revision: &Revision) -> Self {
         let (position, _digest) = revision.last;
         Self(position)

@@ -1,4 +1,9 @@
-//! One lane in one worker: its state, its in-flight batches and its backoff.
+//! One lane in one relay worker: its state, its in-flight batches and its backoff.
+//!
+//! A *lane* is the outbox's queue of pending events for one partition, and a *position* is an
+//! event's sequence number in the outbox. The lane's *revision* is its version at a fetch; a write
+//! that is based on the fetch applies only while that is unchanged. To *settle* a batch is to
+//! record its result in the store.
 //!
 //! Invariant: outcomes are processed in batch order. After an incomplete batch, the lane fetches
 //! nothing until every later batch has ended too.
@@ -27,7 +32,7 @@ const MAX_IN_FLIGHT: usize = 2;
 const FEW_LANES: usize = 16;
 
 /// The minimum size of a fetch, however small the next batch is: thousands of events may need
-/// parking.
+/// to be parked (set aside) behind a failed one.
 const MIN_FETCH: u32 = 100;
 
 /// How many further batches a busy lane prefetches. Reaching the head of a lane scans the dead rows
@@ -78,7 +83,7 @@ pub(super) struct ActiveLane {
     backlog: bool,
     backoff_until: Option<MonotonicInstant>,
     /// The last reported cause of a stall.
-    reported: Option<FailureClass>,
+    reported_stall: Option<FailureClass>,
 }
 
 impl ActiveLane {
@@ -93,7 +98,7 @@ impl ActiveLane {
             prefetched: None,
             backlog: false,
             backoff_until: None,
-            reported: None,
+            reported_stall: None,
         }
     }
 
@@ -121,9 +126,10 @@ impl ActiveLane {
 
     /// Whether more events are pending than one batch holds, and the lane can send them.
     pub(super) fn has_backlog(&self) -> bool {
-        self.backlog && self.reported.is_none() && !self.state.is_lost()
+        self.backlog && self.reported_stall.is_none() && !self.state.is_lost()
     }
 
+    /// Notes whether a fetch found a backlog. `None` means that it found no event.
     pub(super) fn fetched(&mut self, fetched: Option<&FetchedLane>) {
         let is_full = |fetched: &FetchedLane| {
             fetched.events.len() >= self.batch_size() || !fetched.rest.is_empty()
@@ -142,6 +148,7 @@ impl ActiveLane {
         self.pace.records() as usize
     }
 
+    /// Notes a queued write. Until the store answers, fetches omit the positions that it settles.
     pub(super) fn write_queued(&mut self, acknowledged: &[i64]) {
         self.on(LaneEvent::WriteQueued);
         self.unrecorded.extend(acknowledged);
@@ -171,8 +178,10 @@ impl ActiveLane {
         let prefetched = self.prefetched.take();
         Some(FetchRequest {
             lane: self.lane.number,
+            // The revision lets the store check that the excluded positions are still these events.
             seen: self.latest_fetch.filter(|_| !excluded.is_empty()),
             records: self.pace.records().max(MIN_FETCH),
+            // Only a lane that is already sending prefetches.
             ahead: if excluded.is_empty() {
                 0
             } else {
@@ -190,6 +199,7 @@ impl ActiveLane {
         prefetched: Option<Prefetched>,
     ) -> Option<BatchId> {
         self.prefetched = prefetched;
+        // An earlier fetch matters only while some of the sent events are not recorded yet.
         let earlier = self.latest_fetch.filter(|_| self.sent_positions().next().is_some());
         let fetches = earlier.into_iter().chain([batch.revision]);
         self.latest_fetch = fetches.max_by_key(Position::last_fetched);
@@ -215,8 +225,8 @@ impl ActiveLane {
                 Next::Go
             } else {
                 self.pace.ended(
-                    count(batch.events.len()),
-                    count(published.offsets.len()),
+                    saturating_u32(batch.events.len()),
+                    saturating_u32(published.offsets.len()),
                     ending(&published.end),
                 )
             };
@@ -248,13 +258,13 @@ impl ActiveLane {
     /// Marks the lane as stalled. Returns whether the cause has not been reported yet.
     pub(super) fn stall(&mut self, until: Option<MonotonicInstant>, failure: &Failure) -> bool {
         self.backoff_until = until;
-        self.reported.replace(failure.class) != Some(failure.class)
+        self.reported_stall.replace(failure.class) != Some(failure.class)
     }
 
     /// Ends the backoff. Returns whether a stall had been reported.
     pub(super) fn resume(&mut self) -> bool {
         self.backoff_until = None;
-        self.reported.take().is_some()
+        self.reported_stall.take().is_some()
     }
 
     /// The positions that are in flight, or acknowledged but not yet recorded.
@@ -265,7 +275,7 @@ impl ActiveLane {
     }
 }
 
-fn count(events: usize) -> u32 {
+fn saturating_u32(events: usize) -> u32 {
     u32::try_from(events).unwrap_or(u32::MAX)
 }
 

@@ -1,7 +1,8 @@
 //! The broker port of destinations whose events go to a log in the outbox's own database.
 //!
 //! Invariant: nothing is written here. The store adds a batch of this producer to the log in the
-//! transaction that settles it, so a failover cannot undo the one and keep the other.
+//! transaction that settles it (records it as delivered), so a failover cannot undo the one and
+//! keep the other.
 
 use super::ports::{Batch, PublishResult, RelayBroker, Routes, TopicCheck};
 use crate::relay::ports::BatchOutcome;
@@ -34,7 +35,7 @@ impl RelayBroker for LogProducer {
     /// A log has envelopes whatever the wire format is, because its readers post envelopes.
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         Box::pin(std::future::ready(PublishResult {
-            // The store assigns the offsets.
+            // -1 stands for no offset. The store assigns them.
             offsets: vec![-1; batch.events.len()],
             end: BatchOutcome::Complete,
             producer: Self::NAME.into(),

@@ -1,5 +1,8 @@
 //! The relay: fetches pending events from its lanes, sends them in batches and records the results.
 //!
+//! A *lane* is the outbox's queue of pending events for one partition. A worker owns its lanes
+//! under an expiring *lease*.
+//!
 //! Invariant: a batch is stored before its first record is sent, and an event stays pending until
 //! the broker acknowledges it or it is marked as failed. After an interruption, a lane restarts at
 //! its first pending event.
@@ -77,8 +80,8 @@ impl Relay {
         self.run_watched(Polling::Fixed, &Liveness::default(), &Signal::default(), stop).await;
     }
 
-    /// Like [`Self::run`] with a choice of polling. Stamps each finished call for a watchdog. With
-    /// [`Polling::Adaptive`], raising `appended` starts the next cycle early.
+    /// Like [`Self::run`] with a choice of polling. Tells `liveness` of each finished call, for a
+    /// watchdog. With [`Polling::Adaptive`], raising `appended` starts the next cycle early.
     pub async fn run_watched(
         &self,
         polling: Polling,

@@ -1,4 +1,5 @@
-//! The observations that a relay reports for logs, metrics and readiness.
+//! The observations that a relay reports for logs, metrics and readiness. A *lane* is the outbox's
+//! queue of pending events for one partition, which a relay holds under a lease.
 
 use super::ports::RouteProblem;
 use domain_core::delivery::State;

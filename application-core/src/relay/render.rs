@@ -1,5 +1,9 @@
 //! Builds the key, value and headers of an event's record in its destination's wire format, such as
 //! Avro.
+//!
+//! The *envelope* is the stored JSON document with the event's metadata and payload. Events with
+//! the same *ordering key* are delivered in order. A *pin* is the registry schema, with its id,
+//! that was fixed for an event type when that was published.
 
 use crate::relay::ports::OutboxEvent;
 use crate::wire::metadata;
@@ -11,6 +15,11 @@ use serde_json::Value;
 
 const JSON: &str = "application/json";
 pub(crate) const UNPINNED: &str = "the event's contract version has no pinned schema id; run `countersign contracts publish` without --offline, then requeue the event";
+
+/// The first byte of a value in the schema registry's framing. The schema id follows it.
+const REGISTRY_MAGIC_BYTE: u8 = 0;
+/// How many of the leading metadata fields identify an event: its id, contract and version.
+const IDENTIFYING_FIELDS: usize = 3;
 
 type Headers = Vec<(String, Option<String>)>;
 
@@ -39,7 +48,8 @@ pub(crate) fn render(
     ]);
 
     let payload = || (!tombstone).then(|| envelope.payload.as_bytes().to_vec());
-    let (base, declared) = match format.destination.format {
+    // A published layout wraps a base format, and adds the headers that the destination declares.
+    let (base, declared_headers) = match format.destination.format {
         Format::Published(layout) => {
             (layout.format, layout.headers.render(fields.iter().chain(&trace), envelope.payload)?)
         }
@@ -50,6 +60,7 @@ pub(crate) fn render(
         Format::Published(_) => {
             return Err(RenderError::Format("a published layout cannot contain another"));
         }
+        // The payload describes the whole record, including its key and headers.
         Format::Record => {
             let mut record = record::parse(envelope.payload)?;
             let key = record.key.as_deref().map(String::from_utf8_lossy);
@@ -58,22 +69,18 @@ pub(crate) fn render(
             return Ok(Rendered { record, ordering_key });
         }
         // The envelope has its own metadata, so only the id, contract and version are repeated.
-        Format::Envelope if !tombstone => (Some(event.envelope.clone()), plain(&fields[..3])),
-        Format::Avro | Format::Protobuf | Format::JsonSchema if !tombstone => {
-            let (id, encoder) =
-                format.destination.format.pin().ok_or(RenderError::Format(UNPINNED))?;
-            // The registry's framing: a zero byte and the schema id.
-            let mut value = [&[0][..], &id.to_be_bytes()].concat();
-            encoder
-                .encode(envelope.payload, &mut value)
-                .map_err(|invalid| RenderError::Encoder(invalid.0))?;
-            (Some(value), plain(&fields))
+        Format::Envelope if !tombstone => {
+            (Some(event.envelope.clone()), plain_headers(&fields[..IDENTIFYING_FIELDS]))
         }
+        Format::Avro | Format::Protobuf | Format::JsonSchema if !tombstone => {
+            (Some(encode_for_registry(format, envelope.payload)?), plain_headers(&fields))
+        }
+        // The bare payload, or a tombstone of one of the formats above.
         Format::Envelope
         | Format::Payload
         | Format::Avro
         | Format::Protobuf
-        | Format::JsonSchema => (payload(), plain(&fields)),
+        | Format::JsonSchema => (payload(), plain_headers(&fields)),
         Format::CloudEventsStructured if !tombstone => {
             let value = structured(attributes(fields, &trace), envelope.payload);
             let content_type = format!("{STRUCTURED}; charset=UTF-8");
@@ -91,8 +98,8 @@ pub(crate) fn render(
     };
 
     // Kafka instrumentation looks for these headers in every format.
-    headers.extend(plain(&trace));
-    headers.extend(declared);
+    headers.extend(plain_headers(&trace));
+    headers.extend(declared_headers);
 
     let (key, ordering_key) = match format.destination.key {
         KeySource::Hash => (event.key.as_str(), None),
@@ -104,11 +111,21 @@ pub(crate) fn render(
     Ok(Rendered { record, ordering_key })
 }
 
-fn plain(fields: &[(Field, String)]) -> Headers {
+/// Encodes a payload with the pinned schema, in the schema registry's framing.
+fn encode_for_registry(format: &EventFormat, payload: &str) -> Result<Vec<u8>, RenderError> {
+    let (id, encoder) = format.destination.format.pin().ok_or(RenderError::Format(UNPINNED))?;
+    let mut value = [&[REGISTRY_MAGIC_BYTE][..], &id.to_be_bytes()].concat();
+    encoder.encode(payload, &mut value).map_err(|invalid| RenderError::Encoder(invalid.0))?;
+    Ok(value)
+}
+
+/// One header for each field, under its name outside `CloudEvents`.
+fn plain_headers(fields: &[(Field, String)]) -> Headers {
     let header = |(field, value): &(Field, String)| (field.header.to_owned(), Some(value.clone()));
     fields.iter().map(header).collect()
 }
 
+/// The fields as `CloudEvents` attributes. The destination becomes `source`, a URI reference.
 fn attributes(
     fields: Vec<(Field, String)>,
     trace: &[(Field, String)],

@@ -1,6 +1,10 @@
 //! The relay's cycle: collect finished batches, fetch pending events, write both to the store, and
 //! send.
 //!
+//! A *lane* is the outbox's queue of pending events for one partition, which a worker holds under a
+//! *lease*. A batch is *opened* in the store before it is sent, and *settled* with its result. A
+//! lane's *revision* is its version at a fetch, which a write that is based on the fetch checks.
+//!
 //! Invariant: no outcome is collected between a fetch and the sending of its events. A batch
 //! therefore knows its predecessor, and the broker port knows whether that one completed.
 
@@ -38,6 +42,9 @@ const STORE_RETRY: Duration = Duration::from_millis(250);
 /// The longest interval between lease renewals.
 /// It bounds how long a lane that another worker released has no owner.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The lease is renewed at least this often within its duration.
+const RENEWALS_PER_LEASE: u32 = 3;
 
 /// The result of a call to the broker port.
 enum Outcome {
@@ -78,7 +85,8 @@ pub(super) struct Worker<'r> {
     store_failure: Option<String>,
     /// The lanes last reported to the observer, kept so that only changes are reported.
     reported_lanes: Option<Vec<Lane>>,
-    /// The broker's routes at the last lease renewal, for which the lanes were granted.
+    /// The broker's destinations and cluster at the last lease renewal, for which the lanes were
+    /// granted.
     routes: Option<Arc<Routes>>,
     reported_problems: Vec<RouteProblem>,
 }
@@ -110,15 +118,15 @@ impl<'r> Worker<'r> {
         }
     }
 
+    /// Runs cycles until `stop`, then finishes the batches in flight and releases the lanes.
     pub(super) async fn run(mut self, stop: Stopped) {
         loop {
             let started = self.now();
             let opened_before = self.batches_opened;
             self.renew().await;
-            while let Some(Some(outcome)) = self.in_flight.next().now_or_never() {
-                self.collect(outcome);
-            }
+            self.collect_ready();
 
+            // Read the count before the fetch, so that a later append shortens the pause.
             let wake_ups = self.appended.count();
             if !self.stopping {
                 self.fetch().await;
@@ -147,13 +155,22 @@ impl<'r> Worker<'r> {
             }
 
             if !self.stopping && stop.is_requested() {
-                (self.stopping, self.renew_at) = (true, None);
+                self.stopping = true;
+                // Renew at once, which releases the idle lanes.
+                self.renew_at = None;
             }
         }
 
         // The last renewal of a stopping worker releases its lanes.
         self.renew_at = None;
         self.renew().await;
+    }
+
+    /// Collects the outcomes that have already arrived, without waiting.
+    fn collect_ready(&mut self) {
+        while let Some(Some(outcome)) = self.in_flight.next().now_or_never() {
+            self.collect(outcome);
+        }
     }
 
     /// Awaits the batches in flight and records them, so that the next fetch finds none.
@@ -239,6 +256,7 @@ impl<'r> Worker<'r> {
         self.relay.observer.observe(observation);
     }
 
+    /// Renews the lease if that is due, and tells the watchdog that the worker is alive.
     async fn renew(&mut self) {
         self.renew_if_due().await;
         self.liveness.stamp();
@@ -276,7 +294,8 @@ impl<'r> Worker<'r> {
 
         match self.relay.store.lease(&lease, routes.as_deref()).await {
             Ok(Leased { lanes: held, problems }) => {
-                self.renew_at = Some(now.plus(MAX_RENEWAL_INTERVAL.min(duration / 3)));
+                self.renew_at =
+                    Some(now.plus(MAX_RENEWAL_INTERVAL.min(duration / RENEWALS_PER_LEASE)));
                 self.store_succeeded();
                 self.routes = routes;
                 self.assign(held);
@@ -292,6 +311,7 @@ impl<'r> Worker<'r> {
         }
     }
 
+    /// Takes on the lanes that the store has granted. A lost lane stays until its work has ended.
     fn assign(&mut self, held: Vec<Lane>) {
         let held: BTreeMap<_, _> =
             held.into_iter().map(|lane| (LaneId(lane.number), lane)).collect();
@@ -338,6 +358,7 @@ impl<'r> Worker<'r> {
         self.queue(entry, FollowUp::ReportFailure(failed.event.event_id));
     }
 
+    /// Applies the result of a broker call to its lane, and queues the writes that follow from it.
     fn collect(&mut self, outcome: Outcome) {
         let (Outcome::Published(id, ..) | Outcome::TopicChecked(id, ..)) = outcome;
         // A lane with a call in flight is busy, and busy lanes are never removed.
@@ -353,6 +374,7 @@ impl<'r> Worker<'r> {
             }
             Outcome::TopicChecked(_, rejected, TopicCheck::AsBound) => {
                 lane.on(LaneEvent::TopicMatches(Position::of(&rejected.event)));
+                // The event fails only after its second rejection by a correct topic.
                 if lane.state().has_poison() {
                     self.queue_failure(id, rejected, State::Exhausted);
                 }
@@ -406,7 +428,8 @@ impl<'r> Worker<'r> {
             self.resume(id);
         }
 
-        match (next, failure, batch.events.get(acknowledged)) {
+        let first_unacknowledged = batch.events.get(acknowledged);
+        match (next, failure, first_unacknowledged) {
             (Next::Wait(delay), failure, _) => self.back_off(id, delay, failure),
             (Next::GiveUp, Some(failure), Some(event)) => {
                 let rejected =
@@ -424,6 +447,7 @@ impl<'r> Worker<'r> {
         }
     }
 
+    /// Delays the lane's next fetch, and reports the failure if its cause is new.
     fn back_off(&mut self, id: LaneId, delay: Duration, failure: Option<Failure>) {
         let until = self.now().plus(delay);
         let Some(lane) = self.lanes.get_mut(&id) else {
@@ -467,7 +491,8 @@ impl<'r> Worker<'r> {
         let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
         let reason = format!("{error}{}", cause.unwrap_or_default());
         // An outage often starts with a closed connection, and only later shows its real cause.
-        if self.store_failure.replace(reason.clone()).as_ref() != Some(&reason) {
+        if self.store_failure.as_ref() != Some(&reason) {
+            self.store_failure = Some(reason.clone());
             self.report(Observation::StoreAway(reason));
         }
     }

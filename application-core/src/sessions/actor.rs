@@ -1,6 +1,7 @@
 //! Opens and authorizes the sessions of actors. An actor is the application's access and
 //! validation rules for a kind of session, such as one per order. Its sessions are created on
-//! demand, under ids that clients choose.
+//! demand, under ids that clients choose. A *session* is an ordered history of commands and of the
+//! *updates* about them, and its *profile* names the commands that it accepts.
 //!
 //! Invariant: a caller that the session's actor does not authorize gets `not_found`, before
 //! anything saved is compared or disclosed.
@@ -58,7 +59,7 @@ pub(super) struct Actors {
 }
 
 impl Actors {
-    /// Creates or reopens a session and returns its head.
+    /// Creates or reopens a session and returns the sequence of its last update.
     pub(super) async fn open(
         &self,
         principal: &Principal,

@@ -1,7 +1,7 @@
 //! Leases queued commands, runs their handlers, and commits each handler's writes together with its
 //! outcome. An *external* handler has effects that a rollback does not undo. After an interruption
 //! its command is *in doubt*, and the application's *reconciliation hook* is asked whether the
-//! effect happened.
+//! effect happened. If that cannot be established, the command's outcome is `uncertain`.
 //!
 //! Invariant: a handler with external effects runs again only after it, or its reconciliation hook,
 //! has established that the earlier attempt had none. A worker that cannot renew its lease stops
@@ -68,14 +68,18 @@ pub enum Executed {
 
 /// The executor's next step after an attempt.
 enum Decision<Tx> {
+    /// Commit the handler's transaction, with this output.
     Complete(Tx, Value),
     /// An outcome without the handler's writes, and its data.
     Settle(UpdateKind, Value),
     /// An error code and message of the executor's own.
     Abandon(UpdateKind, &'static str, String),
+    /// Return the command to the queue.
     Retry {
         reason: String,
+        /// Whether the attempt counts towards [`MAX_FAILURES`].
         failed: bool,
+        /// Whether the command may have had an external effect.
         in_doubt: bool,
     },
 }
@@ -99,7 +103,9 @@ impl<Tx: Send + 'static> Executor<Tx> {
     pub async fn execute(&self, claim: &ClaimedCommand) -> Result<Executed, StoreError> {
         let handler = &self.handlers[&claim.route];
         let execution = Arc::new(Execution::new(claim));
-        let mut decision = first(
+
+        // Run the handler, unless a lost lease or a cancellation stops it first.
+        let mut decision = race(
             self.decide(claim, handler, &execution),
             self.keep_lease(claim, Effects::of(handler.external), &execution),
         )
@@ -109,6 +115,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 Decision::Abandon(UpdateKind::Uncertain, "uncertain", STILL_RUNNING.to_owned());
         }
 
+        // Save the decision. A completion that cannot be committed becomes another decision.
         loop {
             // Unless it completes, a transactional handler or a failed hook is assumed to have been
             // rolled back. Check that it did not commit by itself, or a retry would repeat its
@@ -168,7 +175,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
         })
     }
 
-    /// Keeps the lease until the command's calls have returned.
+    /// Keeps the lease until the handler's calls, which can outlive its future, have returned.
     /// Returns `false` if one is still running at the limit.
     async fn wait_for_calls(&self, claim: &ClaimedCommand, execution: &Execution) -> bool {
         let renew = async {
@@ -176,10 +183,12 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 self.keep_lease(claim, Effects::External, execution).await;
             }
         };
-        let limit = async { first(self.timer.sleep(STOP_TIMEOUT), renew).await };
-        first(execution.calls_ended().map(|()| true), limit.map(|()| false)).await
+        let limit = async { race(self.timer.sleep(STOP_TIMEOUT), renew).await };
+        race(execution.calls_ended().map(|()| true), limit.map(|()| false)).await
     }
 
+    /// Reconciles a command that is in doubt, runs the handler if that is safe, and returns the
+    /// next step.
     async fn decide(
         &self,
         claim: &ClaimedCommand,
@@ -194,6 +203,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
 
             match self.call(hook, execution).await {
                 Ok(Evidence::Completed(tx, output)) => return Decision::Complete(tx, output),
+                // Discard the hook's updates, and go on to run the handler.
                 Ok(Evidence::NoEffect) => drop(execution.take_changes()),
                 Ok(Evidence::Unknown) => return uncertain(),
                 // The hook had no effect, which says nothing about the earlier attempt.
@@ -223,6 +233,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
         after_error(error, Effects::of(handler.external))
     }
 
+    /// Runs a handler or hook in a new transaction. A panic or a timeout is an unexpected error.
     async fn call(
         &self,
         step: &Step<Tx>,
@@ -245,7 +256,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
             let reason = format!("the handler timed out after {:?}", self.timeout);
             Err(HandlerError::Unexpected(reason))
         };
-        first(run, timeout).await
+        race(run, timeout).await
     }
 
     /// Renews the lease and passes cancellations on. Returns only to stop the handler.
@@ -266,7 +277,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
             // lease.
             let expiry = self.timer.sleep(LEASE / 2).map(|()| CommandLease::Lost);
 
-            match first(renewal, expiry).await {
+            match race(renewal, expiry).await {
                 CommandLease::Held => {}
                 CommandLease::CancelRequested if effects == Effects::External => execution.cancel(),
                 CommandLease::CancelRequested => return cancelled(),
@@ -345,6 +356,8 @@ impl Effects {
     }
 }
 
+/// The next step after an error. An external handler's retry is in doubt, unless the error is
+/// `Later`, which promises that there was no effect.
 fn after_error<Tx>(error: HandlerError, effects: Effects) -> Decision<Tx> {
     let in_doubt = effects == Effects::External;
     match error {
@@ -406,6 +419,6 @@ fn describe(error: &StoreError) -> String {
 }
 
 /// The result of whichever future finishes first. The other is dropped.
-async fn first<T>(one: impl Future<Output = T>, other: impl Future<Output = T>) -> T {
+async fn race<T>(one: impl Future<Output = T>, other: impl Future<Output = T>) -> T {
     select(pin!(one), pin!(other)).await.factor_first().0
 }

@@ -1,5 +1,9 @@
 //! The arguments and results of a command handler.
 //!
+//! A command belongs to a *session*: an ordered history of commands, with a JSON state. Its handler
+//! can emit *application updates* for clients, and ends the command with an *outcome*. After an
+//! interruption, a *reconciliation hook* finds out whether an external effect happened.
+//!
 //! Invariant: application updates and state are validated when they are recorded, and saved only
 //! with a completed outcome.
 
@@ -96,6 +100,7 @@ pub(super) struct Changes {
 
 impl Execution {
     pub(super) fn new(claim: &ClaimedCommand) -> Self {
+        // A future that ends only when it is aborted serves as a cancellation token.
         let (cancelled, cancel) = abortable(pending());
         if claim.cancel_requested {
             cancel.abort();

@@ -1,7 +1,8 @@
 //! Command sessions: idempotent commands, and the ordered history of their outcomes.
 //!
 //! A [`Host`] serves sessions that are declared with a [`Profile`], and sessions that clients
-//! create for an [`Actor`].
+//! create for an [`Actor`]. To *admit* a command is to store it under its id, so that it runs. Each
+//! step of a command is a numbered *update*, which clients read or *follow*.
 //!
 //! Invariant: a caller without access to a session cannot read or change it. A rejected command is
 //! not saved, so its id stays free.
@@ -43,14 +44,14 @@ use std::sync::Arc;
 pub trait Profile: Send + Sync {
     /// Whether a principal may follow the session.
     /// It is checked before each response, and others get "not found".
-    fn lets_in(&self, who: &Principal) -> bool;
+    fn lets_in(&self, principal: &Principal) -> bool;
 
     /// Checks that a principal with access may submit this command, and that the command is valid.
     /// It is not called for a command that was already admitted.
     ///
     /// # Errors
     /// Why the command is rejected.
-    fn judge(&self, _who: &Principal, _command: &Command) -> Result<(), Refusal> {
+    fn judge(&self, _principal: &Principal, _command: &Command) -> Result<(), Refusal> {
         Err(Refusal::UnsupportedCommand)
     }
 
@@ -103,12 +104,11 @@ impl Host {
         store: Arc<dyn CommandStore>,
         sessions: impl IntoIterator<Item = (Session, Arc<dyn Profile>)>,
     ) -> Self {
-        let sessions = sessions.into_iter();
-        Self {
-            store,
-            sessions: sessions.map(|session| (session.0.id.clone(), session)).collect(),
-            actors: None,
-        }
+        let sessions = sessions
+            .into_iter()
+            .map(|(session, profile)| (session.id.clone(), (session, profile)))
+            .collect();
+        Self { store, sessions, actors: None }
     }
 
     /// Also serves the sessions of these actors. `store` must be the same database as the host's.
@@ -141,16 +141,16 @@ impl Host {
     /// Opens or reopens a session, and returns the sequence of its last update.
     pub async fn open(
         &self,
-        who: &Principal,
+        principal: &Principal,
         session: &SessionId,
         actor: &ActorId,
         profile: &str,
     ) -> Result<i64, Refusal> {
         if let Some(actors) = self.actors_for(session) {
-            return actors.open(who, session, actor, profile).await;
+            return actors.open(principal, session, actor, profile).await;
         }
 
-        let (session, _) = self.declared_session(who, session)?;
+        let (session, _) = self.declared_session(principal, session)?;
         if session.profile != profile {
             return Err(Refusal::UnsupportedProfile);
         }
@@ -165,40 +165,45 @@ impl Host {
     /// # Errors
     /// [`Refusal`]. After a store error the command may have been admitted; retry with the same id
     /// to find out.
-    pub async fn admit(&self, who: &Principal, command: &Command) -> Result<Admitted, Refusal> {
-        Request::new(self, who).admit(command).await
+    pub async fn admit(
+        &self,
+        principal: &Principal,
+        command: &Command,
+    ) -> Result<Admitted, Refusal> {
+        Request::new(self, principal).admit(command).await
     }
 
     /// Up to `limit` updates after the sequence `after`, and the sequence of the session's last
     /// update.
     pub async fn updates(
         &self,
-        who: &Principal,
+        principal: &Principal,
         session: &SessionId,
         after: i64,
         limit: u32,
     ) -> Result<(Vec<Update>, i64), Refusal> {
-        Request::new(self, who).updates(session, after, limit).await
+        Request::new(self, principal).updates(session, after, limit).await
     }
 
     /// A command's admission, and its outcome if it has one.
     pub async fn command_status(
         &self,
-        who: &Principal,
+        principal: &Principal,
         session: &SessionId,
         command: &CommandId,
     ) -> Result<CommandStatus, Refusal> {
-        Request::new(self, who).command_status(session, command).await
+        Request::new(self, principal).command_status(session, command).await
     }
 
     /// The session's state and the cursor that it belongs to.
-    pub async fn view(&self, who: &Principal, session: &SessionId) -> Result<View, Refusal> {
+    pub async fn view(&self, principal: &Principal, session: &SessionId) -> Result<View, Refusal> {
         if let Some(actors) = self.actors_for(session) {
-            let (stored, _) = actors.enter(who, session).await?;
+            let (stored, _) = actors.enter(principal, session).await?;
             return Ok(View { session: stored.session, cursor: stored.head, state: stored.state });
         }
-        let (declared, _) = self.declared_session(who, session)?;
-        let (_, cursor) = self.updates(who, session, 0, 1).await?;
+        let (declared, _) = self.declared_session(principal, session)?;
+        // Only the sequence of the last update is needed, so read the smallest page.
+        let (_, cursor) = self.updates(principal, session, 0, 1).await?;
         Ok(View { session: declared.clone(), cursor, state: "{}".to_owned() })
     }
 
@@ -210,10 +215,10 @@ impl Host {
 
     fn declared_session(
         &self,
-        who: &Principal,
+        principal: &Principal,
         session: &SessionId,
     ) -> Result<&(Session, Arc<dyn Profile>), Refusal> {
-        let hosted = self.sessions.get(session).filter(|(_, profile)| profile.lets_in(who));
+        let hosted = self.sessions.get(session).filter(|(_, profile)| profile.lets_in(principal));
         hosted.ok_or(Refusal::NotFound)
     }
 }

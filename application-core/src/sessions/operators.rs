@@ -1,5 +1,5 @@
-//! A read-only session that lists operator actions.
-//! The operator store admits them, together with their audit rows.
+//! A read-only session (an ordered history of commands) that lists operator actions.
+//! The operator store adds them to it, together with their audit rows.
 
 use super::Profile;
 use crate::operator::Principal;
@@ -13,8 +13,8 @@ struct Operators;
 
 impl Profile for Operators {
     /// The session shows actions on all destinations and tenants.
-    fn lets_in(&self, who: &Principal) -> bool {
-        who.may(Permission::Audit) && !who.is_limited()
+    fn lets_in(&self, principal: &Principal) -> bool {
+        principal.may(Permission::Audit) && !principal.is_limited()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Checks a session's JSON against the limits of DASP, the clients' protocol, and repairs saved
-//! data that breaks them.
+//! data that breaks them. A *session* is an ordered history of commands, which clients read as
+//! numbered *updates*.
 //!
 //! Invariant: the wire form of a saved update depends on the saved text alone, and every client can
 //! decode it. Clients must not skip an update, so one that they cannot decode would block its
@@ -40,7 +41,7 @@ pub(super) enum PayloadError {
 /// Application keys and values are not quoted.
 pub fn violations(value: &Value, levels: usize) -> Vec<String> {
     let mut found = Vec::new();
-    visit(value, "", levels, &mut found);
+    collect_violations(value, "", levels, &mut found);
     found
 }
 
@@ -120,7 +121,9 @@ pub(super) fn quote_unsafe_numbers(text: &str) -> String {
             continue;
         }
 
-        in_string ^= next == '"' && !escaped;
+        if next == '"' && !escaped {
+            in_string = !in_string;
+        }
         escaped = in_string && next == '\\' && !escaped;
         quoted.push(next);
         rest = &rest[next.len_utf8()..];
@@ -146,11 +149,13 @@ pub(super) fn encode_within(value: &Value, limit: usize) -> Result<String, Paylo
     Ok(text)
 }
 
+/// Whether the integer is within ±(2^53 - 1), so that every JSON parser reads it exactly.
 fn is_safe(integer: i64) -> bool {
     (-Session::LARGEST..=Session::LARGEST).contains(&integer)
 }
 
-fn visit(value: &Value, pointer: &str, levels: usize, found: &mut Vec<String>) {
+/// Adds the violations of the value at `pointer`, which may nest `levels` deep, to `found`.
+fn collect_violations(value: &Value, pointer: &str, levels: usize, found: &mut Vec<String>) {
     if found.len() >= MAX_VIOLATIONS {
         return;
     }
@@ -176,16 +181,16 @@ fn visit(value: &Value, pointer: &str, levels: usize, found: &mut Vec<String>) {
         }
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {
-                visit(item, &format!("{pointer}/{index}"), levels - 1, found);
+                collect_violations(item, &format!("{pointer}/{index}"), levels - 1, found);
             }
             return;
         }
         Value::Object(members) => {
             for (key, member) in members {
-                // Other keys may be application data.
+                // Only the protocol's own keys are quoted. Others may be application data.
                 let known = matches!(key.as_str(), "data" | "input" | "after" | "limit");
                 let key = if known { key } else { "…" };
-                visit(member, &format!("{pointer}/{key}"), levels - 1, found);
+                collect_violations(member, &format!("{pointer}/{key}"), levels - 1, found);
             }
             return;
         }
@@ -198,6 +203,7 @@ fn visit(value: &Value, pointer: &str, levels: usize, found: &mut Vec<String>) {
 mod tests {
     use super::*;
 
+    /// An object that nests this many levels deep, counting its root.
     fn nested(levels: usize) -> Value {
         (1..levels).fold(json!({}), |inner, _| json!({ "a": inner }))
     }
@@ -220,6 +226,8 @@ mod tests {
 
     #[test]
     fn quotes_saved_numbers_without_changing_digits_or_strings() {
+        // Fractions, exponents and huge integers are quoted. The string with escapes is unchanged,
+        // although it contains a fraction.
         let saved = r#"{"a":1.50,"b":[-0,7,-2e3,123456789012345678901234567890],"c\\":"\"1.5 ä","d":false}"#;
         let expected = json!({
             "a": "1.50", "b": [0, 7, "-2e3", "123456789012345678901234567890"], "c\\": "\"1.5 ä", "d": false,
@@ -232,6 +240,7 @@ mod tests {
         for saved in ["", "done", "[1]", "null", &nested(17).to_string()] {
             assert_eq!(readable(saved), json!({ "unportable_json": saved }));
         }
+        // Too large even to wrap, so only its length remains: the string plus 8 bytes of syntax.
         let large = json!({ "a": "x".repeat(70_000) }).to_string();
         assert_eq!(readable(&large), json!({ "unportable_bytes": 70_008 }));
     }
@@ -240,8 +249,12 @@ mod tests {
     fn normalizes_errors() {
         assert_eq!(permanent_error("PAPER JAM", "")["code"], "paper_jam");
         assert_eq!(permanent_error("404", "")["code"], "error_404");
+
+        // JSON escapes the control character as six bytes, and `ä` must not be cut in half.
         let long = permanent_error("a", &"\u{1}ä".repeat(70_000));
         assert!(long.to_string().len() < MAX_BYTES);
+
+        // A saved error without a code or message gets a default code, and its text as the message.
         let expected = json!({ "code": "error", "message": "{}", "retryable": false });
         assert_eq!(readable_error("{}"), expected);
     }

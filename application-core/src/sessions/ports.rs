@@ -1,5 +1,10 @@
 //! Storage for sessions that are created on demand, and the queue of their commands.
 //!
+//! A *session* is an ordered history of numbered *updates* about its commands. A command is
+//! *admitted* (stored) under a unique id, leased to a worker, and *settled* with a final update,
+//! its outcome. A session's *actor* and *profile* select its rules and handlers. A store's
+//! *identity* is a random id that changes if the store is recreated.
+//!
 //! Invariant: a session runs one command at a time, in admission order. Only the worker that holds
 //! a command's lease can settle it, and the handler's writes commit with the outcome or not at all.
 
@@ -45,7 +50,7 @@ impl SessionSnapshot {
 /// Updates that this process has just committed, with what their transaction read.
 #[derive(Debug, Clone)]
 pub struct SessionCommit {
-    /// The session has no state, and an admission has no input.
+    /// The session and the new updates. The session's state and a command's input are left out.
     pub snapshot: SessionSnapshot,
     /// What the session's next command waits for.
     pub waits_for: WaitsFor,

@@ -1,5 +1,5 @@
-//! Remembers the actor, profile and creator of recent sessions, so that an admission needs no read
-//! before it.
+//! Remembers the actor, profile and creator of recent sessions, which decide who may use them, so
+//! that a command can be authorized and stored (admitted) without reading its session first.
 //!
 //! Invariant: an entry is only a guess. The admitting transaction compares it with the session.
 
@@ -19,6 +19,7 @@ impl RecentSessions {
         self.sessions().get(id).cloned()
     }
 
+    /// Keeps only the fields that never change.
     pub(super) fn remember(&self, stored: &StoredSession) {
         let entry = StoredSession {
             session: stored.session.clone(),

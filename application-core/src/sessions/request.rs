@@ -1,5 +1,9 @@
-//! One request or poll of one caller. It can read its session together with the host's source,
-//! which saves transactions.
+//! Serves one caller's request to a session: an ordered history of commands and numbered *updates*.
+//! To *admit* a command is to store it under its id. A session is either *declared* at startup, or
+//! created on demand for an *actor*, which holds the application's access and validation rules.
+//!
+//! Every reply names the host's *source*, a URI that identifies the store. A request can read that
+//! together with its session, which saves transactions.
 //!
 //! Invariant: what was read serves this request alone, and only the source is disclosed before the
 //! caller is authorized.
@@ -15,8 +19,9 @@ use domain_core::identity::{CommandId, SessionId};
 /// Answers one request, and reads whatever [`prefetch`](Self::prefetch) has not.
 pub struct Request<'a> {
     host: &'a Host,
-    who: &'a Principal,
+    principal: &'a Principal,
     snapshot: Option<SessionSnapshot>,
+    /// The store's id in the source that the caller expects, if it named one.
     expected_identity: Option<String>,
     /// Whether the expected source is of a kind that no store with an identity has.
     expects_other_host: bool,
@@ -24,8 +29,8 @@ pub struct Request<'a> {
 
 impl<'a> Request<'a> {
     /// Starts a request that has read nothing yet.
-    pub fn new(host: &'a Host, who: &'a Principal) -> Self {
-        Self { host, who, snapshot: None, expected_identity: None, expects_other_host: false }
+    pub fn new(host: &'a Host, principal: &'a Principal) -> Self {
+        Self { host, principal, snapshot: None, expected_identity: None, expects_other_host: false }
     }
 
     /// Reads the source, the session and up to `limit` updates at once, if the store is able to.
@@ -63,8 +68,9 @@ impl<'a> Request<'a> {
             return Ok(None);
         };
 
-        match actors.actor_of(self.who, &recent).await {
-            Ok(actor) if actor.validate(self.who, command).is_ok() => {}
+        // The remembered session may be stale, so any rejection is left to `admit`.
+        match actors.actor_of(self.principal, &recent).await {
+            Ok(actor) if actor.validate(self.principal, command).is_ok() => {}
             Err(unavailable @ Refusal::Unavailable(_)) => return Err(unavailable),
             _ => return Ok(None),
         }
@@ -113,6 +119,8 @@ impl<'a> Request<'a> {
         after: i64,
         limit: u32,
     ) -> Result<(Vec<Update>, i64), Refusal> {
+        // `head` is the sequence of the last update. Avoid a query if the caller is up to date, or
+        // if the prefetched updates start right after its cursor.
         if let Some(head) = self.authorize(session).await? {
             if head == after {
                 return Ok((Vec::new(), head));
@@ -161,18 +169,20 @@ impl<'a> Request<'a> {
         command: &Command,
     ) -> Result<Option<NewAdmission>, Refusal> {
         let (identity, submitter) =
-            (self.expected_identity.as_deref(), submitter::encode(self.who));
+            (self.expected_identity.as_deref(), submitter::encode(self.principal));
         Ok(actors.store.admit_new(identity, authorized, command, &submitter).await?)
     }
 
     async fn admit_to_declared_session(&self, command: &Command) -> Result<Receipt, Refusal> {
-        let (_, profile) = self.host.declared_session(self.who, &command.session)?;
-        if let Err(refusal) = profile.judge(self.who, command) {
+        let (_, profile) = self.host.declared_session(self.principal, &command.session)?;
+        if let Err(refusal) = profile.judge(self.principal, command) {
             self.reject_unless_admitted(command, refusal).await?;
         }
         Ok(self.host.store.admit(self.expected_identity.as_deref(), command).await?)
     }
 
+    /// Authorizes, validates and admits a command. A retry of an admitted command reaches the final
+    /// `submit` even if it is invalid now, and gets its original receipt there.
     async fn admit_for_actor(
         &self,
         actors: &'a Actors,
@@ -180,9 +190,10 @@ impl<'a> Request<'a> {
     ) -> Result<Receipt, Refusal> {
         let identity = self.expected_identity.as_deref();
         let (_, actor) = self.enter(actors, &command.session).await?;
-        let validated = actor.validate(self.who, command);
+        let validated = actor.validate(self.principal, command);
 
         match validated.and_then(|()| cancel_target(command)) {
+            // The command cancels another.
             Ok(Some(target)) => {
                 if self.host.store.command_status(&command.session, &target).await?.is_some() {
                     return Ok(actors.store.cancel(identity, command, &target).await?);
@@ -195,6 +206,7 @@ impl<'a> Request<'a> {
                 };
                 self.reject_unless_admitted(command, unknown).await?;
             }
+            // An ordinary command. With a prefetched session, try the store's shortcut first.
             Ok(None) => {
                 if let Some(SessionSnapshot { session: Some(stored), .. }) =
                     self.snapshot_of(&command.session)
@@ -206,7 +218,7 @@ impl<'a> Request<'a> {
             Err(refusal) => self.reject_unless_admitted(command, refusal).await?,
         }
 
-        let submitter = submitter::encode(self.who);
+        let submitter = submitter::encode(self.principal);
         Ok(actors.store.submit(identity, command, &submitter).await?)
     }
 
@@ -226,7 +238,7 @@ impl<'a> Request<'a> {
     async fn authorize(&self, session: &SessionId) -> Result<Option<i64>, Refusal> {
         match self.host.actors_for(session) {
             Some(actors) => self.enter(actors, session).await.map(|(head, _)| Some(head)),
-            None => self.host.declared_session(self.who, session).map(|_| None),
+            None => self.host.declared_session(self.principal, session).map(|_| None),
         }
     }
 
@@ -237,9 +249,9 @@ impl<'a> Request<'a> {
         session: &SessionId,
     ) -> Result<(i64, &'a dyn Actor), Refusal> {
         if let Some(SessionSnapshot { session: Some(stored), .. }) = self.snapshot_of(session) {
-            return Ok((stored.head, actors.actor_of(self.who, stored).await?));
+            return Ok((stored.head, actors.actor_of(self.principal, stored).await?));
         }
-        let (stored, actor) = actors.enter(self.who, session).await?;
+        let (stored, actor) = actors.enter(self.principal, session).await?;
         Ok((stored.head, actor))
     }
 

@@ -1,5 +1,6 @@
 //! For each finding in `countersign status`, gives a one-sentence summary and the commands to run
-//! next.
+//! next. A *finding* is a problem with a stable code, and the *snapshot* is the deployment's state.
+//! Some codes have older names: `TROUBLE` is failed events, `FENCED` a pause and `AWAY` an outage.
 //!
 //! Invariant: a destructive command comes after one that shows what it would affect.
 //! Words in capitals are placeholders.
@@ -11,7 +12,8 @@ use crate::status::ports::ReportedFinding;
 use domain_core::severity::code;
 use domain_core::topic::StreamSubject;
 
-const WHY: &str = "--reference INCIDENT --reason TEXT";
+/// The flags with which every command that changes something is justified in the audit log.
+const AUDIT_FLAGS: &str = "--reference INCIDENT --reason TEXT";
 
 /// A command that an operator runs next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +29,7 @@ fn step(arguments: impl std::fmt::Display, purpose: &'static str) -> Step {
     Step { command, purpose }
 }
 
+/// The finding in one sentence.
 pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String {
     let subject = match (&finding.destination, &finding.subscription) {
         (Some(name), _) => format!("destination {name}"),
@@ -137,14 +140,14 @@ fn fixed_summary(finding: &ReportedFinding, broker: BrokerKind) -> Option<&'stat
     })
 }
 
+/// The commands to run for a finding, in order. There is at least one.
 pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step> {
-    let only = match (&finding.destination, &finding.subscription) {
+    let filter = match (&finding.destination, &finding.subscription) {
         (Some(name), _) => format!("--destination {name}"),
         (_, Some(name)) => format!("--subscription {name}"),
         _ => "--all".to_owned(),
     };
 
-    let name = finding.subscription.as_deref().unwrap_or_default();
     let subscriptions = || step("subscriptions list", "shows its state, lag and reason");
     let broker = snapshot.broker_of(finding.destination.as_deref());
     let preflight = || {
@@ -175,77 +178,33 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             step("events list", "lists them"),
         ],
         code::EVENTS_MISSING => {
-            let list = step(format_args!("reconciliation list {only}"), "lists them");
-            let repair = step(
-                format_args!("reconciliation repair {only} {WHY}"),
-                "sends them again, after newer events of their aggregates",
-            );
-            let verify = step(
-                format_args!("outbox verify {only}"),
-                "finds older events that the topic lacks",
-            );
-            let has_topic = finding.destination.is_some() && broker != BrokerKind::PostgreSql;
-            [list, repair].into_iter().chain(has_topic.then_some(verify)).collect()
+            let mut repair = repair_steps(&filter);
+            // A log in the database has no topic to verify.
+            if finding.destination.is_some() && broker != BrokerKind::PostgreSql {
+                repair.push(step(
+                    format_args!("outbox verify {filter}"),
+                    "finds older events that the topic lacks",
+                ));
+            }
+            repair
         }
-        code::UNEXPLAINED_RECORDS => vec![
-            step(
-                format_args!("reconciliation list {only} --kind UNEXPLAINED"),
-                "lists the events whose transactions were lost",
-            ),
-            step(
-                format_args!("reconciliation acknowledge {only} --kind UNEXPLAINED {WHY}"),
-                "only after you have repeated or compensated those transactions",
-            ),
-        ],
+        code::UNEXPLAINED_RECORDS => unexplained_record_steps(&filter),
         code::VERIFICATION_PENDING | code::RECONCILIATION_STALLED | code::TOPIC_RECREATED => {
             vec![step("reconciliation status", "shows what is checked so far")]
         }
         code::FENCED => vec![step(
-            format_args!("outbox unpause {only} {WHY}"),
+            format_args!("outbox unpause {filter} {AUDIT_FLAGS}"),
             "once the reason for the pause is gone",
         )],
         code::FROZEN if !snapshot.cutover.as_ref().is_some_and(|cutover| cutover.frozen) => {
             vec![step(
-                format_args!("outbox unfreeze {WHY}"),
+                format_args!("outbox unfreeze {AUDIT_FLAGS}"),
                 "once the reason for the freeze is gone",
             )]
         }
         code::FROZEN | code::CUTOVER_STALLED => {
             vec![step("cutover status", "shows the remaining steps")]
         }
-        code::RECORDS_HELD => {
-            vec![step(format_args!("inbox list {only}"), "lists them with their reasons")]
-        }
-        code::SUBSCRIPTION_FAILING
-            if snapshot
-                .health
-                .iter()
-                .any(|subscription| subscription.name == name && subscription.has_held_keys()) =>
-        {
-            vec![
-                step(
-                    format_args!("inbox list {only} --counts"),
-                    "counts the held records by contract and cause",
-                ),
-                step(format_args!("inbox retry --all {only} {WHY}"), "once the receiver is fixed"),
-            ]
-        }
-        code::DELIVERY_RETRIED | code::SUBSCRIPTION_FAILING => vec![
-            step(
-                format_args!("inbox list --retrying {only} --counts"),
-                "counts them by contract and cause",
-            ),
-            step(format_args!("subscriptions retry {name} {WHY}"), "once the receiver is fixed"),
-        ],
-        code::SUBSCRIPTION_PAUSED | code::PAUSE_NEARS_RETENTION => vec![step(
-            format_args!("subscriptions unpause {name} {WHY}"),
-            "once the reason for the pause is gone",
-        )],
-        code::DEAD_LETTER => vec![step(
-            format_args!("replay count {name} --topic DEAD_LETTER_TOPIC {WHY}"),
-            "previews their replay",
-        )],
-        code::NOTHING_MATCHED => vec![step("config show", "shows its contracts and types")],
         code::HANDOVER_WAITS => vec![subscriptions()],
         code::OUTBOX_EXPOSED => vec![step("preflight", "prints the statements that close it")],
         code::DATABASE_COPY => vec![step(
@@ -265,11 +224,89 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         code if code.starts_with("BACKLOG_") => {
             vec![step("outbox status", "shows the backlog and its oldest event")]
         }
-        _ if finding.subscription.is_some() => vec![subscriptions()],
-        _ => vec![preflight()],
+        _ => match consumer_steps(finding, snapshot, &filter) {
+            Some(specific) => specific,
+            None if finding.subscription.is_some() => vec![subscriptions()],
+            None => vec![preflight()],
+        },
     }
 }
 
+/// Lists and resends missing events. `filter` is the flag that selects the finding's subject.
+fn repair_steps(filter: &str) -> Vec<Step> {
+    vec![
+        step(format_args!("reconciliation list {filter}"), "lists them"),
+        step(
+            format_args!("reconciliation repair {filter} {AUDIT_FLAGS}"),
+            "sends them again, after newer events of their aggregates",
+        ),
+    ]
+}
+
+/// Lists and acknowledges the published records that have no event in the database.
+fn unexplained_record_steps(filter: &str) -> Vec<Step> {
+    vec![
+        step(
+            format_args!("reconciliation list {filter} --kind UNEXPLAINED"),
+            "lists the events whose transactions were lost",
+        ),
+        step(
+            format_args!("reconciliation acknowledge {filter} --kind UNEXPLAINED {AUDIT_FLAGS}"),
+            "only after you have repeated or compensated those transactions",
+        ),
+    ]
+}
+
+/// The steps for a finding about a subscription's records or its pause; `None` for any other.
+fn consumer_steps(
+    finding: &ReportedFinding,
+    snapshot: &Snapshot,
+    filter: &str,
+) -> Option<Vec<Step>> {
+    let name = finding.subscription.as_deref().unwrap_or_default();
+    let has_held_keys = snapshot
+        .health
+        .iter()
+        .any(|subscription| subscription.name == name && subscription.has_held_keys());
+
+    Some(match finding.code.as_str() {
+        code::RECORDS_HELD => {
+            vec![step(format_args!("inbox list {filter}"), "lists them with their reasons")]
+        }
+        code::SUBSCRIPTION_FAILING if has_held_keys => vec![
+            step(
+                format_args!("inbox list {filter} --counts"),
+                "counts the held records by contract and cause",
+            ),
+            step(
+                format_args!("inbox retry --all {filter} {AUDIT_FLAGS}"),
+                "once the receiver is fixed",
+            ),
+        ],
+        code::DELIVERY_RETRIED | code::SUBSCRIPTION_FAILING => vec![
+            step(
+                format_args!("inbox list --retrying {filter} --counts"),
+                "counts them by contract and cause",
+            ),
+            step(
+                format_args!("subscriptions retry {name} {AUDIT_FLAGS}"),
+                "once the receiver is fixed",
+            ),
+        ],
+        code::SUBSCRIPTION_PAUSED | code::PAUSE_NEARS_RETENTION => vec![step(
+            format_args!("subscriptions unpause {name} {AUDIT_FLAGS}"),
+            "once the reason for the pause is gone",
+        )],
+        code::DEAD_LETTER => vec![step(
+            format_args!("replay count {name} --topic DEAD_LETTER_TOPIC {AUDIT_FLAGS}"),
+            "previews their replay",
+        )],
+        code::NOTHING_MATCHED => vec![step("config show", "shows its contracts and types")],
+        _ => return None,
+    })
+}
+
+/// Whether the finding's destination is known to have no running relay.
 fn is_unserved(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let destination = finding.destination.as_deref();
     snapshot.knows_relays && destination.is_some_and(|name| snapshot.relays_of(name).count() == 0)
@@ -302,18 +339,21 @@ fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<S
         return Some(vec![create]);
     }
 
-    let only = format!("--destination {}", destination.name);
+    let filter = format!("--destination {}", destination.name);
     let pause = step(
-        format_args!("outbox pause {only} {WHY}"),
+        format_args!("outbox pause {filter} {AUDIT_FLAGS}"),
         "keeps new events behind the restored ones",
     );
     let pause = (!snapshot.is_paused(&destination.name)).then_some(pause);
 
     let restore = [
         create,
-        step(format_args!("outbox verify {only}"), "finds the lost events, and prints REPORT"),
-        step(format_args!("events republish --report REPORT {WHY}"), "queues them again"),
-        step(format_args!("outbox unpause {only} {WHY}"), "only after the republish has succeeded"),
+        step(format_args!("outbox verify {filter}"), "finds the lost events, and prints REPORT"),
+        step(format_args!("events republish --report REPORT {AUDIT_FLAGS}"), "queues them again"),
+        step(
+            format_args!("outbox unpause {filter} {AUDIT_FLAGS}"),
+            "only after the republish has succeeded",
+        ),
     ];
     Some(pause.into_iter().chain(restore).collect())
 }

@@ -42,19 +42,20 @@ impl StatusReader {
     /// `local` has the findings of the calling process, if it runs a relay.
     pub async fn read(
         &self,
-        who: &Principal,
+        principal: &Principal,
         local: Vec<ReportedFinding>,
     ) -> Result<Status, Denial> {
-        may_read(who)?;
+        may_read(principal)?;
         let mut snapshot = Snapshot::read(self).await?;
-        if who.is_limited() && !snapshot.is_unknown() {
-            let events = self.operators.count_visible_failures(who, &mut snapshot.outbox).await?;
+        if principal.is_limited() && !snapshot.is_unknown() {
+            let events =
+                self.operators.count_visible_failures(principal, &mut snapshot.outbox).await?;
             snapshot.deployment.depth.failures = group_failures(&events);
         }
 
         let problems = problems::of(&snapshot, local);
         let mut status = Status { snapshot, problems };
-        status.limit_to(who);
+        status.limit_to(principal);
         Ok(status)
     }
 }
@@ -64,18 +65,21 @@ impl Status {
     /// counts). It hides all subscriptions, adopted tables and paused aggregates, because those mix
     /// destinations and tenants. It keeps the backlog's problems only if the principal has a part in
     /// that backlog.
-    fn limit_to(&mut self, who: &Principal) {
-        if !who.is_limited() {
+    fn limit_to(&mut self, principal: &Principal) {
+        if !principal.is_limited() {
             return;
         }
 
         let covers = |name: &String| {
             LogicalDestinationId::parse(name.as_str())
-                .is_ok_and(|name| who.destinations.covers(&name))
+                .is_ok_and(|name| principal.destinations.covers(&name))
         };
         let depth = &self.snapshot.deployment.depth;
         let has_backlog = !depth.failures.is_empty()
-            || depth.destinations.iter().any(|it| it.events > 0 && covers(&it.destination));
+            || depth
+                .destinations
+                .iter()
+                .any(|pending| pending.events > 0 && covers(&pending.destination));
         self.problems.retain(|Problem { finding, .. }| match finding.code.as_str() {
             code if code.starts_with("ADOPTION_") => false,
             code if code.starts_with("BACKLOG_") => has_backlog,
@@ -94,7 +98,7 @@ impl Status {
         snapshot.subscriptions.clear();
         snapshot.health.clear();
         snapshot.accounts.retain(|account| {
-            (account.destination.as_ref()).is_some_and(|name| covers_destination(who, name))
+            (account.destination.as_ref()).is_some_and(|name| covers_destination(principal, name))
         });
         (snapshot.outbox.pauses).retain(|pause| !matches!(pause, PauseTarget::Aggregate(_)));
     }

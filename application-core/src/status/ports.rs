@@ -1,4 +1,8 @@
 //! The store's port for the status of the whole deployment.
+//!
+//! A *finding* is a health problem with a stable code. A *destination* is a logical name for a
+//! topic, and a *contract* is a versioned event type; both are *published* by storing them in the
+//! database. An *adopted table* is an application's own outbox table that the relay publishes.
 
 use crate::health::jobs::Depth;
 use crate::health::{About, Finding, SubscriptionHealth};
@@ -145,7 +149,7 @@ pub struct LiveRelay {
     pub cluster_id: Option<String>,
     /// The destinations that it serves.
     pub destinations: Vec<String>,
-    /// The number of lanes that it owns.
+    /// The number of lanes (queues of pending events, one per partition) that it owns.
     pub lanes: u64,
     /// Its findings.
     pub findings: Vec<ReportedFinding>,

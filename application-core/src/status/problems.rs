@@ -1,6 +1,7 @@
 //! Builds the problem list of `countersign status`: merges the findings derived from the store with
-//! those that relays saved, drops duplicates, and sorts causes first. An account is a destination's
-//! or subscription's reconciliation.
+//! those that relays saved, drops duplicates, and sorts causes first. A *finding* is a health
+//! problem with a stable code. *Reconciliation* checks that events reached their topics and
+//! subscriptions, and keeps an *account* of the results for each of those.
 
 use super::advice::{self, Step};
 use super::snapshot::Snapshot;
@@ -65,20 +66,12 @@ pub struct Problem {
     pub severity: Severity,
 }
 
+/// The deployment's problems, causes first. `local` has the findings of the calling process.
 pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Problem> {
     let relays = &snapshot.deployment.inventory.relays;
     let mut reported = local;
     reported.extend(relays.iter().flat_map(|relay| relay.findings.clone()));
-
-    let current = reported.iter().filter(|finding| !DERIVED.contains(&&*finding.code));
-    let mut findings: Vec<ReportedFinding> = Vec::new();
-    for mut finding in current.cloned().chain(derived(snapshot)) {
-        let ages = reported.iter().filter(|earlier| earlier.is_same(&finding));
-        finding.seconds = ages.fold(finding.seconds, |age, finding| age.max(finding.seconds));
-        if !findings.iter().any(|known| known.is_same(&finding)) {
-            findings.push(finding);
-        }
-    }
+    let findings = merge(&reported, derived(snapshot));
 
     let problem = |finding: &ReportedFinding| Problem {
         summary: advice::summary(finding, snapshot),
@@ -101,6 +94,21 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
     problems
 }
 
+/// One finding for each code and component, with the greatest age that any relay reported for it.
+fn merge(reported: &[ReportedFinding], from_store: Vec<ReportedFinding>) -> Vec<ReportedFinding> {
+    let current = reported.iter().filter(|finding| !DERIVED.contains(&finding.code.as_str()));
+    let mut findings: Vec<ReportedFinding> = Vec::new();
+    for mut finding in current.cloned().chain(from_store) {
+        let copies = reported.iter().filter(|other| other.is_same(&finding));
+        finding.seconds = copies.fold(finding.seconds, |age, copy| age.max(copy.seconds));
+        if !findings.iter().any(|known| known.is_same(&finding)) {
+            findings.push(finding);
+        }
+    }
+    findings
+}
+
+/// The findings that the store's data shows, without any report from a relay.
 fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     let Snapshot { outbox, deployment, .. } = snapshot;
     let mut found = snapshot.unreadable.clone();
@@ -144,14 +152,19 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     let held = snapshot.held.iter();
     found.extend(held.map(|(name, records)| Finding::records_held(name, *records)));
 
+    found.into_iter().map(ReportedFinding::from).chain(derived_with_ages(snapshot)).collect()
+}
+
+/// The derived findings whose age the store knows: a stalled change of publisher (cutover), events
+/// that a CDC connector may have missed, and relays that have stopped reporting.
+fn derived_with_ages(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     let aged = |finding: Finding, seconds| ReportedFinding { seconds, ..finding.into() };
     let cutover = snapshot.cutover.iter().filter_map(|cutover| {
         Finding::cutover_stalled(cutover).map(|finding| aged(finding, cutover.idle_seconds))
     });
     let gap = (snapshot.cdc_gap_seconds).map(|seconds| aged(Finding::cdc_gap(), seconds));
-    let found = found.into_iter().map(ReportedFinding::from);
     let report = stalled_report(snapshot).map(|(finding, seconds)| aged(finding, seconds));
-    found.chain(cutover).chain(gap).chain(report).collect()
+    cutover.chain(gap).chain(report).collect()
 }
 
 /// The finding for relays that have stopped reporting, with its age.
@@ -165,6 +178,8 @@ fn stalled_report(snapshot: &Snapshot) -> Option<(Finding, u64)> {
     Some((Finding::report_stalled(&relays), oldest))
 }
 
+/// A destination's findings: no relay serves it, its events are overdue, or its topic is missing or
+/// must be verified because it, or the database server, was replaced.
 fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Vec<Finding> {
     let name = destination.name.as_str();
     let Ok(id) = LogicalDestinationId::parse(name) else {
@@ -200,6 +215,7 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
         return found;
     }
 
+    // A relay without a version is of a release that reports no findings, so it cannot say why.
     let age = pending.map_or(0, |pending| pending.age.as_secs());
     let mut relays = snapshot.relays_of(name);
     if age > OVERDUE_SECONDS && !paused && relays.any(|relay| relay.version.is_none()) {
@@ -210,14 +226,15 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     if paused && unseen > UNSEEN_SECONDS && snapshot.relays_of(name).any(|relay| !relay.blocked) {
         found.push(Finding::topic_unseen(about(), &destination.topic, unseen));
     }
-    if destination.replaced && is_reconciled(name, snapshot) || verifying.is_some() {
+    if (destination.replaced && is_reconciled(name, snapshot)) || verifying.is_some() {
         found.push(Finding::verification_pending(about(), error));
     }
     found
 }
 
 /// Whether any relay reconciles the destination.
-/// Relays of earlier releases do not, and `countersign dev` does so only for a log.
+/// Relays of earlier releases do not, and `countersign dev` does so only for a log, which the
+/// database keeps in place of a topic.
 fn is_reconciled(destination: &str, snapshot: &Snapshot) -> bool {
     let is_log = snapshot.broker_of(Some(destination)) == BrokerKind::PostgreSql;
     let mut relays = snapshot.relays_of(destination);
@@ -268,6 +285,7 @@ fn is_repeated(finding: &ReportedFinding, all: &[ReportedFinding]) -> bool {
     })
 }
 
+/// Whether reconciliation shows that the finding is only a notice.
 fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let mut accounts =
         snapshot.accounts.iter().filter(|account| account.subscription == finding.subscription);
@@ -281,22 +299,34 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
         // A stopped consumer matters once an event waits for it. Its own last lag is out of date,
         // so only reconciliation can show that none does.
         code::SUBSCRIPTION_UNSERVED => {
-            subscriptions.all(|subscription| {
+            let had_finished = subscriptions.all(|subscription| {
                 subscription.unread + subscription.stored == 0 && subscription.reason.is_none()
-            }) && accounts.clone().any(|account| account.not_checked.is_none())
-                && accounts.all(|account| account.in_transit == 0)
+            });
+            let is_checked = accounts.clone().any(|account| account.not_checked.is_none());
+            had_finished && is_checked && accounts.all(|account| account.in_transit == 0)
         }
         _ => false,
     }
 }
 
-/// Causes come before their effects, and a pause is removed last.
-fn rank(finding: &ReportedFinding) -> u8 {
+/// The order of the list. Causes come before their effects, and a pause is removed last.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    WholeDeployment,
+    Other,
+    Subscription,
+    Backlog,
+    Pause,
+}
+
+fn rank(finding: &ReportedFinding) -> Rank {
     match finding.code.as_str() {
-        code::DOWN | code::STORE_AWAY | code::DATABASE_COPY | code::SCHEMA_CHANGED => 0,
-        code::FENCED | code::FROZEN | code::SUBSCRIPTION_PAUSED => 4,
-        code if code.starts_with("BACKLOG_") => 3,
-        _ if finding.subscription.is_some() => 2,
-        _ => 1,
+        code::DOWN | code::STORE_AWAY | code::DATABASE_COPY | code::SCHEMA_CHANGED => {
+            Rank::WholeDeployment
+        }
+        code::FENCED | code::FROZEN | code::SUBSCRIPTION_PAUSED => Rank::Pause,
+        code if code.starts_with("BACKLOG_") => Rank::Backlog,
+        _ if finding.subscription.is_some() => Rank::Subscription,
+        _ => Rank::Other,
     }
 }

@@ -33,6 +33,7 @@ pub async fn report_findings(
         if ticks_left == 0 || current != saved {
             let findings: Vec<_> = reasons.iter().map(storable).collect();
             let result = store.report(process, &findings).await;
+            // After a failure nothing counts as saved, so the next tick tries again.
             saved = job.check(result).and(current);
             ticks_left = REFRESH_TICKS;
         }

@@ -1,4 +1,5 @@
-//! Reads everything that the status is derived from.
+//! Reads everything that `countersign status` is derived from. A part that the database refuses to
+//! show becomes a *finding* (a reported problem) where possible, instead of failing the status.
 
 use super::reader::StatusReader;
 use crate::BrokerKind;
@@ -27,7 +28,9 @@ pub struct Snapshot {
     pub accounts: Vec<Account>,
     /// Held records by consumer.
     pub(super) held: BTreeMap<String, u64>,
+    /// The latest planned change of the system that publishes the outbox.
     pub(super) cutover: Option<Cutover>,
+    /// The age of an unresolved suspicion that a CDC connector has missed events.
     pub(super) cdc_gap_seconds: Option<u64>,
     /// False for a store that cannot list its relays.
     pub(super) knows_relays: bool,
@@ -53,6 +56,7 @@ impl Snapshot {
             (Ok(snapshot), Err(StoreError::Refused { what, .. })) => {
                 (snapshot, Some(Finding::unreadable("table definitions", &what)))
             }
+            // The changed tables explain why the rows cannot be read, so report only that.
             (Err(StoreError::Refused { .. }), Ok(Some((finding, at)))) => {
                 (Self::unknown(at), Some(finding))
             }

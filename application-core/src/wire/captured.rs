@@ -1,4 +1,5 @@
-//! The self-contained form in which a consumer keeps a record whose value is not an envelope.
+//! The self-contained form in which a consumer keeps a record whose value is not an envelope, the
+//! outbox's own JSON document of metadata and payload.
 //!
 //! Such a record has part of its meaning in its headers. Holds, retries and dead letters keep only
 //! a [`Record`](crate::inbox::ports::Record)'s value, so the whole original is packed into that
@@ -74,7 +75,9 @@ impl<'a> Captured<'a> {
         value.starts_with(MAGIC)
     }
 
-    /// Packs the record into one value.
+    /// Packs the record into one value: the magic bytes, one byte for the kind of content, the
+    /// hash, the offset and the timestamp. The content, the value, and each header's name and value
+    /// follow, each after its 32-bit length. Numbers are big-endian.
     pub fn pack(&self) -> Vec<u8> {
         let (kind, content) = match self.content {
             Content::Envelope(envelope) => (b'E', envelope),
@@ -118,12 +121,13 @@ impl<'a> Captured<'a> {
         }
 
         let ([content, value], headers) = parts.split_first_chunk()?;
-        let headers = headers.as_chunks().0.iter();
+        let (header_pairs, _) = headers.as_chunks::<2>();
         Some(Self {
             sha256: Sha256Digest::from_bytes(*sha256),
             offset: i64::from_be_bytes(*offset),
             timestamp: i64::from_be_bytes(*timestamp),
-            headers: headers
+            headers: header_pairs
+                .iter()
                 .map(|[name, value]| Some(((*name)?, *value)))
                 .collect::<Option<_>>()?,
             value: *value,
@@ -173,10 +177,14 @@ mod tests {
         };
 
         let packed = [
-            &b"\0countersign.captured.v1\0F"[..],
-            &[7; 32],
-            b"\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02",
-            b"\0\0\0\x02{}\xff\xff\xff\xff\0\0\0\x01a\xff\xff\xff\xff\0\0\0\x01\xff\0\0\0\0",
+            &b"\0countersign.captured.v1\0F"[..], // the magic bytes, and F for foreign content
+            &[7; 32],                             // the hash
+            b"\0\0\0\0\0\0\0\x01",                // the offset
+            b"\0\0\0\0\0\0\0\x02",                // the timestamp
+            b"\0\0\0\x02{}",                      // the content
+            b"\xff\xff\xff\xff",                  // the null value
+            b"\0\0\0\x01a\xff\xff\xff\xff",       // a header with a null value
+            b"\0\0\0\x01\xff\0\0\0\0", // a header with a non-UTF-8 name and an empty value
         ]
         .concat();
         assert_eq!(captured.pack(), packed);

@@ -37,6 +37,7 @@ impl Captured<'_> {
     }
 }
 
+/// The attributes in the record's headers (the binary content mode).
 fn binary(record: &Captured<'_>) -> Attributes {
     let attributes = record.headers.iter().filter_map(|(name, value)| {
         let name = match std::str::from_utf8(name).ok()? {
@@ -48,10 +49,12 @@ fn binary(record: &Captured<'_>) -> Attributes {
     attributes.collect()
 }
 
+/// The attributes in a JSON value (the structured content mode).
 fn structured(value: &[u8]) -> Option<Attributes> {
     // A substring search avoids parsing records that cannot be CloudEvents.
     let json = std::str::from_utf8(value).ok().filter(|json| json.contains("specversion"))?;
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+    // Leave out the payload, and members that are objects, arrays or `null`.
     let scalars = members.into_iter().filter(|(name, value)| {
         !matches!(name.as_str(), "data" | "data_base64")
             && !value.get().starts_with(['{', '[', 'n'])
@@ -59,6 +62,7 @@ fn structured(value: &[u8]) -> Option<Attributes> {
     Some(scalars.filter_map(|(name, value)| Some((name, text(value.get().as_bytes())?))).collect())
 }
 
+/// A value as text, without any JSON quotes.
 fn text(value: &[u8]) -> Option<String> {
     String::from_utf8(key_text(value).into_owned()).ok()
 }

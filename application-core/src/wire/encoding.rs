@@ -1,6 +1,10 @@
 //! Turns the `value` of a `record` payload into the bytes that Debezium's outbox event router and a
 //! Kafka Connect converter produce for it.
 //!
+//! A `record` payload spells out a whole Kafka record, and its `encoding` member has the settings
+//! of the connector that is imitated. A schema's *members* are its JSON text without the outer
+//! braces, so that further members can be appended.
+//!
 //! Invariant: an error never quotes the payload.
 
 mod expand;
@@ -24,7 +28,9 @@ struct Encoding {
     /// Whether a null or blank payload becomes a null value.
     #[serde(default)]
     tombstone: bool,
+    /// Set if a payload that is JSON text is parsed into a struct.
     expand: Option<Expansion>,
+    /// Set if the payload is wrapped in a struct together with other columns of its row.
     envelope: Option<Envelope>,
     /// The row's value in the routing column, which is part of the envelope's schema name.
     #[serde(default)]
@@ -56,6 +62,7 @@ struct Envelope {
 #[serde(deny_unknown_fields)]
 struct EnvelopeField {
     name: String,
+    /// Whether the value is a string, which the JSON converter quotes.
     string: bool,
     schema: Option<String>,
 }
@@ -87,6 +94,7 @@ pub(super) fn value_bytes(
         return bytes.transpose();
     }
 
+    // This is what Java's `String.trim` counts as white space.
     let is_blank = |text: &String| text.chars().all(|letter| letter <= ' ');
     if encoding.tombstone && value.as_ref().is_none_or(is_blank) {
         return Ok(None);
@@ -109,6 +117,7 @@ pub(super) fn value_bytes(
 }
 
 impl Encoding {
+    /// A string value as the converter writes it.
     fn string(&self, text: String) -> String {
         match self.converter {
             Converter::Json => quote(&text),
@@ -116,6 +125,7 @@ impl Encoding {
         }
     }
 
+    /// Converts the payload column, expanding it if the settings ask for that.
     fn payload(&self, value: Option<String>) -> Result<Converted, RenderError> {
         let expanded = match (&self.expand, &value) {
             (Some(expansion), Some(text)) => {
@@ -133,6 +143,8 @@ impl Encoding {
         Ok(Converted { text, schema })
     }
 
+    /// Puts the payload and the additional fields in the envelope struct, which has a schema only
+    /// if all of its fields have one.
     fn wrap(&self, envelope: &Envelope, payload: Converted) -> Result<Converted, RenderError> {
         if self.values.len() != envelope.fields.len() {
             return Err(RenderError::at(
@@ -178,13 +190,13 @@ mod tests {
         json!({ "converter": "json", "expand": { "name": "payload", "nulls": false, "emptyArrays": false } })
     }
 
-    /// The connector's task fails on these, so the differential test cannot cover them.
+    /// The connector's task fails on these, so no test can compare them with Debezium's output.
     #[test]
     fn sends_documents_that_debezium_cannot_expand_unchanged() {
         for document in [
-            "[1, 2]",
-            r#"{"a": 123456789012345678901234567890}"#,
-            r#"{"l": [{"a": 1}, {"a": 2.5}]}"#,
+            "[1, 2]",                                   // not an object
+            r#"{"a": 123456789012345678901234567890}"#, // an integer beyond 64 bits
+            r#"{"l": [{"a": 1}, {"a": 2.5}]}"#,         // a field with two types
         ] {
             assert_eq!(encode(document, &expanding()).unwrap(), document);
         }
@@ -202,6 +214,7 @@ mod tests {
     #[test]
     fn rejects_invalid_input_without_quoting_it() {
         let deep = format!("{}1{}", r#"{"secret":"#.repeat(200), "}".repeat(200));
+        // An unknown converter, invalid hex, a value without a field, and too much nesting.
         for (value, encoding) in [
             ("x", json!({ "converter": "secret" })),
             (r"\xsecret", json!({ "converter": "bytes" })),

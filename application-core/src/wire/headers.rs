@@ -113,6 +113,7 @@ impl Source {
         if text.len() > MAX_VALUE_BYTES || text.contains(char::is_control) {
             return Err(DeclarationError::InvalidValue);
         }
+        // Doubled braces are literal, so a text without any others is a constant.
         if !text.replace("{{", "").replace("}}", "").contains(['{', '}']) {
             return Ok(Self::Constant(text.replace("{{", "{").replace("}}", "}")));
         }
@@ -137,15 +138,15 @@ mod tests {
     fn renders_scalars_as_written_and_omits_absent_values() {
         let payload = r#"{"a/b": [{"n": 1.50}], "s": "x\u00e4", "t": true, "z": null}"#;
         for (declared, expected) in [
-            ("{/a~1b/0/n}", Some("1.50")),
+            ("{/a~1b/0/n}", Some("1.50")), // `~1` is a slash, and the number keeps its digits
             ("{/s}", Some("xä")),
             ("{/t}", Some("true")),
-            (r#"{{"a":1}}"#, Some(r#"{"a":1}"#)),
+            (r#"{{"a":1}}"#, Some(r#"{"a":1}"#)), // a constant with doubled braces
             ("", Some("")),
-            ("{/z}", None),
-            ("{/s/deeper}", None),
-            ("{/a~1b/00/n}", None),
-            ("{tenant-id}", None),
+            ("{/z}", None),         // null
+            ("{/s/deeper}", None),  // below a string
+            ("{/a~1b/00/n}", None), // an index with a leading zero
+            ("{tenant-id}", None),  // metadata that the event lacks
         ] {
             let headers = parse("h", declared).unwrap().render([].iter(), payload).unwrap();
             assert_eq!(
@@ -170,19 +171,26 @@ mod tests {
 
     #[test]
     fn rejects_invalid_declarations() {
+        // Four malformed names, and then reserved ones.
         for name in
             ["", "a b", "a:b", "ä", "id", "traceparent", "ce_type", "Nats-Msg-Id", "content-type"]
         {
             assert!(parse(name, "x").unwrap_err().contains("the name"), "{name}");
         }
 
-        for value in
-            ["{}", "{eventType}", "order-{id}", "{/a}-{/b}", "{/a~2}", "a\nb", &"x".repeat(1_025)]
-        {
+        for value in [
+            "{}",          // no source
+            "{eventType}", // the field is spelled `event-type`
+            "order-{id}",  // a constant mixed with a field
+            "{/a}-{/b}",   // two pointers
+            "{/a~2}",      // an invalid escape
+            "a\nb",        // a control character
+            &"x".repeat(MAX_VALUE_BYTES + 1),
+        ] {
             assert!(parse("h", value).unwrap_err().contains("the value"), "{value}");
         }
 
-        let many = (0..17).map(|number| (format!("h{number}"), String::new()));
+        let many = (0..=MAX_HEADERS).map(|number| (format!("h{number}"), String::new()));
         assert!(HeaderSet::parse(&many.collect()).is_err());
     }
 }

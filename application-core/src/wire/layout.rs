@@ -24,6 +24,7 @@ impl Layout {
     }
 }
 
+/// Compares addresses: each layout is loaded only once, and encoders cannot be compared.
 impl PartialEq for Layout {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)

@@ -1,4 +1,5 @@
-//! The names under which the envelope's fields travel beside a bare payload.
+//! The names under which the envelope's fields travel beside a bare payload. The *envelope* is
+//! the stored JSON document with an event's metadata and payload.
 //!
 //! Invariant: these fields and the payload are enough to rebuild the envelope byte for byte.
 

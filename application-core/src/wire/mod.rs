@@ -1,6 +1,10 @@
 //! Wire formats: how a stored event becomes a broker record, and how a consumer keeps such a
 //! record.
 //!
+//! An event is stored as an *envelope*: a JSON document with its metadata and payload. Its
+//! *contract* is its versioned type, and its *destination* is a logical name for a topic. A
+//! *position* is an event's sequence number in the outbox.
+//!
 //! Invariant: a record is a pure function of the stored event, the format that the event was
 //! appended under, and its immutable contract. Every attempt and every resend therefore has the
 //! same key, value and headers.
@@ -240,9 +244,9 @@ impl Formats {
             .destinations
             .iter()
             .find(|(_, destination)| **destination != DestinationFormat::default());
-        if let Some((name, one)) = destination {
-            let format = one.format.as_str();
-            let key = one.key.as_str();
+        if let Some((name, settings)) = destination {
+            let format = settings.format.as_str();
+            let key = settings.key.as_str();
             return Some(format!(
                 "destination {name} has format = \"{format}\" and key = \"{key}\""
             ));

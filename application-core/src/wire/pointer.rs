@@ -34,6 +34,7 @@ impl Pointer {
     }
 }
 
+/// The JSON text of the member or array element that one pointer token names.
 fn child<'a>(json: &'a str, token: &str) -> Option<&'a str> {
     if let Ok(members) = serde_json::from_str::<BTreeMap<String, &RawValue>>(json) {
         return Some(members.get(&token.replace("~1", "/").replace("~0", "~"))?.get());

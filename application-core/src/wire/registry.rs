@@ -182,8 +182,9 @@ impl SchemaPin {
 }
 
 impl SchemaId {
-    /// The schema id of a record in a registry's framing, and its body in two parts: a header also
-    /// has Protobuf's message indexes.
+    /// The schema id of a record in a registry's framing, and its body in two parts, to be joined.
+    /// The first is whatever follows the id. If the id is in a header, that is only Protobuf's
+    /// message indexes, and the second part is the value. Otherwise the second part is empty.
     pub fn split<'a>(record: &Captured<'a>) -> Option<(Self, [&'a [u8]; 2])> {
         let value = record.value.filter(|value| !Captured::is_packed(value))?;
         Self::unframe(value, record.header(SCHEMA_ID_HEADER))

@@ -1,4 +1,5 @@
-//! The consumer advances its offset only after a record is applied, dead-lettered or held.
+//! The consumer advances its offset only after a record is applied, dead-lettered or held. A record
+//! is *held* by storing it in the database for an operator. `Source::passed` advances the offset.
 
 use crate::{outcome_unknown, refused, unavailable};
 use application_core::BrokerError;
@@ -18,6 +19,7 @@ use mockall::{Sequence, mock};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The offset of the one record that each test consumes.
 const OFFSET: i64 = 7;
 
 mock! {
@@ -102,6 +104,8 @@ impl Ports {
         call.times(2).in_sequence(&mut self.order).return_const(());
     }
 
+    /// The record fails in a way that is never retried, and all five attempts to dead-letter it
+    /// fail too. The consumer then holds it instead.
     fn expect_poison_and_dead_letter_outage(&mut self) {
         self.expect_apply(Err(failure(TroubleClass::UnknownContract)));
         for millis in [100, 200, 400, 800, 1600] {
@@ -136,6 +140,7 @@ fn failure(class: TroubleClass) -> ApplyError {
 #[test]
 fn retries_store_outage_with_capped_backoff_and_no_dead_letter() {
     let mut ports = Ports::default();
+    // The backoff doubles from 100 ms, up to five seconds.
     for millis in [100, 200, 400, 800, 1600, 3200, 5000] {
         ports.expect_apply(Err(unavailable().into()));
         ports.expect_backoff(millis);
@@ -150,6 +155,7 @@ fn retries_store_outage_with_capped_backoff_and_no_dead_letter() {
 #[test]
 fn dead_letters_after_the_last_handler_attempt() {
     let mut ports = Ports::default();
+    // `Tries::DEFAULT` makes five attempts, with a backoff that doubles from 150 ms.
     for millis in [150, 300, 600, 1200] {
         ports.expect_apply(Err(failure(TroubleClass::HandlerFailed)));
         ports.expect_backoff(millis);

@@ -77,8 +77,8 @@ impl JobObserver for Log {
     }
 }
 
-/// Runs the jobs on an empty store for five rounds.
-/// Returns the observations and the codes of the findings.
+/// Runs the jobs on an empty store for five rounds. Each poll of their future is one round.
+/// Returns the observations, and the codes of the problems (findings) in the health report.
 fn run_five_rounds(
     configure: impl FnOnce(&mut BackgroundJobs),
 ) -> (Vec<String>, Vec<&'static str>) {
@@ -122,11 +122,13 @@ fn run_five_rounds(
 
     let reasons = health.report().reasons;
     let lines = log.0.lock().expect("the log").clone();
-    (lines, reasons.iter().map(|one| one.finding.code).collect())
+    (lines, reasons.iter().map(|reason| reason.finding.code).collect())
 }
 
 #[test]
 fn reports_each_series_of_refusals_once_and_keeps_going() {
+    // One result for each round. An outage is not reported here, and the success separates two
+    // series of refusals.
     let mut results =
         [Err(unavailable()), Err(refused()), Err(refused()), Ok(()), Err(refused())].into_iter();
     let mut queue = MockQueue::new();
@@ -157,6 +159,7 @@ fn missing_operator_privileges_are_not_a_failure() {
 
 #[test]
 fn retention_continues_until_a_batch_is_short() {
+    // Two full batches and a short one, which are reported together as one total.
     let mut batches = [5_000, 5_000, 7].into_iter();
     let mut store = MockStore::new();
     store
@@ -172,9 +175,14 @@ fn retention_continues_until_a_batch_is_short() {
 
 #[test]
 fn a_handover_completes_only_at_the_saved_end_offsets() {
+    // The group must reach the saved end offset, although the log has grown since.
+    const SAVED_END: i64 = 10;
+    const LOG_END: i64 = 25;
+
+    // The group's committed offset, or the error of reading it.
     for (committed, completes) in [
-        (Ok(Some(10)), true),
-        (Ok(Some(9)), false),
+        (Ok(Some(SAVED_END)), true),
+        (Ok(Some(SAVED_END - 1)), false),
         (Ok(None), false),
         (Err("no coordinator".to_owned()), false),
     ] {
@@ -187,9 +195,10 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
                 old_partitions: 1,
                 groups: vec!["billing".to_owned()],
                 identity: TopicIdentity::default(),
-                end_offsets: Some(vec![10]),
+                end_offsets: Some(vec![SAVED_END]),
             }])
         });
+        // The mock returns the handover in every round, so it is completed in each of the five.
         store.expect_complete_handover().times(if completes { 5 } else { 0 }).returning(|_| Ok(()));
 
         let mut inspector = MockInspector::new();
@@ -202,7 +211,7 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
             let stamp = None;
             let offsets = PartitionOffsets {
                 start: 0,
-                end: 25,
+                end: LOG_END,
                 commit: committed.clone()?.map(|offset| Commit { offset, stamp }),
             };
             Ok((TopicIdentity::default(), vec![offsets]))

@@ -30,6 +30,7 @@ const VISIBLE: &str = "visible characters (no control, format or white-space cha
 fn check_aggregate_id(text: &str) -> Result<(), IdentityError> {
     const WHAT: &str = "aggregate id";
     bounded(WHAT, text, AggregateId::MAXIMUM_BYTES)?;
+    // Starting with `true` rejects a leading space like a double one.
     let mut previous_was_space = true;
     for (offset, character) in text.char_indices() {
         let space = character == ' ';
@@ -185,16 +186,16 @@ mod tests {
             " a",
             "a ",
             "a  b",
-            "\u{200b}",
-            "a\u{200d}b",
-            "\u{feff}a",
+            "\u{200b}",   // zero-width space
+            "a\u{200d}b", // zero-width joiner
+            "\u{feff}a",  // byte order mark
             "a\tb",
             "\0",
-            "\u{3164}",
-            "\u{a0}",
-            "\u{2028}",
-            "\u{e0041}",
-            "e\u{301}",
+            "\u{3164}",  // Hangul filler, a blank letter
+            "\u{a0}",    // no-break space
+            "\u{2028}",  // line separator
+            "\u{e0041}", // an invisible tag character
+            "e\u{301}",  // `é` in decomposed form, which is not NFC
         ] {
             assert!(AggregateId::parse(bad).is_err(), "{bad:?}");
         }

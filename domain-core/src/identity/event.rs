@@ -22,8 +22,8 @@ text_identity!(
     |text| canonical("causation id", text, 128)
 );
 text_identity!(
-    /// Identity of one consumer effect: 1–128 bytes of the event-id
-    /// grammar. It names subscription, handler and effect version, never a Kafka group.
+    /// The name under which a consumer deduplicates events: 1–128 bytes of the event-id grammar.
+    /// It is not the name of a Kafka group.
     ConsumerId,
     |text| canonical("consumer id", text, 128)
 );

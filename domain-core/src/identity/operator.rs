@@ -87,11 +87,11 @@ text_identity!(
                 maximum: MAXIMUM,
             });
         }
-        if text.chars().all(|one| one.is_whitespace() || is_invisible(one)) {
+        if text.chars().all(|c| c.is_whitespace() || is_invisible(c)) {
             return Err(IdentityError::Empty { what: WHAT });
         }
-        let hidden = |one: char| one.is_control() || is_bidi_control(one);
-        match text.char_indices().find(|(_, one)| hidden(*one)) {
+        let hidden = |c: char| c.is_control() || is_bidi_control(c);
+        match text.char_indices().find(|(_, c)| hidden(*c)) {
             Some((offset, _)) => Err(IdentityError::Character {
                 what: WHAT,
                 grammar: "printable text (no control characters or direction marks)",
@@ -103,8 +103,8 @@ text_identity!(
 );
 
 /// Unicode's `Bidi_Control` characters, which could make a reason display as different text.
-fn is_bidi_control(one: char) -> bool {
-    matches!(one, '\u{61C}' | '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
+fn is_bidi_control(c: char) -> bool {
+    matches!(c, '\u{61C}' | '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]
@@ -134,9 +134,9 @@ mod tests {
         for rejected in [
             "",
             "INC 7",
-            "--reason",
-            "=1+1",
-            "a\u{1b}[31m",
+            "--reason",    // a command-line flag
+            "=1+1",        // a spreadsheet formula
+            "a\u{1b}[31m", // a terminal escape sequence
             "https://ada:secret@tickets.example.com/7",
             &"x".repeat(513),
         ] {
@@ -151,11 +151,11 @@ mod tests {
         for refused in [
             "",
             "   ",
-            "\u{200B}\u{2060}",
-            "a\u{1b}[31m",
+            "\u{200B}\u{2060}", // only invisible characters
+            "a\u{1b}[31m",      // a terminal escape sequence
             "a\r\nb",
-            "a\u{202E}b",
-            "a\u{2066}b",
+            "a\u{202E}b", // right-to-left override
+            "a\u{2066}b", // left-to-right isolate
             &"x".repeat(1_001),
         ] {
             assert!(ReasonText::parse(refused).is_err(), "{refused:?}");

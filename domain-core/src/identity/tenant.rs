@@ -106,9 +106,13 @@ mod tests {
 
     #[test]
     fn each_mode_enforces_its_tenant_rule() {
+        // Whether each mode refuses an event with a tenant, and one without.
         let refused = TenantMode::ALL
             .iter()
-            .map(|mode| [true, false].map(|named| mode.refusal(named).is_some()));
-        assert!(refused.eq([[false, false], [false, true], [true, false]]));
+            .map(|mode| [true, false].map(|has_tenant| mode.refusal(has_tenant).is_some()));
+        let optional = [false, false];
+        let required = [false, true];
+        let forbidden = [true, false];
+        assert!(refused.eq([optional, required, forbidden]));
     }
 }

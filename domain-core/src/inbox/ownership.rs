@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 pub struct Grant {
     /// The partition.
     pub partition: i32,
+    /// Distinguishes it from the partition's other assignments.
     number: u64,
 }
 
@@ -98,27 +99,29 @@ mod tests {
 
     #[test]
     fn offsets_only_grow_and_belong_to_the_partitions_owner() {
+        const PARTITION: i32 = 3;
         let mut ownership = Ownership::default();
-        let first = ownership.assign(3);
-        assert!(ownership.take().is_empty(), "nothing is done with");
+        let first = ownership.assign(PARTITION);
+        assert!(ownership.take().is_empty(), "no record has finished");
+
         assert!(ownership.pass(first, 10));
-        assert!(!ownership.pass(first, 10) && !ownership.pass(first, 9));
-        assert_eq!(ownership.take(), [(3, 10)]);
-        assert!(ownership.take().is_empty(), "it was taken");
+        assert!(!ownership.pass(first, 10) && !ownership.pass(first, 9), "offsets must advance");
+        assert_eq!(ownership.take(), [(PARTITION, 10)]);
+        assert!(ownership.take().is_empty(), "an offset is returned only once");
 
         ownership.retake();
-        assert_eq!(ownership.take(), [(3, 10)]);
+        assert_eq!(ownership.take(), [(PARTITION, 10)]);
 
-        ownership.committed(3, 10);
-        assert!(ownership.take().is_empty(), "it is there");
-        ownership.committed(3, 9);
-        assert_eq!(ownership.take(), [(3, 10)], "the last one was refused");
+        ownership.committed(PARTITION, 10);
+        assert!(ownership.take().is_empty(), "the broker has the offset");
+        ownership.committed(PARTITION, 9);
+        assert_eq!(ownership.take(), [(PARTITION, 10)], "the broker lacks the last commit");
 
-        ownership.revoke(3);
-        assert!(!ownership.pass(first, 11), "it is another's");
-        let second = ownership.assign(3);
-        assert!(!ownership.pass(first, 12), "that was under the earlier grant");
-        assert!(ownership.pass(second, 5), "who owned it between may not have committed");
-        assert_eq!(ownership.take(), [(3, 5)]);
+        ownership.revoke(PARTITION);
+        assert!(!ownership.pass(first, 11), "the partition was revoked");
+        let second = ownership.assign(PARTITION);
+        assert!(!ownership.pass(first, 12), "the earlier grant stays invalid");
+        assert!(ownership.pass(second, 5), "a new assignment may restart at a lower offset");
+        assert_eq!(ownership.take(), [(PARTITION, 5)]);
     }
 }

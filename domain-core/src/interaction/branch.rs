@@ -191,24 +191,25 @@ mod tests {
         let request_sent = |attempt| Event::Published { attempt, awaits_result: true };
         let notice_sent = |attempt| Event::Published { attempt, awaits_result: false };
         let stopped = |attempt, fence| Event::Stopped { attempt, fence };
-        let (stale, no) = (Err(Ignored::Stale), Err(Ignored::Inapplicable));
+        let stale = Err(Ignored::Stale);
+        let inapplicable = Err(Ignored::Inapplicable);
 
         // The next state from WAITING, CLAIMED and DISPATCHED, at attempt 2 and fence 2.
         let table = [
-            (Event::Claim, [Ok(Claimed), no, no]),
-            (request_sent(2), [no, Ok(Dispatched), no]),
-            (notice_sent(2), [no, Ok(Succeeded), no]),
-            (request_sent(1), [no, stale, no]),
+            (Event::Claim, [Ok(Claimed), inapplicable, inapplicable]),
+            (request_sent(2), [inapplicable, Ok(Dispatched), inapplicable]),
+            (notice_sent(2), [inapplicable, Ok(Succeeded), inapplicable]),
+            (request_sent(1), [inapplicable, stale, inapplicable]),
             (success(2, 2), [stale, Ok(Succeeded), Ok(Succeeded)]),
             (failure(2, 2), [stale, Ok(Unsuccessful), Ok(Unsuccessful)]),
             (success(1, 2), [stale; 3]),
             (success(2, 1), [stale; 3]),
             (success(3, 3), [stale; 3]),
-            (Event::Retry { max_attempts: 3 }, [no, Ok(Waiting), Ok(Waiting)]),
-            (Event::Retry { max_attempts: 2 }, [no, Ok(Exhausted), Ok(Exhausted)]),
-            (Event::Deadline, [Ok(Exhausted), no, no]),
+            (Event::Retry { max_attempts: 3 }, [inapplicable, Ok(Waiting), Ok(Waiting)]),
+            (Event::Retry { max_attempts: 2 }, [inapplicable, Ok(Exhausted), Ok(Exhausted)]),
+            (Event::Deadline, [Ok(Exhausted), inapplicable, inapplicable]),
             (Event::Revoke, [Ok(Revoked); 3]),
-            (Event::Withdraw, [Ok(Stopped), no, no]),
+            (Event::Withdraw, [Ok(Stopped), inapplicable, inapplicable]),
             (stopped(2, 2), [stale, Ok(Stopped), Ok(Stopped)]),
             (stopped(1, 1), [stale; 3]),
             (Event::Abandon, [Ok(Indeterminate); 3]),

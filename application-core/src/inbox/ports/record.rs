@@ -10,6 +10,9 @@ use domain_core::instant::OccurredAt;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The longest record key that the inbox indexes as it is.
+const MAX_INDEXED_KEY_BYTES: usize = 256;
+
 /// A record that was fetched from a topic, or read back from the inbox's storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
@@ -52,7 +55,9 @@ impl Record {
     pub fn scope(&self) -> Vec<u8> {
         match &self.key {
             None => format!("{}/{}", self.partition, self.offset).into_bytes(),
-            Some(key) if key.len() > 256 => Sha256Digest::of(key).as_bytes().to_vec(),
+            Some(key) if key.len() > MAX_INDEXED_KEY_BYTES => {
+                Sha256Digest::of(key).as_bytes().to_vec()
+            }
             Some(key) => key.clone(),
         }
     }

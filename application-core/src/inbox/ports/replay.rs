@@ -171,7 +171,7 @@ pub struct ReplayStatus {
     pub approver: Option<String>,
     /// The number and hash of the selected events; `None` until they are counted.
     pub counted: Option<(u64, Sha256Digest)>,
-    /// The preview, or the result once it is done. A consumer of 0.1.9 reports neither.
+    /// The preview, or the result once it is done. Release 0.1.9 reports neither.
     pub fates: Option<Fates>,
     /// The number of records left to read; `None` until a consumer has started.
     pub left: Option<u64>,
@@ -201,8 +201,10 @@ impl ReplayStatus {
                 format!("approval by an operator other than {}", self.asked_by)
             }
             BulkState::Previewed => {
-                let approver = self.approver.iter().filter(|_| self.reprocesses());
-                let other: String = approver.map(|name| format!(" other than {name}")).collect();
+                let other = match &self.approver {
+                    Some(approver) if self.reprocesses() => format!(" other than {approver}"),
+                    _ => String::new(),
+                };
                 format!("an operator{other} to start it (`countersign replay begin`)")
             }
             BulkState::Running if self.left.is_none() => {
@@ -240,12 +242,12 @@ impl Replay {
 }
 
 impl ReplaySelection {
-    /// Whether records of this partition can be in the scope.
+    /// Whether records of this partition can be selected.
     pub fn includes_partition(&self, partition: i32) -> bool {
         self.part.is_none_or(|part| part.partition == partition)
     }
 
-    /// Whether the scope includes this event id.
+    /// Whether the selection includes this event id.
     pub fn wants(&self, event_id: Option<&str>) -> bool {
         let named = |event: &EventId| Some(event.as_str()) == event_id;
         self.events.is_empty() || self.events.iter().any(named)

@@ -1,4 +1,5 @@
-//! The store's port for the replays of one consumer.
+//! The store's port for the replays of one consumer. In a replay, the consumer reads part of a
+//! topic again at an operator's request. Its events are counted first, for the operator to review.
 
 use super::replay::{Fate, Replay, ReplayReport, Selected};
 use super::topics::ContractFilter;
@@ -22,8 +23,8 @@ pub trait ReplayStore: Send + Sync {
     /// Saves a replay's count, progress or failure.
     async fn report(&self, replay: &CommandId, report: &ReplayReport) -> Result<(), StoreError>;
 
-    /// Ties a replay to the observed incarnation unless it has one already, and returns the one
-    /// that it has.
+    /// Ties a replay to the observed cluster id and topic id, unless it is tied already. Returns
+    /// the ids that it is tied to, so that the caller can notice a recreated topic.
     async fn pin_replay(
         &self,
         replay: &CommandId,

@@ -1,7 +1,8 @@
 //! Durable storage for records that wait for a retry, when keys are delivered in parallel.
 //!
 //! Invariant: a record in backoff shares its storage and order with held records, so the inbox
-//! stores later records of its key behind it.
+//! stores later records of its key behind it. A *held* record waits for an operator to retry
+//! (release) or skip it. The *receiver* is the handler, worker or webhook that processes events.
 
 use super::handler::Response;
 use super::record::Record;
@@ -48,7 +49,8 @@ pub enum Outstanding {
 /// One consumer's records in backoff. Every call MAY be repeated after an error.
 #[async_trait::async_trait]
 pub trait RetryStore: Send + Sync {
-    /// The same consumer's store for the effect generation of a replay.
+    /// The same consumer's store for a replay's effect generation: the deduplication namespace in
+    /// which the replay applies events.
     fn of_generation(&self, generation: i64) -> Arc<dyn RetryStore>;
 
     /// Stores a record with its failure.
@@ -79,8 +81,8 @@ pub trait RetryStore: Send + Sync {
     /// because they were not at fault.
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError>;
 
-    /// Tells whether a receiver's stall still affects the partition.
-    /// By default, it is reported until a success.
+    /// Whether the partition has records that will be sent again, so that a failing receiver still
+    /// affects it.
     async fn outstanding(&self, topic: &str, partition: i32) -> Result<Outstanding, StoreError>;
 
     /// Whether another record is stored behind this one.

@@ -1,5 +1,6 @@
-//! Counts the events in a replay's scope, so that an operator can review it before it runs, and
-//! again for its result.
+//! Counts the events that a replay selects: before it runs, so that an operator can review it, and
+//! afterwards for its result. In a replay, a consumer reads part of a topic again. An event's
+//! *fate* says whether it is erased, was applied earlier, or is delivered by the replay.
 //!
 //! Invariant: counting has no side effects, and the same events always give the same count and
 //! hash.
@@ -16,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The most offsets of one scan, whose selected events are in memory together.
 const SCAN_OFFSETS: i64 = 10_000;
 /// The start of a value that the inbox needs in order to recognize an erased event.
-const HEADER_BYTES: usize = 2_000;
+const VALUE_PREFIX_BYTES: usize = 2_000;
 /// The most ids that are listed for each reason to ignore an event.
-const LISTED: usize = 20;
+const MAX_LISTED_IDS: usize = 20;
 
 /// The selected records that a scan has found so far.
 pub struct Tally {
@@ -29,6 +30,7 @@ pub struct Tally {
     fates: Fates,
 }
 
+/// The selected records of one partition.
 struct Matches {
     range: OffsetRange,
     count: u64,
@@ -36,6 +38,7 @@ struct Matches {
     hash: Sha256Digest,
 }
 
+/// Turns the requested times or offsets into offset ranges, and counts the selected events in them.
 pub(super) async fn count(
     store: &dyn ReplayStore,
     session: &dyn Session,
@@ -90,6 +93,8 @@ pub(super) async fn result(
     Ok(ReplayReport::Done(scan(store, session, replay, selector, ranges).await?.fates))
 }
 
+/// Reads the ranges in rounds of about [`SCAN_OFFSETS`] offsets, which the partitions share
+/// equally, and looks up the fates of each round's events.
 async fn scan(
     store: &dyn ReplayStore,
     session: &dyn Session,
@@ -106,9 +111,10 @@ async fn scan(
 
     loop {
         ranges.retain(|range| range.begin < range.end);
-        let Some(step) = SCAN_OFFSETS.checked_div(ranges.len() as i64) else {
+        if ranges.is_empty() {
             return Ok(tally);
-        };
+        }
+        let step = SCAN_OFFSETS / ranges.len() as i64;
 
         let next = ranges.iter_mut().map(|range| {
             let part = OffsetRange { end: range.end.min(range.begin + step.max(1)), ..*range };
@@ -123,18 +129,19 @@ async fn scan(
     }
 }
 
-/// A topic can have an event twice. Its second record is a duplicate of the first.
+/// Adds each event to the count for its fate. If `events` has an event twice, the second record
+/// counts as already applied, because the inbox discards it as a duplicate.
 fn add_fates(total: &mut Fates, events: &[Selected], fates: Vec<Fate>) {
     let ignore = |ignored: &mut Ignored, event: &Selected| {
         ignored.count += 1;
-        if ignored.ids.len() < LISTED {
+        if ignored.ids.len() < MAX_LISTED_IDS {
             ignored.ids.extend(event.id.clone());
         }
     };
 
-    let mut seen = BTreeSet::new();
+    let mut counted_ids = BTreeSet::new();
     for (event, fate) in events.iter().zip(fates) {
-        let is_first = event.id.as_ref().is_none_or(|id| seen.insert((&event.tenant, id)));
+        let is_first = event.id.as_ref().is_none_or(|id| counted_ids.insert((&event.tenant, id)));
         match fate {
             Fate::Erased => ignore(&mut total.erased, event),
             Fate::Delivered if is_first => total.delivered += 1,
@@ -153,7 +160,7 @@ impl Tally {
         let Some(mut selected) = self.selector.select(record) else {
             return;
         };
-        selected.record.value.truncate(HEADER_BYTES);
+        selected.record.value.truncate(VALUE_PREFIX_BYTES);
         selected.record.value.shrink_to_fit();
         self.selected.push(selected);
 

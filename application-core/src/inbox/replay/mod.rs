@@ -122,6 +122,7 @@ impl Replays<'_> {
         Ok(session.consume(Arc::new(plan), stop).await?)
     }
 
+    /// Reports progress at each poll, until the replay finishes or is no longer the running one.
     async fn report_until_over(
         &self,
         replay: &Replay,
@@ -144,7 +145,9 @@ impl Replays<'_> {
                             .observe(Observation::Failed(&replay.id, &error.to_string())),
                     }
                 }
+                // The replay was paused or cancelled, or another member has finished it.
                 Ok(_) => return,
+                // Ask again at the next poll.
                 Err(_) => {}
             }
         }
@@ -214,6 +217,7 @@ async fn progress(
     Ok(ReplayReport::Left { records, problem })
 }
 
+/// The report that cancels a replay because the partition no longer has the offsets before `start`.
 fn truncated(topic: &str, partition: i32, start: i64, stage: Stage) -> ReplayReport {
     ReplayReport::Lost {
         running: stage == Stage::Running,

@@ -1,4 +1,4 @@
-//! The broker port for replays.
+//! The broker port for replays, in which a consumer reads part of a topic again.
 //! Every failed call is retried.
 
 use super::{Plan, Tally};
@@ -26,8 +26,8 @@ pub trait ReplayBroker: Send + Sync {
 /// Access to one replay's topic and consumer group.
 #[async_trait::async_trait]
 pub trait Session: Send + Sync {
-    /// The bounds of each partition that the replay's scope
-    /// [includes](crate::inbox::ports::ReplayScope::includes_partition).
+    /// The bounds of each partition that the replay's selection
+    /// [includes](crate::inbox::ports::ReplaySelection::includes_partition).
     async fn bounds(&self) -> Result<Vec<Bounds>, BrokerError>;
 
     /// Adds every record of these non-empty ranges to the tally, in offset order.
@@ -53,9 +53,9 @@ pub trait Session: Send + Sync {
 pub struct Bounds {
     /// The offsets that the partition holds.
     pub log: OffsetRange,
-    /// If the scope has a `since`: the first offset written at or after it, or else the log's end.
+    /// If the replay has a `since`: the first offset written at or after it, or else the log's end.
     pub since: Option<i64>,
-    /// The same for the scope's `until`.
+    /// The same for the replay's `until`.
     pub until: Option<i64>,
 }
 

@@ -1,5 +1,5 @@
-//! `subscriptions force-handover`: starts a destination's new lanes without waiting for its
-//! consumer groups.
+//! `subscriptions force-handover`: starts sending to a topic's added partitions without waiting for
+//! its consumer groups to finish the old ones.
 
 use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;

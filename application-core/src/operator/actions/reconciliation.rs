@@ -1,9 +1,13 @@
 //! `reconciliation repair` and `reconciliation acknowledge`, which select discrepancies with the
-//! same options.
+//! same options. A discrepancy is an event that is missing from its topic or a subscription, or a
+//! record that has no event.
 
 use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;
 use serde_json::Value;
+
+/// The most discrepancies that the store reads for one repair. A count this large is a lower bound.
+const REPAIR_LIMIT: u64 = 5_000;
 
 const FILTER: &[Parameter] = &[
     Parameter {
@@ -107,9 +111,7 @@ fn repaired(outcome: &Value) -> String {
         ("unexplained", "unexplained records, which have no event to resend"),
     ] {
         if let Some(count) = outcome[member].as_u64().filter(|count| *count > 0) {
-            // A repair reads a bounded number of discrepancies, so a count this large is a lower
-            // bound.
-            let more = if count >= 5_000 { " or more" } else { "" };
+            let more = if count >= REPAIR_LIMIT { " or more" } else { "" };
             lines.push(format!("{text}: {count}{more}"));
         }
     }

@@ -1,3 +1,6 @@
+//! Checks that apply to all operator actions. A `Descriptor` declares an action's audit name, API
+//! route, CLI command and parameters, and an `Invocation` is a validated request for one.
+
 use super::*;
 use crate::operator::ports::ActionContext;
 use domain_core::identity::CommandName;
@@ -10,6 +13,8 @@ fn descriptors_are_consistent_and_distinct() {
         let Descriptor { name, route, .. } = *descriptor;
         CommandName::parse(name).unwrap();
         assert!(!descriptor.permissions.is_empty(), "{name}");
+
+        // A route has a `{placeholder}` exactly if the action has a subject, which fills it.
         assert!(route.starts_with('/'), "{name}");
         assert_eq!(route.contains('{'), descriptor.subject.is_some(), "{name}");
         assert!(!descriptor.path("x").contains('{'), "{name}");
@@ -19,15 +24,21 @@ fn descriptors_are_consistent_and_distinct() {
         let mut names =
             BTreeSet::from(["reason", "reasonCode", "reference", "approval", "key", "seen"]);
         let mut parameters = descriptor.subject.iter().chain(descriptor.options);
-        assert!(parameters.all(|one| names.insert(one.name)), "{name}");
-        assert!(descriptor.options.iter().all(|one| one.cli.starts_with("--")), "{name}");
+        assert!(parameters.all(|parameter| names.insert(parameter.name)), "{name}");
+        assert!(
+            descriptor.options.iter().all(|parameter| parameter.cli.starts_with("--")),
+            "{name}"
+        );
 
+        // No two actions share an audit name, a route or a CLI command.
         for spelling in [name, route, &descriptor.command.join(" ")] {
             assert!(spellings.insert(spelling.to_owned()), "{spelling}");
         }
     }
 }
 
+/// A repeated request is recognized by its stored bytes, so these actions must keep the form in
+/// which earlier releases stored them: the name, the subject and an empty object of arguments.
 #[test]
 fn stores_the_released_request_bytes() {
     let context = ActionContext {
@@ -52,6 +63,7 @@ fn stores_the_released_request_bytes() {
 
 #[test]
 fn rejects_a_missing_or_malformed_argument() {
+    // A destination's name cannot be empty or have capital letters.
     for value in [None, Some(""), Some("Shop")] {
         let error = Invocation::new(ActionKind::ForceHandover, |_| value).unwrap_err();
         assert_eq!(

@@ -1,5 +1,6 @@
 //! Previews, approves and runs bulk actions, which apply one operator action to many events or held
-//! records.
+//! records. A *disposition* is the action on an event, such as requeue or skip. To *compensate* an
+//! event is to replace it with a new one. A *held record* is one that a consumer could not apply.
 //!
 //! Invariant: a batch commits with its progress and one audit entry per changed item, so work
 //! resumes after a crash with the next item.
@@ -27,6 +28,7 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
         return Ok(0);
     };
 
+    // The rate limit, or a pause after the first (canary) items, may allow fewer than `limit`.
     let allowed = bulk.pace.part(limit);
     if allowed == 0 {
         return Ok(0);
@@ -48,6 +50,7 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
             continue;
         };
 
+        // An item that has changed since the preview is a conflict.
         if let Rejection::Refused(refusal) = &refusal
             && (refusal.is_conflict()
                 || matches!(refusal, Refusal::NotHeld | Refusal::HeldAgain(_)))
@@ -66,14 +69,17 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
     Ok(u32::try_from(count).unwrap_or(u32::MAX))
 }
 
+/// Previews a bulk action: stores the matching events under `id`, and returns their counts.
 pub(super) async fn select<T: BulkTransaction>(
     tx: &mut T,
     id: &CommandId,
     selection: &Selection,
 ) -> Result<Applied, T::Error> {
+    // Compensation needs a contract version, so it has its own action, `bulk compensate`.
     if selection.disposition == Disposition::Compensate {
         return Ok(Err(Refusal::NoCompensation));
     }
+    // A requeue sends the same bytes, so it is futile unless the schema can change.
     if (selection.disposition, selection.filter.class)
         == (Disposition::Requeue, Some(FailureClass::InvalidPayload))
         && !tx.has_editable_schemas().await?
@@ -90,6 +96,8 @@ pub(super) async fn select<T: BulkTransaction>(
     })
 }
 
+/// Approves, starts, pauses, resumes or cancels a bulk action. A republish, which sends delivered
+/// events again, has its own approval rule.
 pub(super) async fn step<T: BulkTransaction>(
     tx: &mut T,
     id: &CommandId,
@@ -105,6 +113,7 @@ pub(super) async fn step<T: BulkTransaction>(
         .as_ref()
         .and_then(|republish| republish.started_by.as_deref())
         .unwrap_or(context.operator.as_str());
+    // An approval does not count if the approver may be the starter under another name.
     if let Some(approver) = &bulk.approver
         && tx.may_share_identity(starter, approver).await?
     {
@@ -130,10 +139,10 @@ async fn apply_item<T: ActionTransaction>(
 ) -> Result<Result<(), Rejection>, T::Error> {
     let approved = bulk.audit.approval.is_some();
     let (applied, action) = match item {
-        BulkItem::Event(request) if request.disposition == Disposition::Compensate => (
-            replace(tx, &bulk.id, request.clone()).await?.map(Some),
-            OperatorAction::Dispose(request),
-        ),
+        BulkItem::Event(request) if request.disposition == Disposition::Compensate => {
+            let applied = replace(tx, &bulk.id, request.clone()).await?;
+            (applied.map(Some), OperatorAction::Dispose(request))
+        }
         BulkItem::Event(request) => {
             let applied = to_port(dispose(tx, &request, approved).await)?;
             let explain = |refusal| match (request.disposition, refusal) {
@@ -144,10 +153,10 @@ async fn apply_item<T: ActionTransaction>(
             };
             (applied.map_err(explain), OperatorAction::Dispose(request))
         }
-        BulkItem::HeldRecord(request) => (
-            tx.resume(&request, approved).await?.map_err(Into::into),
-            OperatorAction::Resume(request),
-        ),
+        BulkItem::HeldRecord(request) => {
+            let applied = tx.resume(&request, approved).await?;
+            (applied.map_err(Into::into), OperatorAction::Resume(request))
+        }
         BulkItem::Deleted => return Ok(Err(Refusal::NoEvent.into())),
     };
 

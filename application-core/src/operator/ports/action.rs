@@ -1,6 +1,10 @@
 //! Actions on events, the outbox, held records, bulk actions and replays, and the form in which
 //! requests are stored.
 //!
+//! A *disposition* is an action on one event, such as requeue or skip. A *held record* is one that
+//! a consumer could not apply. A *lane* is the part of the outbox that goes to one partition. The
+//! *authority* is the system that publishes the outbox, and each change of it starts an *epoch*.
+//!
 //! Invariant: a request is stored as JSON under its idempotency key, and a later request with that
 //! key is a duplicate only if its JSON has the same bytes. The JSON of a released action therefore
 //! never changes.
@@ -49,7 +53,7 @@ pub enum OperatorAction {
         /// How long to wait for open transactions that have appended.
         wait: Duration,
     },
-    /// Moves pending events to the lanes of the current binding.
+    /// Moves pending events to the lanes of the destination's current topic and partitions.
     /// A large backlog needs several calls.
     Rebind {
         /// The destination.
@@ -111,7 +115,8 @@ impl OperatorAction {
     /// The command session that stores the requests and outcomes of all operator actions.
     pub const SESSION: &str = "operators";
 
-    /// The name of the command and of its audit entry.
+    /// The name of the command and of its audit entry. These names are stored, so a pause keeps its
+    /// older name, "fence".
     pub fn name(&self) -> CommandName {
         let name = match self {
             Self::Dispose(request) => request.disposition.as_str().to_lowercase(),
@@ -259,7 +264,7 @@ impl PauseTarget {
         }
     }
 
-    /// The inverse of [`parts`](Self::parts).
+    /// The inverse of [`kind`](Self::kind) and [`name`](Self::name).
     pub fn from_parts(kind: &str, name: &str) -> Option<Self> {
         match kind {
             "EVERYTHING" if name.is_empty() => Some(Self::Everything),

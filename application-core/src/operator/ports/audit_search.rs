@@ -34,9 +34,11 @@ pub struct AuditCriteria {
 }
 
 impl AuditCriteria {
+    /// Checks every criterion but the operator, which [`Self::scan`] leaves to the store.
     fn matches(&self, row: &AuditRow) -> bool {
-        let among =
-            |wanted: &Option<Vec<String>>, value| wanted.iter().all(|all| all.contains(value));
+        let among = |wanted: &Option<Vec<String>>, value| {
+            wanted.as_ref().is_none_or(|values| values.contains(value))
+        };
         among(&self.subjects, &row.entry.subject)
             && among(&self.actions, &row.entry.act)
             && (self.reference.is_none() || self.reference == row.entry.reference)
@@ -66,10 +68,10 @@ impl AuditCriteria {
 
         loop {
             let rows = view.audit(&filter, from, BATCH).await?;
-            let last = rows.len() < BATCH as usize;
+            let is_last_batch = rows.len() < BATCH as usize;
             from = rows.last().map(|row| row.number);
             found.extend(rows.into_iter().filter(|row| self.matches(row)));
-            if last || found.len() >= limit {
+            if is_last_batch || found.len() >= limit {
                 found.truncate(limit);
                 return Ok(found);
             }

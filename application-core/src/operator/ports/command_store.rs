@@ -1,5 +1,8 @@
 //! The store's port for idempotent commands, which survive repeated requests and worker crashes.
 //!
+//! A *session* is a numbered log of *updates* about its commands. A command is *admitted* (stored)
+//! under a unique id, leased to a worker, and ends with one final update, its *outcome*.
+//!
 //! Invariant: an admission, an update and an outcome are each one transaction. A caller that lost a
 //! response gets the result by repeating the call.
 

@@ -144,15 +144,21 @@ mod tests {
     fn groups_by_field_without_indexes_or_map_keys() {
         let schema = r#"{"properties":{"total":{},"lines":{"items":{"properties":{"sku":{}}}},"balances":{}}}"#;
         let coupon = "/coupon: unexpected property at the top: not declared in the schema";
+        // Each reason belongs to one event. The first three have the same undeclared field.
         let reasons = [
+            // Two elements of one array count as one field.
             &*format!(
                 "{coupon}; /lines/0/sku: value is not of type \"string\"; \
                        /lines/1/sku: value is too long"
             ),
+            // `/tot` is an entry that was cut off, and is ignored.
             &*format!("{coupon}; /lines/7/sku: value is too long; /tot"),
             &*format!("{coupon}; /total: \"total\" is a required property"),
+            // A map's key is data.
             "/balances/alice: value is not of type \"integer\"",
+            // So is an undeclared name that does not look like a field's.
             "/ada@example.com: unexpected property at the top: not declared in the schema",
+            // A reason without a pointer counts for the whole payload.
             "a member appears twice at line 1",
         ]
         .map(str::to_owned);

@@ -54,16 +54,16 @@ impl Filter {
         let facts: Value = serde_json::from_str(facts).ok()?;
         let destination = |name: &str| LogicalDestinationId::parse(name).ok();
         Some(Self {
-            state: one(&facts["state"], State::from_name)?,
-            class: one(&facts["class"], FailureClass::from_name)?,
-            contract: one(&facts["contract"], |name| ContractId::parse(name).ok())?,
-            destinations: some(&facts["destinations"], destination)?,
-            tenants: some(&facts["tenants"], |name| TenantScope::from_stored(name).ok())?,
+            state: optional_value(&facts["state"], State::from_name)?,
+            class: optional_value(&facts["class"], FailureClass::from_name)?,
+            contract: optional_value(&facts["contract"], |name| ContractId::parse(name).ok())?,
+            destinations: optional_list(&facts["destinations"], destination)?,
+            tenants: optional_list(&facts["tenants"], |name| TenantScope::from_stored(name).ok())?,
             before: match &facts["before"] {
                 Value::Null => None,
                 at => Some(DatabaseInstant::from_epoch_micros(at.as_i64()?)),
             },
-            aggregate: one(&facts["aggregate"], |id| AggregateId::parse(id).ok())?,
+            aggregate: optional_value(&facts["aggregate"], |id| AggregateId::parse(id).ok())?,
         })
     }
 }
@@ -73,14 +73,15 @@ fn texts<T: AsRef<str>>(all: &[T]) -> Vec<&str> {
 }
 
 /// Parses an optional string: `Some(None)` for null, and `None` for an invalid value.
-fn one<T>(value: &Value, read: impl Fn(&str) -> Option<T>) -> Option<Option<T>> {
+fn optional_value<T>(value: &Value, read: impl Fn(&str) -> Option<T>) -> Option<Option<T>> {
     match value {
         Value::Null => Some(None),
         value => read(value.as_str()?).map(Some),
     }
 }
 
-fn some<T>(value: &Value, read: impl Fn(&str) -> Option<T>) -> Option<Option<Vec<T>>> {
+/// Like [`optional_value`], for an array of strings.
+fn optional_list<T>(value: &Value, read: impl Fn(&str) -> Option<T>) -> Option<Option<Vec<T>>> {
     let Value::Array(all) = value else {
         return value.is_null().then_some(None);
     };
@@ -109,8 +110,8 @@ mod tests {
             assert_eq!(Filter::from_facts(&facts), Some(filter));
         }
 
-        for unknown in ["", "{\"state\": \"GONE\"}", "{\"tenants\": [1]}"] {
-            assert_eq!(Filter::from_facts(unknown), None);
+        for invalid in ["", "{\"state\": \"GONE\"}", "{\"tenants\": [1]}"] {
+            assert_eq!(Filter::from_facts(invalid), None);
         }
     }
 }

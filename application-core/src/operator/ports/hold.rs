@@ -1,4 +1,5 @@
-//! Consumers' held records, and operator requests to retry or skip them.
+//! Consumers' held records, and operator requests to retry or skip them. A consumer *holds* a
+//! record that it cannot apply: it stores the record in the database until an operator decides.
 //!
 //! Invariant: a request names the row version that the operator saw, and a skip needs an approval.
 
@@ -94,6 +95,7 @@ pub struct ResumeRequest {
 
 impl ResumeRequest {
     /// Checks that the record is still held in the expected version, and that a skip is approved.
+    /// `held` is its current row version, or `None` if it is not held.
     pub fn judge(&self, approved: bool, held: Option<i64>) -> Result<(), Refusal> {
         match held {
             _ if self.how == Resume::Skip && !approved => Err(Refusal::NoApproval),
@@ -137,6 +139,7 @@ mod tests {
 
     #[test]
     fn a_record_has_one_text() {
+        // The second has colons in its consumer's name, and effect generation 3.
         for text in ["revenue:shop.events:2:117", "urn:x:revenue@3:shop.events:0:0"] {
             let record: HeldRecord = text.parse().expect("a record");
             assert_eq!(record.to_string(), text);
@@ -145,12 +148,12 @@ mod tests {
         for text in [
             "",
             "revenue",
-            "shop.events:2:117",
-            "revenue::2:117",
-            "revenue:t:2:x",
-            "revenue:t:02:1",
-            "revenue@0:t:2:1",
-            "a b:t:2:1",
+            "shop.events:2:117", // no consumer
+            "revenue::2:117",    // an empty topic
+            "revenue:t:2:x",     // the offset is not a number
+            "revenue:t:02:1",    // a leading zero
+            "revenue@0:t:2:1",   // generation 0 is never written
+            "a b:t:2:1",         // an invalid consumer name
         ] {
             assert_eq!(text.parse::<HeldRecord>(), Err(NoRecord), "{text}");
         }

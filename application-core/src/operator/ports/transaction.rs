@@ -1,6 +1,11 @@
 //! The statements that a store runs for an operator action.
 //! [`crate::operator::execute`] decides which to run.
 //!
+//! A *disposition* is an action on one event, such as requeue or skip, and a *bulk action* applies
+//! one to many items. Later events of a failed event's aggregate are *parked* behind it. A *lane*
+//! is the part of the outbox that goes to one partition. The *authority* is the system that
+//! publishes the outbox, and each change of it starts an *epoch*.
+//!
 //! Invariant: all calls belong to one transaction, which the store begins and ends. Each method
 //! takes the locks that it needs, in the store's lock order, and holds them until the transaction
 //! ends.
@@ -232,7 +237,7 @@ pub struct StoredEvent {
     pub lane: Option<i32>,
     /// When the lease expires, if the event is in flight.
     pub in_flight_until: Option<DatabaseInstant>,
-    /// Whether its requeue horizon has passed.
+    /// Whether its requeue horizon, the period in which it may be sent again, has passed.
     pub horizon_passed: bool,
     /// Whether its contract is ordered.
     pub ordered: bool,
@@ -260,7 +265,7 @@ pub struct RunningBulk {
     pub disposition: Disposition,
     /// Whether its items are held records rather than events.
     pub of_held_records: bool,
-    /// Its canary and rate limit.
+    /// Its rate limit, and its canary: the number of items after which it pauses.
     pub pace: Pace,
     /// The position of the last processed item.
     pub done_to: i64,

@@ -1,5 +1,9 @@
 //! The store's port for operator queries about the outbox and held records.
 //!
+//! A failed event is `EXHAUSTED` or in `HOLD`, and later events of its aggregate are *parked*
+//! behind it. A *held record* is one that a consumer could not apply. A *bulk action* applies one
+//! operator action (a *disposition*, such as requeue or skip) to many of either.
+//!
 //! Invariant: no call reads a payload or changes anything, and its work is bounded however many
 //! events have failed.
 
@@ -24,7 +28,7 @@ use std::time::Duration;
 pub struct EventDetails {
     /// Its position in the outbox.
     pub position: i64,
-    /// Its lane.
+    /// Its lane: the part of the outbox that goes to one partition.
     pub lane: i32,
     /// Its destination.
     pub destination: LogicalDestinationId,
@@ -156,7 +160,7 @@ pub struct Page {
 /// The status of the outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxStatus {
-    /// The current epoch.
+    /// The current epoch, which names the system that publishes the outbox.
     pub epoch: Epoch,
     /// The first 1,000 pauses.
     pub pauses: Vec<PauseTarget>,
@@ -265,13 +269,17 @@ impl BulkStatus {
             })
         }
 
-        let mut listed = 0;
+        let mut visible: u32 = 0;
         bulks.retain(|bulk| {
             let is_visible = is_within(bulk.filter.destinations.as_deref(), destinations)
                 && is_within(bulk.filter.tenants.as_deref(), tenants);
-            listed += u32::from(is_visible);
-            let waits = bulk.state == BulkState::Previewed && bulk.disposition.is_destructive();
-            is_visible && (listed <= limit || waits)
+            if !is_visible {
+                return false;
+            }
+            visible += 1;
+            let needs_second_operator =
+                bulk.state == BulkState::Previewed && bulk.disposition.is_destructive();
+            visible <= limit || needs_second_operator
         });
         bulks
     }
@@ -327,7 +335,7 @@ pub trait OperatorView: Send + Sync {
     /// The status of the outbox. Counting stops at `enough`.
     async fn outbox(&self, enough: u64) -> Result<OutboxStatus, StoreError>;
 
-    /// The latest cutover.
+    /// The latest cutover: a planned change of the system that publishes the outbox.
     async fn cutover(&self) -> Result<Option<super::Cutover>, StoreError>;
 
     /// Whether a requeue of the event would be rejected for its age.

@@ -1,5 +1,6 @@
 //! The relay's state machine for one lane: whether it may fetch, and when a rejected event counts
-//! as a poison message.
+//! as a poison message. A *lane* is the outbox's queue of pending events for one partition, which a
+//! worker owns under a lease. Its *binding* is the topic and partition count that it expects.
 //!
 //! Invariant: an event is a poison message only after the broker has rejected it twice on its own,
 //! and the topic matched its binding after each rejection. The topic may have been fixed between
@@ -38,6 +39,7 @@ enum Lease {
     Lost,
 }
 
+/// Whether the lane has writes that the store has not answered yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Writes {
     #[default]
@@ -52,7 +54,7 @@ pub(in crate::relay) enum LaneEvent {
     BatchIncomplete,
     /// The last in-flight batch ended.
     Drained,
-    /// The broker rejected a batch of one event from the isolated producer.
+    /// The broker rejected a batch of one event from the producer that only failing lanes use.
     RejectedAlone,
     /// The topic matches its binding, so it does not explain the rejection of this event.
     TopicMatches(Position),
@@ -125,6 +127,7 @@ mod tests {
     use super::{LaneEvent::*, Phase::*, *};
 
     const PHASES: [Phase; 4] = [Sending, Draining, CheckingTopic, RecordingPoison];
+    /// Two arbitrary events.
     const A: Position = Position(7);
     const B: Position = Position(8);
 
@@ -134,7 +137,9 @@ mod tests {
 
     #[test]
     fn phase_transitions() {
-        let (kept, illegal) = (|phase| Some((phase, Some(A))), None);
+        // An expected result is the next phase and suspect: A is `kept`, or `cleared`.
+        let kept = |phase| Some((phase, Some(A)));
+        let illegal = None;
         let cleared = Some((Sending, None));
         // One column for each of `PHASES`, with A as the suspect.
         #[rustfmt::skip]
@@ -165,7 +170,9 @@ mod tests {
 
     #[test]
     fn lease_and_writes_are_independent_of_the_phase() {
-        for (phase, busy) in PHASES.into_iter().zip([false, false, true, true]) {
+        for (phase, busy) in
+            [(Sending, false), (Draining, false), (CheckingTopic, true), (RecordingPoison, true)]
+        {
             let before = state(phase, Some(A));
             assert_eq!(before.may_fetch(), phase == Sending);
             assert_eq!(before.is_busy(), busy);

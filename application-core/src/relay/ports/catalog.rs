@@ -1,4 +1,7 @@
 //! The published contracts and destinations, which appends are checked against.
+//!
+//! A *contract* is a named, versioned event type with a schema, and a *destination* is a logical
+//! name for a topic. To *publish* them is to store them in the database; it sends no event.
 
 use super::PublishedContract;
 use crate::store::StoreError;
@@ -45,7 +48,7 @@ pub struct Destination {
     pub name: String,
     /// The topic.
     pub topic: String,
-    /// The topic's partition count. SQLite always has one lane.
+    /// The topic's partition count. SQLite always has one queue for all partitions.
     pub partitions: i32,
     /// The largest payload. SQLite applies the limit to the whole envelope.
     pub maximum_payload_bytes: i32,

@@ -1,4 +1,5 @@
-//! The relay's port for looking up contracts and validating payloads.
+//! The relay's port for looking up contracts and validating payloads. A *contract* is a named,
+//! versioned event type with a schema, which is *published* by storing it in the database.
 
 use crate::store::StoreError;
 use crate::wire::InvalidPayload;

@@ -1,15 +1,19 @@
 //! Fetches pending events and decides whether each is sent, parked or failed.
 //!
+//! A *lane* is the outbox's queue of pending events for one partition. An event is *blocked* if its
+//! ordering key is paused or has an earlier failed event. It is then *parked* (set aside), so that
+//! other keys continue. A *contract* is an event's versioned type, with its schema.
+//!
 //! Invariant: nothing is sent here. Each decision is queued, and stored before it takes effect.
 
 use super::write::{FollowUp, Prepared};
-use super::{FailedEvent, Observation, Worker};
+use super::{FailedEvent, Observation, RENEWALS_PER_LEASE, Worker};
 use crate::relay::check::{unknown_contract, validate};
 use crate::relay::id::{BatchId, LaneId};
 use crate::relay::lane::{ActiveLane, Prefetched};
 use crate::relay::ports::Activity;
 use crate::relay::ports::Fetched;
-use crate::relay::ports::{FetchedLane, LaneWrite, Routes};
+use crate::relay::ports::{FetchRequest, FetchedLane, LaneWrite, Routes};
 use crate::wire::{EventFormats, WireRecords};
 use domain_core::instant::MonotonicInstant;
 use futures_util::future::{Either, select};
@@ -52,27 +56,7 @@ impl Worker<'_> {
             return;
         }
 
-        let busy = self.lanes.values().filter(|lane| lane.is_busy()).count();
-        let budget = u32::try_from(PREFETCH_BUDGET / busy.max(1)).unwrap_or_default();
-        let mut requests = Vec::new();
-        let lane_count = self.lanes.len();
-        for lane in self.lanes.values_mut() {
-            let Some(request) = lane.fetch_request(now, budget, lane_count) else {
-                continue;
-            };
-
-            match relay.broker.ready(&lane.lane) {
-                Ok(()) => requests.push(request),
-                Err(failure) => {
-                    if lane.stall(None, &failure) {
-                        let lane = lane.lane.clone();
-                        let stalled = Observation::LaneWaits { lane, failure };
-                        relay.observer.observe(stalled);
-                    }
-                }
-            }
-        }
-
+        let requests = self.due_fetches(now);
         if requests.is_empty() {
             return;
         }
@@ -93,19 +77,7 @@ impl Worker<'_> {
             self.cadence.fast_polls.record_empty_poll(now.until(cycle.fetched_at));
         }
         self.report(Observation::Polled);
-
-        let found: HashMap<_, _> = fetched.iter().map(|read| (read.lane, read)).collect();
-        for request in &requests {
-            let read = found.get(&request.lane).copied();
-            if let Some(lane) = self.lanes.get_mut(&LaneId(request.lane)) {
-                lane.fetched(read);
-            }
-            // An empty lane is not stalled.
-            // A fetch omits in-flight events, though, and those may be stuck.
-            if request.in_flight.is_empty() && read.is_none() {
-                self.resume(LaneId(request.lane));
-            }
-        }
+        self.note_backlogs(&requests, &fetched);
 
         // Validation must not outlast the lease.
         // Once `time` is spent, each remaining lane gets only `share`.
@@ -122,15 +94,59 @@ impl Worker<'_> {
         }
     }
 
+    /// The requests of the lanes that are due to fetch. A lane whose partition is not ready is
+    /// reported as stalled instead.
+    fn due_fetches(&mut self, now: MonotonicInstant) -> Vec<FetchRequest> {
+        let relay = self.relay;
+        let busy = self.lanes.values().filter(|lane| lane.is_busy()).count();
+        let budget = u32::try_from(PREFETCH_BUDGET / busy.max(1)).unwrap_or_default();
+        let lane_count = self.lanes.len();
+
+        let mut requests = Vec::new();
+        for lane in self.lanes.values_mut() {
+            let Some(request) = lane.fetch_request(now, budget, lane_count) else {
+                continue;
+            };
+
+            match relay.broker.ready(&lane.lane) {
+                Ok(()) => requests.push(request),
+                Err(failure) => {
+                    if lane.stall(None, &failure) {
+                        let lane = lane.lane.clone();
+                        let stalled = Observation::LaneWaits { lane, failure };
+                        relay.observer.observe(stalled);
+                    }
+                }
+            }
+        }
+        requests
+    }
+
+    /// Tells each requested lane whether it has a backlog, and ends the stall of an empty one.
+    fn note_backlogs(&mut self, requests: &[FetchRequest], fetched: &[FetchedLane]) {
+        let found: HashMap<_, _> = fetched.iter().map(|read| (read.lane, read)).collect();
+        for request in requests {
+            let read = found.get(&request.lane).copied();
+            if let Some(lane) = self.lanes.get_mut(&LaneId(request.lane)) {
+                lane.fetched(read);
+            }
+            // An empty lane is not stalled.
+            // A fetch omits in-flight events, though, and those may be stuck.
+            if request.in_flight.is_empty() && read.is_none() {
+                self.resume(LaneId(request.lane));
+            }
+        }
+    }
+
     /// Keeps the lease during a fetch, which can outlast it when it scans many dead rows.
     ///
     /// The fetch is also polled during a renewal, which may need a lock or a connection that the
-    /// fetch holds. These renewals are not stamped, or they would hide a fetch that never ends.
+    /// fetch holds. The watchdog is not told of these renewals, which would hide a hung fetch.
     async fn renew_during<T>(&mut self, fetch: impl Future<Output = T>) -> T {
         let relay = self.relay;
         let mut fetch = pin!(fetch);
         loop {
-            let pause = relay.timer.sleep(relay.settings.lease / 3);
+            let pause = relay.timer.sleep(relay.settings.lease / RENEWALS_PER_LEASE);
             if let Either::Left((fetched, _)) = select(&mut fetch, pause).await {
                 return fetched;
             }
@@ -169,12 +185,14 @@ impl Worker<'_> {
             if index > 0 && self.now() > deadline {
                 break;
             }
+            // A blocked event is parked even when the batch is full.
             if !pending.blocked
                 && (batch.len() >= batch_size || deferred_keys.contains(&pending.event.key))
             {
                 continue;
             }
 
+            // There is no verdict while the event's contract is not known here.
             let contracts = self.relay.contracts.as_ref();
             let format = formats.get(&pending.event.position);
             let mut verdict = validate(&pending, format, contracts);
@@ -183,8 +201,8 @@ impl Worker<'_> {
                 verdict = Some(again.unwrap_or_else(|| Err(unknown_contract())));
             }
 
-            // Fail an invalid event even if it is blocked, so that an operator can resolve all of a
-            // key's at once.
+            // Fail an invalid event even if it is blocked, so that an operator can resolve all the
+            // invalid events of a key at once.
             let unsendable = matches!(&verdict, Some(Err((_, why))) if why.class.is_permanent());
             if pending.blocked && !unsendable {
                 parked.push(pending.event.position);
@@ -219,16 +237,8 @@ impl Worker<'_> {
 
         if !batch.is_empty() {
             self.batches_opened += 1;
-            let batch_id = BatchId::new(self.relay.token, self.batches_opened);
-            let entry = LaneWrite::Open {
-                batch_id: batch_id.0,
-                lane: id.0,
-                revision,
-                positions: batch.iter().map(|event| event.position).collect(),
-            };
-
             let prepared = Prepared {
-                id: batch_id,
+                id: BatchId::new(self.relay.token, self.batches_opened),
                 revision,
                 events: Arc::new(batch),
                 records,
@@ -237,8 +247,19 @@ impl Worker<'_> {
                 fetched_at: cycle.fetched_at,
                 routes: cycle.routes.clone(),
             };
-            self.queue(entry, FollowUp::Send(prepared));
+            self.queue_open(id, prepared);
         }
+    }
+
+    /// Queues the write that opens a batch. The batch is sent once that has committed.
+    fn queue_open(&mut self, id: LaneId, prepared: Prepared) {
+        let entry = LaneWrite::Open {
+            batch_id: prepared.id.0,
+            lane: id.0,
+            revision: prepared.revision,
+            positions: prepared.events.iter().map(|event| event.position).collect(),
+        };
+        self.queue(entry, FollowUp::Send(prepared));
     }
 
     /// Refreshes the contracts at most once per cycle.

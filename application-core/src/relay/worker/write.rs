@@ -1,6 +1,10 @@
 //! Commits the relay's queued lane writes (open, settle, fail, park) together, then sends the
 //! batches that they opened.
 //!
+//! A *lane* is the outbox's queue of pending events for one partition. `Open` records the intent to
+//! send a batch, `Settle` records its result, `Trouble` marks an event as failed, and `Park` sets
+//! events aside behind a failed one. A write is *fenced* if the worker has lost the lane's lease.
+//!
 //! Invariant: a write is retried unchanged until the store answers, so the outcome of a commit is
 //! never guessed.
 
@@ -91,35 +95,45 @@ impl Worker<'_> {
             }
 
             progressed = true;
-            match (entry, follow_up) {
-                (_, FollowUp::Send(prepared)) => self.send(id, prepared, commit, now),
-                (
-                    LaneWrite::Settle { positions, .. },
-                    FollowUp::ReportRecorded { mut times, answered_at },
-                ) if !positions.is_empty() => {
-                    times.record = answered_at.until(now);
-                    self.report(Observation::Recorded {
-                        lane: id.0,
-                        events: positions.len(),
-                        times,
-                    });
-                }
-                (LaneWrite::Trouble { state, failure, .. }, FollowUp::ReportFailure(event_id)) => {
-                    if let Some(lane) = self.lanes.get(&id) {
-                        self.report(Observation::Trouble {
-                            lane: lane.lane.clone(),
-                            event_id,
-                            state,
-                            failure,
-                        });
-                    }
-                }
-                _ => {}
-            }
+            self.run_follow_up(entry, follow_up, commit, now);
         }
         progressed
     }
 
+    /// Sends the batch, or makes the report, that was waiting for an entry's commit.
+    fn run_follow_up(
+        &mut self,
+        entry: LaneWrite,
+        follow_up: FollowUp,
+        commit: Commit,
+        now: MonotonicInstant,
+    ) {
+        let id = LaneId(entry.lane());
+        match (entry, follow_up) {
+            (_, FollowUp::Send(prepared)) => self.send(id, prepared, commit, now),
+            (
+                LaneWrite::Settle { positions, .. },
+                FollowUp::ReportRecorded { mut times, answered_at },
+            ) if !positions.is_empty() => {
+                times.record = answered_at.until(now);
+                self.report(Observation::Recorded { lane: id.0, events: positions.len(), times });
+            }
+            (LaneWrite::Trouble { state, failure, .. }, FollowUp::ReportFailure(event_id)) => {
+                if let Some(lane) = self.lanes.get(&id) {
+                    self.report(Observation::Trouble {
+                        lane: lane.lane.clone(),
+                        event_id,
+                        state,
+                        failure,
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Repeats the write until the store answers, and returns one outcome for each entry. Sets
+    /// `commit` to `Repeated` if an attempt's outcome was unknown.
     async fn write_until_answered(
         &mut self,
         entries: &[LaneWrite],
@@ -140,6 +154,7 @@ impl Worker<'_> {
                     }
                     return answers;
                 }
+                // Back the lane off, and treat the entry as not applied, so that it fetches again.
                 Err(error @ StoreError::Refused { .. }) => {
                     self.store_failed(&error);
                     for entry in entries {
@@ -162,6 +177,7 @@ impl Worker<'_> {
         }
     }
 
+    /// Registers an opened batch as in flight, and passes it to the broker.
     fn send(
         &mut self,
         id: LaneId,

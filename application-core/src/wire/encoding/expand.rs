@@ -1,6 +1,9 @@
 //! Reproduces Debezium's `table.expand.json.payload`: infers a Connect schema from JSON, and writes
 //! the JSON with it.
 //!
+//! The output is JSON for Connect's JSON converter (`as_json`), and otherwise the `Struct{…}` text
+//! of its string converter.
+//!
 //! Invariant: a document on which Debezium's task would fail is sent unchanged.
 
 use super::java;
@@ -39,6 +42,7 @@ pub(super) enum Expanded {
     Struct { text: String, schema: String },
 }
 
+/// A parsed JSON value that keeps the order of members.
 enum Node {
     Null,
     Boolean(bool),
@@ -51,6 +55,7 @@ enum Node {
     Object(Members<Node>),
 }
 
+/// A Kafka Connect schema.
 #[derive(Clone, PartialEq)]
 enum Schema {
     Primitive(&'static str),
@@ -63,7 +68,7 @@ enum Schema {
 #[derive(Clone, PartialEq)]
 struct Members<T> {
     entries: Vec<(String, T)>,
-    places: HashMap<String, usize>,
+    indexes: HashMap<String, usize>,
 }
 
 enum Unreadable {
@@ -76,7 +81,7 @@ struct NoSchema;
 
 impl Expansion {
     /// Expands a payload for the JSON converter, or else for the string converter.
-    pub(super) fn expand(&self, text: &str, json: bool) -> Result<Expanded, RenderError> {
+    pub(super) fn expand(&self, text: &str, as_json: bool) -> Result<Expanded, RenderError> {
         if !text.starts_with(['{', '[']) {
             return Ok(Expanded::No);
         }
@@ -99,7 +104,7 @@ impl Expansion {
         Ok(match self.schema(Some(&self.name), &node) {
             Err(NoSchema) => Expanded::No,
             Ok(None) => Expanded::WithoutSchema,
-            Ok(Some(schema)) => match (&node, write(&node, &schema, json)) {
+            Ok(Some(schema)) => match (&node, write(&node, &schema, as_json)) {
                 (Node::Object(_), Some(text)) => {
                     Expanded::Struct { text, schema: schema.members() }
                 }
@@ -108,7 +113,8 @@ impl Expansion {
         })
     }
 
-    /// The schema of a value, or `None` if its member is dropped.
+    /// The schema of a value, or `None` if its member is dropped. `path` is the dotted path to the
+    /// value, after which a struct is named.
     fn schema(&self, path: Option<&str>, node: &Node) -> Result<Option<Schema>, NoSchema> {
         let primitive = |name| Some(Schema::Primitive(name));
         Ok(match node {
@@ -133,6 +139,8 @@ impl Expansion {
         })
     }
 
+    /// The schema of an array's elements, which must all have one type apart from nulls. Objects
+    /// with different fields are merged into one struct, which Debezium then marks as required.
     fn item_schema(&self, path: Option<&str>, items: &[Node]) -> Result<Schema, NoSchema> {
         let mut present = items.iter().filter(|item| !matches!(item, Node::Null));
         let first = present.next().unwrap_or(&Node::Null);
@@ -178,8 +186,8 @@ impl Schema {
         match (self, other) {
             (Self::Struct { fields, .. }, Self::Struct { fields: others, .. }) => {
                 for (name, other) in others.entries {
-                    match fields.places.get(&name) {
-                        Some(place) => fields.entries[*place].1.merge(other),
+                    match fields.indexes.get(&name) {
+                        Some(index) => fields.entries[*index].1.merge(other),
                         None => fields.insert(name, other),
                     }
                 }
@@ -190,6 +198,7 @@ impl Schema {
         }
     }
 
+    /// The schema as the JSON converter writes it, without the outer braces.
     fn members(&self) -> String {
         match self {
             Self::Primitive(name) => format!(r#""type":"{name}","optional":true"#),
@@ -206,31 +215,31 @@ impl Schema {
 }
 
 /// The text of a value, or `None` if it does not fit the schema.
-fn write(node: &Node, schema: &Schema, json: bool) -> Option<String> {
+fn write(node: &Node, schema: &Schema, as_json: bool) -> Option<String> {
     Some(match (node, schema) {
         (Node::Null, Schema::Struct { optional: false, .. }) => return None,
         (Node::Null, _) => "null".to_owned(),
         (Node::Array(items), Schema::Array(schema)) => {
             let items: Option<Vec<_>> =
-                items.iter().map(|item| write(item, schema, json)).collect();
-            format!("[{}]", items?.join(if json { "," } else { ", " }))
+                items.iter().map(|item| write(item, schema, as_json)).collect();
+            format!("[{}]", items?.join(if as_json { "," } else { ", " }))
         }
         (Node::Object(members), Schema::Struct { fields, .. }) => {
             let mut values = Vec::new();
             for (name, schema) in &fields.entries {
-                let value = match members.places.get(name).map(|place| &members.entries[*place].1) {
+                let value = match members.get(name) {
                     None | Some(Node::Null) => None,
-                    Some(member) => Some(write(member, schema, json)?),
+                    Some(member) => Some(write(member, schema, as_json)?),
                 };
                 values.push((name.as_str(), value));
             }
-            java::struct_value(values.into_iter(), json)
+            java::struct_value(values.into_iter(), as_json)
         }
         _ if *schema != Schema::Primitive(node.type_name()) => return None,
         (Node::Boolean(value), _) => value.to_string(),
         (Node::Integer(number), _) => number.to_string(),
         (Node::Double(number), _) => java::double(*number),
-        (Node::String(text), _) if json => java::quote(text),
+        (Node::String(text), _) if as_json => java::quote(text),
         (Node::String(text), _) => text.clone(),
         (Node::Huge | Node::Array(_) | Node::Object(_), _) => return None,
     })
@@ -273,19 +282,25 @@ fn parse(raw: &RawValue, depth: usize) -> Result<Node, Unreadable> {
 
 impl<T> Members<T> {
     fn new() -> Self {
-        Self { entries: Vec::new(), places: HashMap::new() }
+        Self { entries: Vec::new(), indexes: HashMap::new() }
+    }
+
+    fn get(&self, name: &str) -> Option<&T> {
+        let (_, value) = &self.entries[*self.indexes.get(name)?];
+        Some(value)
     }
 
     fn insert(&mut self, name: String, value: T) {
-        if let Some(place) = self.places.get(&name) {
-            self.entries[*place].1 = value;
+        if let Some(index) = self.indexes.get(&name) {
+            self.entries[*index].1 = value;
         } else {
-            self.places.insert(name.clone(), self.entries.len());
+            self.indexes.insert(name.clone(), self.entries.len());
             self.entries.push((name, value));
         }
     }
 }
 
+/// Reads an object's members in order, including repeated names.
 struct Entries;
 
 impl<'de> Visitor<'de> for Entries {

@@ -29,6 +29,7 @@ pub(crate) fn quote(text: &str) -> String {
 
 /// `Double.toString`, for a finite number.
 pub(super) fn double(number: f64) -> String {
+    // Java uses scientific notation outside this range, and always writes a fractional digit.
     if number == 0.0 || (1e-3..1e7).contains(&number.abs()) {
         return format!("{number:?}");
     }
@@ -36,7 +37,7 @@ pub(super) fn double(number: f64) -> String {
     if text.contains('.') { text } else { text.replace('E', ".0E") }
 }
 
-/// A struct. Its text form omits null fields.
+/// A struct, as JSON or else in the `toString` form `Struct{a=1}`, which omits null fields.
 pub(super) fn struct_value<'a>(
     fields: impl Iterator<Item = (&'a str, Option<String>)>,
     json: bool,
@@ -49,10 +50,12 @@ pub(super) fn struct_value<'a>(
         }
     };
     let fields: Vec<_> = fields.filter_map(field).collect();
-    format!("{}{{{}}}", if json { "" } else { "Struct" }, fields.join(","))
+    let prefix = if json { "" } else { "Struct" };
+    format!("{prefix}{{{}}}", fields.join(","))
 }
 
-/// The members of a struct's schema, from the names and schema members of its fields.
+/// A struct's schema, from the name and schema of each field. Every schema here is JSON text
+/// without its outer braces.
 pub(super) fn struct_schema(
     fields: Vec<(&str, String)>,
     optional: bool,

@@ -1,6 +1,7 @@
 //! A subscription's circuit breaker. It opens when several keys fail in a row, which points to the
 //! receiver rather than the events. While it is open, trial requests (probes) are sent, and new
-//! events and retries back off separately.
+//! events and retries back off separately: `Class` says which of the two a request is. The
+//! *receiver* is the handler or webhook. Times are durations since any fixed origin.
 //!
 //! Invariant: an open circuit always has a next probe, and any success closes it.
 
@@ -21,6 +22,9 @@ const SHORTEST_CLOSED: Duration = Duration::from_secs(1);
 /// timeouts would keep postponing the next probe.
 const QUICK_PROBE: Duration = Duration::from_secs(1);
 
+/// Keeps the backoff's shift from overflowing. Both classes reach their longest backoff before it.
+const MAX_DOUBLINGS: u32 = 8;
+
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
     state: State,
@@ -36,14 +40,24 @@ pub(super) struct Breaker {
 
 #[derive(Debug)]
 enum State {
-    Closed { at_least_until: Duration },
-    Open { since: Duration, probes: [Probes; 2], impasse: Impasse },
+    Closed {
+        at_least_until: Duration,
+    },
+    Open {
+        since: Duration,
+        /// Indexed by [`Class`].
+        probes: [Probes; 2],
+        /// Decides when to dead-letter a rejected event, if no untried one is left to probe with.
+        impasse: Impasse,
+    },
 }
 
 /// The probes of one [`Class`].
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Probes {
+    /// How many have failed since the circuit opened.
     pub(super) failed: u32,
+    /// The earliest start of the next one.
     pub(super) next: Duration,
 }
 
@@ -95,6 +109,7 @@ impl Breaker {
     }
 
     /// Records a failure. If it opens the circuit, returns how long the receiver has been failing.
+    /// `gone` says that the receiver reported itself gone, so that no other key needs to fail.
     pub(super) fn failed(
         &mut self,
         key: &KeyId,
@@ -110,9 +125,10 @@ impl Breaker {
             return None;
         };
 
-        let suspicious =
+        // A retry that fails soon after a success is probably a poison message.
+        let blames_receiver =
             class == Class::Untried || self.last_success.is_none_or(|at| at + HEALTHY_FOR < now);
-        if suspicious {
+        if blames_receiver {
             let (_, keys) = self.streak.get_or_insert((now, BTreeSet::new()));
             if keys.len() < FAILING_KEYS {
                 keys.insert(key.clone());
@@ -120,13 +136,15 @@ impl Breaker {
         }
 
         let (began, keys) = self.streak.as_ref()?;
-        if now < at_least_until || !(keys.len() == FAILING_KEYS || gone && suspicious) {
+        let should_open = keys.len() == FAILING_KEYS || (gone && blames_receiver);
+        if now < at_least_until || !should_open {
             return None;
         }
 
         self.state =
             State::Open { since: now, probes: Default::default(), impasse: Impasse::new(now) };
-        (self.last_success, self.last_opened) = (None, now);
+        self.last_success = None;
+        self.last_opened = now;
         Some(now.saturating_sub(*began))
     }
 
@@ -139,8 +157,9 @@ impl Breaker {
                 Class::Retry => (1_000, 10_000),
             };
             let probes = &mut probes[class as usize];
-            let backoff =
-                Duration::from_millis((first_millis << probes.failed.min(8)).min(longest_millis));
+            let backoff = Duration::from_millis(
+                (first_millis << probes.failed.min(MAX_DOUBLINGS)).min(longest_millis),
+            );
             probes.next = probes.next.max(now.min(started + QUICK_PROBE) + backoff);
             probes.failed = probes.failed.wrapping_add(1);
         }

@@ -2,7 +2,9 @@
 //! parallel-consumer. Times are durations since any fixed origin. A record is *fetched* from the
 //! broker, or *stored* in the database after its key failed. A *probe* is a trial request while the
 //! circuit is open. A *leftover* is a task that was still in flight when the circuit closed, so its
-//! failure does not count.
+//! failure does not count. A *task* is one attempt to pass a record to the *receiver*, a handler or
+//! webhook. A `KeyId` is a partition's `Assignment` with a record key, and an attempt's `Class` is
+//! untried or retry.
 //!
 //! Invariants: a key has at most one task in flight, and its stored records go before its fetched
 //! ones. A partition's offset is the end of its finished prefix. Each partition buffers a bounded
@@ -37,6 +39,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(3_600);
 /// The delay after a failure that does not count, and between attempts to store a record while
 /// storage is full.
 const SHORT_DELAY: Duration = Duration::from_secs(1);
+/// The delay while storage is full, for a record whose attempt reached the receiver.
+const FULL_STORAGE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Unused rate limit that may be made up for, because timers fire late.
 const RATE_SLACK: Duration = Duration::from_millis(10);
 /// How much a retry's delay is lengthened at random.
@@ -47,7 +51,9 @@ const MAX_JITTER_PER_MILLE: u32 = 200;
 pub struct Scheduler<T> {
     policy: Policy,
     tries: Tries,
+    /// The state of the random number generator.
     random: u64,
+    /// The number of assignments so far.
     assignments: u64,
     partitions: BTreeMap<Assignment, Partition>,
     /// The queued records of each key.
@@ -81,7 +87,9 @@ enum KeyState {
 
 #[derive(Debug, Default)]
 struct Partition {
+    /// The offset after the last record that was fetched.
     read_to: Option<i64>,
+    /// The offsets of the fetched records that are queued or in flight.
     unfinished: BTreeSet<i64>,
     /// The offsets of records that found the database's storage full.
     /// Fetching pauses while there are any.
@@ -105,7 +113,8 @@ impl<T> Entry<T> {
 impl<T> Task<T> {
     /// The partition that it belongs to.
     pub fn assignment(&self) -> Assignment {
-        self.key.0
+        let (assignment, _) = self.key;
+        assignment
     }
 }
 
@@ -148,10 +157,11 @@ impl<T> Scheduler<T> {
     /// Drops a partition's queued records.
     /// Its tasks in flight can still finish and advance its offset.
     pub fn drain(&mut self, assignment: Assignment) {
-        self.keys.retain(|key, _| key.0 != assignment);
-        self.waiting.retain(|(_, key)| key.0 != assignment);
+        let is_other_partition = |(owner, _): &KeyId| *owner != assignment;
+        self.keys.retain(|id, _| is_other_partition(id));
+        self.waiting.retain(|(_, id)| is_other_partition(id));
         for ready in &mut self.ready {
-            ready.retain(|key| key.0 != assignment);
+            ready.retain(is_other_partition);
         }
     }
 
@@ -182,7 +192,8 @@ impl<T> Scheduler<T> {
 
     /// The bytes of the partition's records from this origin that are queued or in flight.
     pub fn bytes(&self, assignment: Assignment, origin: Origin) -> usize {
-        self.partitions[&assignment].buffered[origin as usize].1
+        let (_, bytes) = self.partitions[&assignment].buffered[origin as usize];
+        bytes
     }
 
     /// Notes whether a limit of the caller's keeps further fetched records out of the partition's
@@ -194,13 +205,15 @@ impl<T> Scheduler<T> {
     /// The keys that have stored records buffered or in flight.
     /// Reading those again would return stale copies.
     pub fn stored_keys(&self, assignment: Assignment) -> Vec<Vec<u8>> {
-        let keys =
-            self.keys.range((assignment, Vec::new())..).take_while(|(id, _)| id.0 == assignment);
+        let keys = self
+            .keys
+            .range((assignment, Vec::new())..)
+            .take_while(|((owner, _), _)| *owner == assignment);
         let stored = keys.filter(|(_, key)| {
             key.state == KeyState::InFlight(Origin::Stored)
                 || !key.queues[Origin::Stored as usize].is_empty()
         });
-        stored.map(|(id, _)| id.1.clone()).collect()
+        stored.map(|((_, record_key), _)| record_key.clone()).collect()
     }
 
     /// Queues a record behind the earlier ones of its key and origin.
@@ -251,6 +264,7 @@ impl<T> Scheduler<T> {
             self.make_ready(id);
         }
 
+        // Take the first ready key, retries first. While the circuit is open, choose a probe.
         let due = |class: &Class| self.earliest_start(*class).is_some_and(|at| at <= now);
         let class = [Class::Retry, Class::Untried].into_iter().find(due)?;
         let probes = self.probes(class);
@@ -260,6 +274,7 @@ impl<T> Scheduler<T> {
         let entry = key.queues.iter_mut().find_map(VecDeque::pop_front)?;
         key.state = KeyState::InFlight(entry.origin);
 
+        // Charge the task to its partition and to the rate limit.
         let partition = self.partition(id.0);
         partition.in_flight[entry.class() as usize] += 1;
         partition.starts.push_back(now);
@@ -322,14 +337,7 @@ impl<T> Scheduler<T> {
         }
 
         if let FailureKind::Throttled(pause) = kind {
-            self.paused_until = self.paused_until.max(now + pause.min(LONGEST_PAUSE));
-            // A pause must not end with a burst.
-            self.next_rate_slot = self.next_rate_slot.max(self.paused_until);
-            if self.rate.throttled(&task.key, task.started, pause, now) == Cause::Key {
-                // Another key gets this turn. The configured limit still counts the request.
-                let turn = self.rate_interval() - self.configured_interval();
-                self.next_rate_slot = self.next_rate_slot.saturating_sub(turn);
-            }
+            self.throttle(task, pause, now);
         }
 
         let before = task.entry.attempts.unwrap_or(0);
@@ -338,12 +346,15 @@ impl<T> Scheduler<T> {
             // The adaptive rate finds the receiver's limit by exceeding it, which is not the
             // event's fault.
             FailureKind::Throttled(_) if class == Class::Untried => (before, Some(SHORT_DELAY)),
+            // A rejected event gets only a few quick retries, unless the receiver has lately
+            // accepted an event that it had rejected.
             FailureKind::Rejected if self.rejections.are_trusted(now) => {
                 (before + 1, self.tries.wait_after(before + 1, failure))
             }
             _ => (before + 1, self.policy.retry_schedule.get(before as usize).copied()),
         };
 
+        // Without a delay there is no retry left.
         match delay {
             None => self.rejections.given_up(&task.key),
             Some(_) if kind == FailureKind::Rejected => {
@@ -359,6 +370,18 @@ impl<T> Scheduler<T> {
         Verdict { retry, outage }
     }
 
+    /// Pauses all attempts for as long as the receiver asked, and adapts the rate.
+    fn throttle(&mut self, task: &Task<T>, pause: Duration, now: Duration) {
+        self.paused_until = self.paused_until.max(now + pause.min(LONGEST_PAUSE));
+        // A pause must not end with a burst.
+        self.next_rate_slot = self.next_rate_slot.max(self.paused_until);
+        if self.rate.throttled(&task.key, task.started, pause, now) == Cause::Key {
+            // Another key gets this turn. The configured limit still counts the request.
+            let turn = self.rate_interval() - self.configured_interval();
+            self.next_rate_slot = self.next_rate_slot.saturating_sub(turn);
+        }
+    }
+
     /// Ends a task and lets its key continue.
     pub fn finish(&mut self, task: Task<T>, outcome: Outcome, now: Duration) {
         let started = task.started;
@@ -369,11 +392,15 @@ impl<T> Scheduler<T> {
             return;
         };
 
-        partition.in_flight[entry.class() as usize] -= usize::from(!is_leftover);
+        // A leftover has not been counted since the circuit closed.
+        if !is_leftover {
+            partition.in_flight[entry.class() as usize] -= 1;
+        }
         if let Some(index) = partition.starts.iter().position(|at| *at == started) {
             partition.starts.remove(index);
         }
 
+        // The record could not be stored, so it stays in memory at the front of its key's queue.
         if let (Outcome::Full { attempted }, Origin::Fetched) = (outcome, entry.origin) {
             partition.overflow.insert(entry.offset);
             // The failure was not stored, so it does not count against the event.
@@ -382,7 +409,7 @@ impl<T> Scheduler<T> {
             if let Some(key) = self.keys.get_mut(&id) {
                 // Retry soon, because the whole partition waits for this record and its own backoff
                 // may be hours.
-                let until = now + SHORT_DELAY * if attempted { 5 } else { 1 };
+                let until = now + if attempted { FULL_STORAGE_RETRY_DELAY } else { SHORT_DELAY };
                 key.queues[Origin::Fetched as usize].push_front(entry);
                 key.state = KeyState::Waiting(until);
                 self.waiting.insert((until, id));
@@ -450,6 +477,7 @@ impl<T> Scheduler<T> {
         in_flight.sum::<usize>() < self.concurrency()
     }
 
+    /// Queues a key under the class of its next record, or forgets it if it has none.
     fn make_ready(&mut self, id: KeyId) {
         let Some(key) = self.keys.get_mut(&id) else {
             return;

@@ -1,6 +1,9 @@
 //! Schedules probes, the trial requests of an open circuit breaker: when one starts, which key it
 //! takes, and when its event is given up (dead-lettered) so that the key's next event can be tried.
 //!
+//! A request's `Class` is untried or retry, and each class is probed separately. The *impasse* is
+//! the wait after which an open circuit with no untried event gives one up.
+//!
 //! Invariant: no probe is cancelled, or a slow receiver could never succeed.
 
 use super::breaker::Probes;
@@ -70,6 +73,7 @@ impl<T> Scheduler<T> {
             // Poison messages come in runs, so probes alternate between the newest key and a random
             // one.
             Class::Untried if probes.failed.is_multiple_of(2) => ready - 1,
+            // `draw` returns a random number.
             Class::Untried => self.draw() as usize % ready,
             Class::Retry => self
                 .breaker

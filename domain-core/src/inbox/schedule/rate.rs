@@ -32,6 +32,13 @@ const OVERLOAD_IF_SELECTIVE: u32 = 16;
 /// others.
 const LONGEST_STALL: Duration = Duration::from_millis(500);
 
+/// The tasks in flight may be this multiple of those that the limit needs at the usual latency,
+/// plus [`SPARE_IN_FLIGHT`].
+const IN_FLIGHT_HEADROOM: f64 = 1.5;
+const SPARE_IN_FLIGHT: usize = 2;
+/// Each new duration makes up one part in this many of the average latency.
+const LATENCY_SMOOTHING: u32 = 8;
+
 /// The presumed cause of a throttled request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
@@ -47,7 +54,7 @@ pub(super) struct AdaptiveRate {
     /// The times of the successes within a window of the latest one, since the last reduction.
     successes: VecDeque<Duration>,
     /// One bit for each recent response, set if it was throttled.
-    throttled: u32,
+    throttled_bits: u32,
     keys: ThrottledKeys,
     /// The start times of the tasks in flight, in order.
     /// Those older than `LONGEST_STALL` may be missing.
@@ -71,12 +78,14 @@ impl AdaptiveRate {
             .map_or(Duration::ZERO, |limit| Duration::from_micros((1e6 / limit.per_second) as u64))
     }
 
-    /// Bounds the tasks in flight to a few more than the limit needs. Without that, the requests
-    /// that pile up during a stall of the database or the receiver arrive as a burst, which is
-    /// throttled at any rate.
+    /// When the next task may start, so that only a few more are in flight than the limit needs.
+    /// Without that, the requests that pile up during a stall of the database or the receiver
+    /// arrive as a burst, which is throttled at any rate.
     pub(super) fn earliest_start(&self) -> Duration {
         let blocking = self.limit.and_then(|limit| {
-            let allowed = (1.5 * limit.per_second * self.latency.as_secs_f64()) as usize + 2;
+            let with_headroom = IN_FLIGHT_HEADROOM * limit.per_second * self.latency.as_secs_f64();
+            let allowed = with_headroom as usize + SPARE_IN_FLIGHT;
+            // The oldest of the latest `allowed` tasks must finish or count as stalled first.
             self.in_flight.get(self.in_flight.len().checked_sub(allowed)?)
         });
         blocking.map_or(Duration::ZERO, |started| *started + LONGEST_STALL)
@@ -101,18 +110,21 @@ impl AdaptiveRate {
         self.latency = match self.latency {
             Duration::ZERO => took,
             // One stall must not raise the average much.
-            average => (average * 7 + took.min(average * 2)) / 8,
+            average => {
+                (average * (LATENCY_SMOOTHING - 1) + took.min(average * 2)) / LATENCY_SMOOTHING
+            }
         };
 
         let old = self.successes.partition_point(|at| *at + WINDOW <= now);
         self.successes.drain(..old);
         self.successes.push_back(now);
         if self.is_current(started) {
-            self.throttled <<= 1;
+            self.throttled_bits <<= 1;
         }
 
         if let Some(limit) = &mut self.limit {
             limit.per_second += match &mut limit.busy_seconds {
+                // Slow start: one more per success doubles the limit each second.
                 None => 1.0,
                 // Only particular keys are throttled, so a lower rate does not help: grow as in
                 // slow start.
@@ -133,6 +145,7 @@ impl AdaptiveRate {
         pause: Duration,
         now: Duration,
     ) -> Cause {
+        // Only a key's first throttled request, or one with a pause, is evidence of an overload.
         let times = self.keys.throttled(key);
         if times == 1 || !pause.is_zero() {
             self.adapt(started, pause, now);
@@ -148,9 +161,9 @@ impl AdaptiveRate {
             return;
         }
 
-        self.throttled = (self.throttled << 1) | 1;
+        self.throttled_bits = (self.throttled_bits << 1) | 1;
         let threshold = if self.keys.is_selective() { OVERLOAD_IF_SELECTIVE } else { OVERLOAD };
-        let is_overload = !pause.is_zero() || self.throttled.count_ones() >= threshold;
+        let is_overload = !pause.is_zero() || self.throttled_bits.count_ones() >= threshold;
         let is_due = self.limit.is_none_or(|limit| limit.reduced_at + WINDOW <= now);
         if !is_overload || !is_due || self.successes.is_empty() {
             return;
@@ -163,10 +176,11 @@ impl AdaptiveRate {
         self.limit = Some(Limit {
             per_second: (sustainable * DECREASE).max(1.0),
             reduced_at: now,
+            // Only the first limit has a slow start.
             busy_seconds: self.limit.map(|_| 0.0),
         });
         self.successes.clear();
-        self.throttled = 0;
+        self.throttled_bits = 0;
     }
 
     /// Whether a request was sent at the current limit.

@@ -7,8 +7,10 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Assignment(pub(super) u64);
 
+/// A record key within one assignment of its partition.
 pub(super) type KeyId = (Assignment, Vec<u8>);
 
+/// Whether an attempt is a record's first. The two classes are queued and limited separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     Untried,
@@ -46,6 +48,7 @@ pub struct Task<T> {
     /// The record.
     pub entry: Entry<T>,
     pub(super) key: KeyId,
+    /// Whether it is a trial request while the circuit breaker is open.
     pub(super) probe: bool,
     pub(super) started: Duration,
     /// How often the circuit had closed again when it started.

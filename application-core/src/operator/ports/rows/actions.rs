@@ -1,4 +1,8 @@
 //! Decodes the SQL stores' rows for commands, bulk actions, held records and the audit log.
+//!
+//! Some columns have older names: `scopes` counts aggregates, `waiting` counts the events parked
+//! behind failed ones, `trouble` is a failure class, and `act` is an action's name. An audit row's
+//! `seal` is the hash that chains it to the previous row.
 
 use super::{Decoded, Row, unknown};
 use crate::inbox::ports::Consumer;
@@ -15,7 +19,8 @@ use domain_core::identity::SessionId;
 use domain_core::inbox::{Trouble, TroubleClass};
 use std::time::Duration;
 
-/// The receipt for a command whose id was admitted before.
+/// The receipt for a command whose id was admitted before. `equal` says whether the stored command
+/// is the same as the new one.
 pub fn receipt<'r>(row: impl Row<'r>) -> Decoded<Receipt> {
     Ok(if row.get("equal")? { Receipt::Duplicate(row.get("sequence")?) } else { Receipt::Conflict })
 }

@@ -1,4 +1,8 @@
 //! Decodes the SQL stores' rows for events, their delivery attempts and the outbox's status.
+//!
+//! The column `head` has the metadata of an event's JSON envelope. `blocks` counts the events that
+//! are parked behind a failed one, and `scopes` counts aggregates. A *lane* is the part of the
+//! outbox that goes to one partition.
 
 use super::{Decoded, Row, unknown};
 use crate::operator::ports::{
@@ -13,6 +17,9 @@ use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::{EventId, SYSTEM_SCOPE, TenantScope};
 use std::time::Duration;
 
+/// The lane that is shown for an event that has none, because the relay does not publish it.
+const NO_LANE: i32 = -1;
+
 /// One event. The store fills in the partition, the offset and the database user, if it has them.
 pub fn event<'r>(row: impl Row<'r>, id: &EventId) -> Decoded<StoredEvent> {
     let head = Envelope::read(row.text("head")?)
@@ -22,7 +29,7 @@ pub fn event<'r>(row: impl Row<'r>, id: &EventId) -> Decoded<StoredEvent> {
     Ok(StoredEvent {
         details: EventDetails {
             position: row.get("position")?,
-            lane: lane.unwrap_or(-1),
+            lane: lane.unwrap_or(NO_LANE),
             destination: head.destination.parse()?,
             partition: None,
             tenant: TenantScope::from_stored(head.tenant_id.unwrap_or(SYSTEM_SCOPE))?,
@@ -87,6 +94,7 @@ pub fn groups<'r>(rows: impl Iterator<Item = impl Row<'r>>) -> Decoded<Groups> {
 /// Delivery attempts, oldest first, from rows in the opposite order.
 pub fn attempts<'r>(rows: impl DoubleEndedIterator<Item = impl Row<'r>>) -> Decoded<Vec<Attempt>> {
     let attempts = rows.rev().map(|row| {
+        // `phase` is null until a result is recorded, and `LATE` if that came after the lease.
         let phase: Option<&str> = row.get("phase")?;
         let end = match phase {
             None => AttemptEnd::Unknown,
@@ -143,7 +151,7 @@ pub fn minutes<'r>(
     Ok(minutes)
 }
 
-/// The current epoch.
+/// The current epoch: the period in which one system (the authority) publishes the outbox.
 pub fn epoch<'r>(row: impl Row<'r>) -> Decoded<Epoch> {
     Ok(Epoch {
         number: row.get("epoch")?,

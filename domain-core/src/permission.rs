@@ -26,7 +26,8 @@ named!(
 );
 
 impl Permission {
-    /// The permissions that a disposition requires. The first is common to all dispositions.
+    /// The permissions that a disposition, an operator's action on an event, requires.
+    /// The first is common to all dispositions.
     pub fn of(disposition: Disposition) -> &'static [Self] {
         if disposition.is_destructive() {
             &[Self::Dispose, Self::Destroy]

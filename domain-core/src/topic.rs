@@ -49,7 +49,8 @@ pub enum TopicChange {
 pub struct OffsetStamp {
     /// The incarnation that the offset was read from.
     pub identity: TopicIdentity,
-    /// The number of times that the subscription had discarded offsets by then.
+    /// How many times the consumer had reset offsets when it made the commit. A commit with an
+    /// earlier revision than its partition's last reset is obsolete.
     pub revision: i64,
 }
 
@@ -142,6 +143,7 @@ impl Commit {
 mod tests {
     use super::*;
 
+    /// Parses `TOPIC_ID:CLUSTER_ID`, in which an empty id is one that the broker does not report.
     fn identity(ids: &str) -> TopicIdentity {
         OffsetStamp::parse(&format!("countersign:0:{ids}")).unwrap().identity
     }

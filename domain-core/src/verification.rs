@@ -1,4 +1,6 @@
-//! Explains why an event that was recorded as delivered is not in its topic.
+//! Explains why an event that was recorded as delivered is not in its topic. A verification reads
+//! the whole topic, and these rules then tell a lost event from one that retention or compaction
+//! deleted.
 //!
 //! Invariant: an event is missing unless evidence explains it. Its age and a later record of its
 //! key always count as evidence. Offsets count only in the same incarnation, which means that the
@@ -104,7 +106,9 @@ pub struct TopicRead<'a> {
 #[derive(Debug, Clone)]
 pub struct CleanupRule {
     facts: TopicFacts,
+    /// Whether the setting was recorded. If not, it may have deleted any prefix of the log.
     is_known: bool,
+    /// When the setting stopped applying, in Unix milliseconds.
     until: i64,
 }
 
@@ -117,6 +121,7 @@ impl CleanupRule {
         starts: Vec<i64>,
         until: i64,
     ) -> Self {
+        // A size limit explains any deleted prefix, so it stands in for an unknown setting.
         let any_prefix = Cleanup { limits_size: true, ..Cleanup::default() };
         let facts = TopicFacts {
             identity,
@@ -150,8 +155,6 @@ impl Cleanup {
     }
 }
 
-impl Absence {}
-
 impl TopicRead<'_> {
     /// Whether a missing event is old enough for another producer's tombstone to have deleted its
     /// key and expired too. If the topic has no record with that key, nothing tells such a deletion
@@ -161,7 +164,7 @@ impl TopicRead<'_> {
             let limit = read.facts.and_then(|facts| facts.cleanup.tombstone_millis);
             read.is_past(event.timestamp, limit)
         };
-        (is_old(*self) || rules.iter().any(|rule| is_old(self.under(rule))))
+        (is_old(*self) || rules.iter().any(|rule| is_old(self.as_of(rule))))
             && self.change_since(event).is_none()
             && self.judge(event, rules) == Some(Absence::Missing)
     }
@@ -176,13 +179,16 @@ impl TopicRead<'_> {
 
         // A former rule's start offsets were saved while the partition had records, so treat it as
         // non-empty.
-        let filled = (event.partition.zip(event.offset)).map(|(own, _)| BTreeMap::from([(own, 0)]));
+        let placeholder_timestamps = event
+            .partition
+            .zip(event.offset)
+            .map(|(partition, _)| BTreeMap::from([(partition, 0)]));
         for rule in rules.iter().filter(|rule| event.timestamp <= rule.until) {
-            let then = TopicRead {
-                first_timestamps: filled.as_ref().unwrap_or(self.first_timestamps),
-                ..self.under(rule)
+            let former_read = TopicRead {
+                first_timestamps: placeholder_timestamps.as_ref().unwrap_or(self.first_timestamps),
+                ..self.as_of(rule)
             };
-            match then.explain(event) {
+            match former_read.explain(event) {
                 Absence::Expired if !rule.is_known => verdict = None,
                 explained @ (Absence::Expired | Absence::Compacted) => return Some(explained),
                 _ => {}
@@ -191,20 +197,23 @@ impl TopicRead<'_> {
         verdict
     }
 
-    fn under<'r>(&'r self, rule: &'r CleanupRule) -> TopicRead<'r> {
+    /// This read as it would have been at the end of a former setting.
+    fn as_of<'r>(&'r self, rule: &'r CleanupRule) -> TopicRead<'r> {
         TopicRead { facts: Some(&rule.facts), now: rule.until, ..*self }
     }
 
+    /// Whether the topic was recreated or the cluster replaced after the event's delivery.
     fn change_since(&self, event: &UnmatchedEvent) -> Option<TopicChange> {
         let (_, identity) = event.delivered_to.as_ref()?;
         identity.change_to(&self.facts?.identity)
     }
 
+    /// Whether `timestamp` may be at least `limit` milliseconds old. `None` means no limit.
     fn is_past(&self, timestamp: i64, limit: Option<i64>) -> bool {
         limit.is_some_and(|limit| self.now - timestamp + CLOCK_SKEW_MILLIS >= limit)
     }
 
-    /// Explains an event's absence.
+    /// Explains an event's absence by this read's settings alone.
     pub fn explain(&self, event: &UnmatchedEvent) -> Absence {
         if event.id_found {
             return Absence::Different;
@@ -222,10 +231,33 @@ impl TopicRead<'_> {
         };
 
         let cleanup = facts.cleanup;
-        // Retention deletes a prefix of the log.
-        // Without an offset, only timestamps can place the event in it.
+        let is_old = self.is_past(event.timestamp, cleanup.retention_millis);
+        let is_expired = match change {
+            None => {
+                self.is_in_deleted_prefix(event, facts)
+                    && (is_old || self.may_have_hit_size_limit(event, cleanup))
+            }
+            // Offsets mean nothing in a recreated topic.
+            Some(_) => is_old,
+        };
+        let tombstone_expired = event
+            .tombstone_timestamp
+            .is_some_and(|timestamp| self.is_past(timestamp, cleanup.tombstone_millis));
+
+        if is_expired {
+            Absence::Expired
+        } else if (cleanup.compacts && event.superseded) || tombstone_expired {
+            Absence::Compacted
+        } else {
+            Absence::Missing
+        }
+    }
+
+    /// Whether the event precedes the start of its partition. Without an offset, only timestamps
+    /// can place it there.
+    fn is_in_deleted_prefix(&self, event: &UnmatchedEvent, facts: &TopicFacts) -> bool {
         let mut trimmed = facts.start_offsets.iter().filter(|(_, start)| **start > 0);
-        let before_start = match event.partition.zip(event.offset) {
+        match event.partition.zip(event.offset) {
             Some((partition, offset)) => {
                 trimmed.any(|(other, start)| *other == partition && offset < *start)
             }
@@ -233,31 +265,17 @@ impl TopicRead<'_> {
                 let first = self.first_timestamps.get(partition);
                 first.is_none_or(|first| event.timestamp <= *first)
             }),
-        };
-
-        let tombstone = event.tombstone_timestamp;
-        let is_old = self.is_past(event.timestamp, cleanup.retention_millis);
-
-        // A size limit never empties a partition.
-        // In a stream, other subjects can take all the space.
-        let has_records = (self.first_timestamps.keys())
-            .any(|partition| event.partition.is_none_or(|own| own == *partition));
-        let is_full =
-            cleanup.limits_size && (has_records || StreamSubject::parse(self.topic).is_some());
-        let is_expired = match change {
-            None => before_start && (is_old || is_full),
-            Some(_) => is_old,
-        };
-
-        if is_expired {
-            Absence::Expired
-        } else if cleanup.compacts && event.superseded
-            || tombstone.is_some_and(|at| self.is_past(at, cleanup.tombstone_millis))
-        {
-            Absence::Compacted
-        } else {
-            Absence::Missing
         }
+    }
+
+    /// Whether a size limit can have deleted the event. Such a limit never empties a Kafka
+    /// partition, but in a JetStream stream other subjects can take all the space.
+    fn may_have_hit_size_limit(&self, event: &UnmatchedEvent, cleanup: Cleanup) -> bool {
+        let has_records = self
+            .first_timestamps
+            .keys()
+            .any(|partition| event.partition.is_none_or(|own| own == *partition));
+        cleanup.limits_size && (has_records || StreamSubject::parse(self.topic).is_some())
     }
 }
 
@@ -273,7 +291,7 @@ mod tests {
     }
 
     /// Explains an event that was delivered on day 0 at offset 5, to a log that starts at offset 10
-    /// on day 1.
+    /// on day 1. The topic is `t`, with the id `a`, and is read on `day`. `change` edits the event.
     fn explain(settings: &str, day: i64, change: impl Fn(&mut UnmatchedEvent)) -> Absence {
         let settings = settings.split(' ').filter_map(|pair| pair.split_once('='));
         let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -304,19 +322,27 @@ mod tests {
     fn retention_explains_an_old_prefix_or_an_old_event_of_another_incarnation() {
         const WEEK: &str = "retention.ms=604800000 retention.bytes=-1";
         let sent_to = |topic: &str, id| Some((topic.to_owned(), incarnation(id)));
+
+        // A deleted prefix is explained only by the event's age or by a size limit.
         assert_eq!(explain(WEEK, 8, |_| {}), Expired);
         assert_eq!(explain(WEEK, 6, |_| {}), Missing);
         assert_eq!(explain("retention.ms=-1", 8, |_| {}), Missing);
         assert_eq!(explain("", 8, |_| {}), Missing);
         assert_eq!(explain("retention.bytes=1", 0, |_| {}), Expired);
+
+        // Age does not explain an event outside the deleted prefix, or one with other content.
         assert_eq!(explain(WEEK, 8, |e| e.offset = Some(10)), Missing);
         assert_eq!(explain(WEEK, 8, |e| e.partition = Some(1)), Missing);
         assert_eq!(explain(WEEK, 8, |e| e.id_found = true), Different);
+
+        // The topic was recreated, so only age counts. Topic `u` is another topic altogether.
         assert_eq!(
             [6, 8].map(|day| explain(WEEK, day, |e| e.delivered_to = sent_to("t", "b"))),
             [Missing, Expired]
         );
         assert_eq!(explain(WEEK, 8, |e| e.delivered_to = sent_to("u", "b")), OtherTopic);
+
+        // Without an offset, the event must be no newer than the log's first record.
         assert_eq!(explain(WEEK, 8, |e| e.offset = None), Expired);
         assert_eq!(explain(WEEK, 30, |e| (e.offset, e.timestamp) = (None, 2 * DAY)), Missing);
     }
@@ -327,6 +353,8 @@ mod tests {
         assert_eq!(explain(COMPACT, 8, |_| {}), Missing);
         assert_eq!(explain(COMPACT, 0, |e| e.superseded = true), Compacted);
         assert_eq!(explain("", 0, |e| e.superseded = true), Missing);
+
+        // A tombstone from day 0 is kept for one day.
         assert_eq!(explain(COMPACT, 2, |e| e.tombstone_timestamp = Some(0)), Compacted);
         assert_eq!(explain(COMPACT, 0, |e| e.tombstone_timestamp = Some(0)), Missing);
     }

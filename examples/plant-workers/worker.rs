@@ -1,4 +1,7 @@
-//! A peer of the plant example: `plant-worker PEER`, with the server and its password in
+//! A NATS worker for the plant example. It answers each request to inspect a site, and approves the
+//! sites whose names start with `hall`.
+//!
+//! Run `plant-worker PEER`, where `PEER` is this worker's name, with the server and its password in
 //! `NATS_URL`.
 
 use outbound_messaging_nats::{Connection, Settings, Worker};
@@ -8,10 +11,13 @@ use std::convert::Infallible;
 /// The fields that an answer repeats from its request.
 #[derive(Deserialize, Serialize)]
 struct Correlation {
+    /// The id of the operation, which asks several peers.
     op: String,
+    /// The id of the operation's request to this peer.
     branch: String,
     attempt: u32,
     peer: String,
+    /// A fencing token, by which an answer to an earlier attempt is recognized.
     fence: u64,
 }
 
@@ -51,5 +57,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         consumer: format!("worker-{peer}"),
         result_subject: format!("crew.{peer}.answer"),
     };
+    // `run` returns only with an error.
     match worker.run(inspect).await? {}
 }

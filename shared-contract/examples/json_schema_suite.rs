@@ -13,10 +13,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let tests = Path::new(&suite).join("tests/draft2020-12");
 
     for part in ["", "optional", "optional/format"] {
-        let mut expected = 0;
-        let mut otherwise = 0;
+        let mut matching = 0;
+        let mut differing = 0;
 
-        let mut refused = 0;
+        let mut not_compiled = 0;
         for file in files(&tests.join(part))? {
             let groups: Vec<Value> = serde_json::from_slice(&std::fs::read(&file)?)?;
             for group in &groups {
@@ -25,7 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 let validator = match options().build(&group["schema"]) {
                     Ok(validator) => validator,
                     Err(error) => {
-                        refused += tests.len();
+                        not_compiled += tests.len();
                         println!("{place}: not compiled: {error}");
                         continue;
                     }
@@ -33,15 +33,17 @@ fn main() -> Result<(), Box<dyn Error>> {
 
                 for test in tests {
                     if test["valid"] == validator.is_valid(&test["data"]) {
-                        expected += 1;
+                        matching += 1;
                     } else {
-                        otherwise += 1;
+                        differing += 1;
                         println!("{place}: {}: not {}", test["description"], test["valid"]);
                     }
                 }
             }
         }
-        println!("[{part}] {expected} as expected, {otherwise} otherwise, {refused} not compiled");
+        println!(
+            "[{part}] {matching} as expected, {differing} otherwise, {not_compiled} not compiled"
+        );
     }
     Ok(())
 }

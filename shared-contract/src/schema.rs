@@ -155,6 +155,7 @@ mod tests {
 
     #[test]
     fn reports_all_violations_without_values() {
+        // `hunter2` stands for a secret, which no finding may quote.
         let schema = schema(
             r#"{"a":{"type":"string","maxLength":3},"b":{"type":"array","items":{"type":"integer"}},
                 "c":{"format":"uuid"},"d":{"propertyNames":{"maxLength":2}}}"#,
@@ -178,6 +179,7 @@ mod tests {
         }
         assert!(!findings.concat().contains("hunter2"));
 
+        // The keys of a map can be data too, such as an address or an account number.
         let map =
             self::schema(r#"{"m":{"additionalProperties":{"type":"string"}}}"#).expect("compiles");
         let payload = serde_json::json!({"m": {"ada@example.org": 1}, "DE89370400440532013000": 1});
@@ -238,6 +240,7 @@ mod tests {
         let mixed = check(serde_json::json!({"colour": 1, "+49 171 2345678": 1})).concat();
         assert!(mixed.contains("/colour: ") && !mixed.contains("171"), "{mixed}");
 
+        // However many and long the unexpected names are, the report stays small.
         let many =
             (0..1_000).map(|index| (format!("order{}id", " ".repeat(index + 2)), Value::Null));
         let findings = check(Value::Object(many.collect()));

@@ -88,14 +88,18 @@ impl Describer {
         ))
     }
 
+    /// The pointer, with each name hidden that may be payload data.
     fn pointer(&self, pointer: &str) -> String {
         let steps = pointer.split('/').skip(1);
         let names = steps.map(|step| step.replace("~1", "/").replace("~0", "~"));
         names
-            .map(|name| format!("/{}", self.show(&name, |one| one.is_ascii_alphabetic())))
+            .map(|name| {
+                format!("/{}", self.show(&name, |character| character.is_ascii_alphabetic()))
+            })
             .collect()
     }
 
+    /// The escaped name, or `*` if it may be payload data.
     fn show(&self, name: &str, is_letter: fn(char) -> bool) -> String {
         let legal = |character: char| {
             is_letter(character) || character.is_ascii_digit() || "_-$".contains(character)
@@ -117,6 +121,7 @@ fn closed_object<'p>(
 ) -> Option<&'p Map<String, Value>> {
     let owner = error.schema_path().as_str().strip_suffix("/additionalProperties")?;
     let object = payload.pointer(error.instance_path().as_str())?.as_object();
+    // Under `properties`, `additionalProperties` is a property's name and not the keyword.
     object.filter(|_| !owner.ends_with("/properties"))
 }
 

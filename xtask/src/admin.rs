@@ -1,5 +1,6 @@
 //! `cargo xtask faults --admin`: runs the administration test in
-//! `app-bootstrap/tests/faults/admin`.
+//! `app-bootstrap/tests/faults/admin`. It applies a seeded sequence of administrative actions, such
+//! as backups and restores, to a running deployment.
 //!
 //! Invariant: each seed is a step of its own, so one failure neither hides nor stops the others.
 

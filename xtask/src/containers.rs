@@ -24,7 +24,7 @@ pub(crate) fn postgres(port: u16) -> Result<(Running, String)> {
         .with_cmd(POSTGRES_COMMAND.split(' '));
     let container = start(image, port, 5432)?;
     // The image first runs a server without TCP to initialize.
-    until(&container, "pg_isready -h 127.0.0.1")?;
+    retry_until_success(&container, "pg_isready -h 127.0.0.1")?;
     let url = format!("postgres://postgres:postgres@127.0.0.1:{port}/postgres");
     Ok((container, url))
 }
@@ -61,7 +61,7 @@ pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
     }
 
     let container = start(image, port, 9092)?;
-    until(
+    retry_until_success(
         &container,
         &format!(
             "/opt/kafka/bin/kafka-topics.sh --bootstrap-server 127.0.0.1:9094 --create \
@@ -71,18 +71,19 @@ pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
     Ok((container, bootstrap))
 }
 
-fn start(image: ContainerRequest<GenericImage>, port: u16, inner: u16) -> Result<Running> {
-    let image = image.with_mapped_port(port, inner.tcp()).with_host_config_modifier(|config| {
-        let published = config.port_bindings.iter_mut().flat_map(|map| map.values_mut());
-        for binding in published.flatten().flatten() {
-            binding.host_ip = Some("127.0.0.1".to_owned());
-        }
-    });
+fn start(image: ContainerRequest<GenericImage>, port: u16, container_port: u16) -> Result<Running> {
+    let image =
+        image.with_mapped_port(port, container_port.tcp()).with_host_config_modifier(|config| {
+            let published = config.port_bindings.iter_mut().flat_map(|map| map.values_mut());
+            for binding in published.flatten().flatten() {
+                binding.host_ip = Some("127.0.0.1".to_owned());
+            }
+        });
     image.start().context("start a container")
 }
 
 /// Runs a command in a container until it succeeds, for at most [`START_SECONDS`].
-fn until(container: &Running, command: &str) -> Result<()> {
+fn retry_until_success(container: &Running, command: &str) -> Result<()> {
     let script = format!("until {command}; do sleep 0.2; done");
     let wait = ExecCommand::new(["timeout", START_SECONDS, "sh", "-c", &script]);
     container

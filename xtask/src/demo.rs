@@ -40,6 +40,8 @@ impl Demo {
         Step::build("the demo's build", build)
     }
 
+    /// Starts the demo's servers and runs its script, to which `keep` passes `--keep`.
+    /// Returns whether the script succeeded.
     pub(crate) fn run(self, keep: bool) -> Result<bool> {
         let script = match self {
             Self::Outbox => "xtask/demo/outbox.sh",
@@ -56,7 +58,7 @@ impl Demo {
         let (mut postgres, mut kafka) = (None, None);
         if self == Self::Outbox {
             println!("== Start PostgreSQL and Kafka");
-            // Kafka needs two ports.
+            // Kafka also uses the port after its own.
             let [port, _, receiver, console] = ports::reserve();
             let server = kafka.insert(Server::spawn("kafka", port, &[TOPIC], &[])?);
             server.wait()?;

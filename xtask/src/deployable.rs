@@ -18,7 +18,8 @@ pub(crate) fn path() -> Result<PathBuf> {
     Ok(xtask.with_file_name("countersign-deployable"))
 }
 
-/// Builds the binary, and returns the output of its `cards --json`.
+/// Builds the binary, and returns the output of its `cards --json`: the capabilities that it
+/// declares, each with its required tests.
 pub(crate) fn build() -> Result<Value> {
     // Dependencies get the same features as in the test build, so that only app-bootstrap is
     // compiled twice: the same packages are selected, and `--examples` brings in the
@@ -41,6 +42,7 @@ pub(crate) fn build() -> Result<Value> {
         .output()
         .context("start the deployable build")?;
     let cards: Value = serde_json::from_slice(&output.stdout).context("read `cards --json`")?;
+    // That feature adds fault injection and other test settings.
     ensure!(
         cards["qualification"] == false,
         "the deployable build has the `qualification` feature; no workspace crate may enable it"

@@ -1,5 +1,8 @@
-//! Checks a test run against the cards' required scenarios, and turns its result into a release
-//! stamp.
+//! Checks that a test run covered everything that a release claims, and turns its result into a
+//! release stamp.
+//!
+//! A *card* declares one capability of the binary, with the tests that prove it: its *scenarios*.
+//! The *stamp* is compiled into a release, and names the commit and sources that passed them.
 //!
 //! Invariant: a result file exists only for a run in which every required scenario ran and nothing
 //! failed. It yields a stamp only for the unmodified commit that was tested.
@@ -18,6 +21,8 @@ use crate::suite::Suite;
 use crate::tiers::Tier;
 use crate::{deployable, root};
 
+/// The card, schema and client versions that have passed the tests. A build *has evidence* if its
+/// own versions are these.
 const QUALIFIED: &str = "config/messaging/evidence.json";
 /// The result of the last run of the required scenarios.
 pub(crate) const RESULT: &str = "target/evidence/result.json";
@@ -126,7 +131,7 @@ pub(crate) fn stamp(checkout: &Path, file: &Path) -> Result<String> {
 /// Fails unless the build has evidence, and each required scenario is one of these tests.
 pub(crate) fn check_scenarios_exist(cards: &Value, tests: &[String]) -> Result<()> {
     let mut missing = scenarios(cards)?;
-    missing.retain(|scenario| times(scenario, tests) == 0);
+    missing.retain(|scenario| count_matches(scenario, tests) == 0);
     ensure!(missing.is_empty(), "these scenarios match no test: {missing:#?}");
     Ok(())
 }
@@ -145,13 +150,15 @@ fn scenarios(cards: &Value) -> Result<Vec<&str>> {
 fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
     let scenarios = scenarios(cards)?;
     let problem = |scenario: &&str| {
-        let among = |tests: &[String]| times(scenario, tests) > 0;
-        let outcome = match (among(&count.failures), among(&count.skipped), among(&count.successes))
-        {
-            (true, _, _) => "failed",
-            (_, true, _) => "was skipped",
-            (_, _, false) => "did not run",
-            _ => return None,
+        let among = |tests: &[String]| count_matches(scenario, tests) > 0;
+        let outcome = if among(&count.failures) {
+            "failed"
+        } else if among(&count.skipped) {
+            "was skipped"
+        } else if among(&count.successes) {
+            return None;
+        } else {
+            "did not run"
         };
         Some(format!("\n    {scenario} {outcome}"))
     };
@@ -163,10 +170,11 @@ fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
 
 /// How often a scenario, `FILE::TEST`, is among these test names.
 /// A shared suite runs once for each implementation.
-fn times(scenario: &str, tests: &[String]) -> usize {
+fn count_matches(scenario: &str, tests: &[String]) -> usize {
     let Some((file, test)) = scenario.split_once(".rs::") else {
         return 0;
     };
+    // A test's path must contain the module that the file defines, unless that is the crate root.
     let module = file.rsplit('/').find(|part| *part != "mod").unwrap_or(file);
     let matches = |name: &&String| {
         let mut path = name.rsplit("::");
@@ -176,6 +184,7 @@ fn times(scenario: &str, tests: &[String]) -> usize {
     tests.iter().filter(matches).count()
 }
 
+/// The checked-out commit. Fails if there are uncommitted changes.
 fn clean_commit(checkout: &Path) -> Result<String> {
     let changes = output(checkout, "git", &["status", "--porcelain"])?;
     ensure!(
@@ -214,11 +223,11 @@ mod tests {
     #[test]
     fn a_scenario_is_found_by_its_whole_name() {
         let passed = ["relay::a_b", "outbox::relay::a_b", "a_b_c"].map(str::to_owned);
-        assert_eq!(times("tests/it/relay.rs::a_b", &passed), 2);
-        assert_eq!(times("tests/it/relay.rs::b", &passed), 0);
-        assert_eq!(times("tests/it/inbox.rs::a_b", &passed), 0);
-        assert_eq!(times("src/outbox/mod.rs::a_b", &passed), 1);
-        assert_eq!(times("tests/it/main.rs::a_b_c", &passed), 1);
+        assert_eq!(count_matches("tests/it/relay.rs::a_b", &passed), 2);
+        assert_eq!(count_matches("tests/it/relay.rs::b", &passed), 0);
+        assert_eq!(count_matches("tests/it/inbox.rs::a_b", &passed), 0);
+        assert_eq!(count_matches("src/outbox/mod.rs::a_b", &passed), 1);
+        assert_eq!(count_matches("tests/it/main.rs::a_b_c", &passed), 1);
     }
 
     #[test]

@@ -169,6 +169,28 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs the named suites, or else those that the selection implies. A run of the whole release
+/// tier ends with the matrix of server versions.
+fn run_tests(selection: &Selection, named_suites: Vec<Suite>) -> Result<bool> {
+    let suites = if !named_suites.is_empty() {
+        named_suites
+    } else if selection.is_whole_tier() {
+        selection.tier.suites()
+    } else if selection.package == ["xtask"] {
+        vec![Suite::Xtask]
+    } else {
+        vec![Suite::Rust]
+    };
+
+    let report = run::suites(&suites, selection)?;
+    if selection.tier == Tier::Release && selection.is_whole_tier() {
+        matrix::Matrix::default().run(report)
+    } else {
+        Ok(report.finish())
+    }
+}
+
+/// Runs a task. Returns `false` if it ran and found a failure.
 fn perform(task: Task) -> Result<bool> {
     match task {
         Task::Services { action } => match action {
@@ -197,23 +219,7 @@ fn perform(task: Task) -> Result<bool> {
             } else {
                 Tier::Default
             };
-            let selection = Selection { tier, package, binary, filter };
-            let suites = if !suite.is_empty() {
-                suite
-            } else if selection.is_whole_tier() {
-                tier.suites()
-            } else if selection.package == ["xtask"] {
-                vec![Suite::Xtask]
-            } else {
-                vec![Suite::Rust]
-            };
-
-            let report = run::suites(&suites, &selection)?;
-            if tier == Tier::Release && selection.is_whole_tier() {
-                matrix::Matrix::default().run(report)
-            } else {
-                Ok(report.finish())
-            }
+            run_tests(&Selection { tier, package, binary, filter }, suite)
         }
         Task::Matrix(matrix) => matrix.run(run::Report::default()),
         Task::Dist { binary } => dist::build_and_check(binary),

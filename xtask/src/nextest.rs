@@ -1,4 +1,5 @@
-//! The one build of the Rust tests, and nextest runs on it.
+//! The cargo and nextest commands that build, list and run the Rust tests. A *tier* is a set of
+//! tests that run on the same occasion, such as by default, in CI or before a release.
 //!
 //! Invariant: every command selects the same packages and features, and narrows a run only by
 //! targets and filters. Selecting packages would change the dependencies' features and compile them
@@ -71,7 +72,7 @@ impl Selection {
         Ok(command)
     }
 
-    /// Whether a selected test runs the deployable binary.
+    /// Whether a selected test runs the deployable binary, which has the features of a release.
     pub(crate) fn needs_deployable(&self) -> Result<bool> {
         let binaries = list(&self.arguments())?;
         let production = binaries.iter().filter(|binary| binary["binary-name"] == "production");

@@ -1,4 +1,5 @@
-//! Running steps, and the table at the end.
+//! Runs test suites, and prints a table of their results. A *suite* is a list of *steps*, each of
+//! which is one command. The *static* suites need neither servers nor the test build.
 //!
 //! Invariant: the last line is the plain total.
 
@@ -36,13 +37,9 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
     let mut report = Report::default();
     let tools = suites.iter().filter_map(|suite| suite.extra_tools());
     report.time("install tools", || setup::install(tools))?;
-    for suite in Suite::STATIC.iter().filter(|suite| suites.contains(suite)) {
-        for step in suite.steps(selection)? {
-            report.run(vec![step], &[]);
-            if report.total.failed > 0 {
-                return Ok(report);
-            }
-        }
+    run_static(&mut report, suites, selection)?;
+    if report.total.failed > 0 {
+        return Ok(report);
     }
 
     let mut suites = suites.to_vec();
@@ -51,48 +48,20 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
         return Ok(report);
     }
 
-    let runs_rust_tests = suites.contains(&Suite::Rust);
-    let runs_whole_tier = runs_rust_tests && selection.is_whole_tier();
-    let mut check = None;
-    let mut cards = None;
-
-    // On a new machine the servers are downloaded while the compiler works.
-    let services = std::thread::scope(|scope| {
-        let download = scope.spawn(Services::download);
-        let build_tests = || Step::build("the test build", selection.build());
-        if suites.iter().any(|suite| suite.uses_test_build()) {
-            report.time("build the tests", build_tests)?;
-        }
-
-        if suites.contains(&Suite::Extended) {
-            check = Some(report.time("build the deployable binary", Check::begin)?);
-        } else if suites.contains(&Suite::Releases)
-            || runs_rust_tests && selection.needs_deployable()?
-        {
-            cards = Some(report.time("build the deployable binary", deployable::build)?);
-        }
-
-        if check.is_some() || cards.is_some() {
-            report.time("install a browser and Helm", || setup::install(["console"]))?;
-        }
-
-        report.time("start the servers", || {
-            download.join().ok().context("download the servers")??;
-            Services::find()
-        })
-    })?;
-
-    if runs_whole_tier {
+    let Prepared { services, scenario_check, cards } = prepare(&mut report, &suites, selection)?;
+    if suites.contains(&Suite::Rust) && selection.is_whole_tier() {
         report.check("every test is in a tier", || {
             let tests = nextest::check_tiers()?;
-            let check = |cards| evidence::check_scenarios_exist(cards, &tests);
-            cards.as_ref().map_or(Ok(()), check)
+            match &cards {
+                Some(cards) => evidence::check_scenarios_exist(cards, &tests),
+                None => Ok(()),
+            }
         });
     }
 
     let mut concurrent = Vec::new();
     for suite in suites {
-        if let (Suite::Extended, Some(check)) = (suite, &check) {
+        if let (Suite::Extended, Some(check)) = (suite, &scenario_check) {
             let tests = suite::extended_rust_tests(&check.filterset()?)?;
             report.run(vec![tests], services.variables());
         }
@@ -107,13 +76,69 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
     }
 
     report.run_together(concurrent, &services);
-    if let Some(check) = check
+    if let Some(check) = scenario_check
         && let Err(error) = check.finish(&report.total, &services)
     {
         writeln!(report.table, "required scenarios: {error:#}")?;
         report.total.failed += 1;
     }
     Ok(report)
+}
+
+/// Runs the static ones among `suites`, up to the first failed step.
+fn run_static(report: &mut Report, suites: &[Suite], selection: &Selection) -> Result<()> {
+    for suite in Suite::STATIC.iter().filter(|suite| suites.contains(suite)) {
+        for step in suite.steps(selection)? {
+            report.run(vec![step], &[]);
+            if report.total.failed > 0 {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What the suites that need servers run on.
+struct Prepared {
+    services: Services,
+    /// In the extended tier, verifies that the tests which a release requires have passed.
+    scenario_check: Option<Check>,
+    /// In other runs that build the deployable binary, its capabilities and their required tests.
+    cards: Option<serde_json::Value>,
+}
+
+/// Builds what the suites need, and finds or starts the servers. The *deployable* binary is a debug
+/// build with the features of a release.
+fn prepare(report: &mut Report, suites: &[Suite], selection: &Selection) -> Result<Prepared> {
+    let mut scenario_check = None;
+    let mut cards = None;
+
+    // On a new machine the servers are downloaded while the compiler works.
+    let services = std::thread::scope(|scope| {
+        let download = scope.spawn(Services::download);
+        let build_tests = || Step::build("the test build", selection.build());
+        if suites.iter().any(|suite| suite.uses_test_build()) {
+            report.time("build the tests", build_tests)?;
+        }
+
+        if suites.contains(&Suite::Extended) {
+            scenario_check = Some(report.time("build the deployable binary", Check::begin)?);
+        } else if suites.contains(&Suite::Releases)
+            || (suites.contains(&Suite::Rust) && selection.needs_deployable()?)
+        {
+            cards = Some(report.time("build the deployable binary", deployable::build)?);
+        }
+
+        if scenario_check.is_some() || cards.is_some() {
+            report.time("install a browser and Helm", || setup::install(["console"]))?;
+        }
+
+        report.time("start the servers", || {
+            download.join().ok().context("download the servers")??;
+            Services::find()
+        })
+    })?;
+    Ok(Prepared { services, scenario_check, cards })
 }
 
 /// Runs steps and prints their results; `false` when something failed.
@@ -153,6 +178,7 @@ impl Report {
         }
     }
 
+    /// Runs independent steps, several at a time.
     fn run_each(&mut self, steps: Vec<Step>, services: &Services) {
         self.run_together(steps.into_iter().map(|step| vec![step]).collect(), services);
     }
@@ -188,6 +214,7 @@ impl Report {
         Ok(result)
     }
 
+    /// Runs a check in this process, and counts it as one test.
     fn check(&mut self, name: &str, check: impl FnOnce() -> Result<()>) {
         println!("\n=== {name}");
         let started = Instant::now();

@@ -27,6 +27,7 @@ const KAFKA_VERSION: &str = "COUNTERSIGN_TEST_KAFKA_VERSION";
 /// Kafka's own tools, as a Java class path.
 const KAFKA_CLASSPATH: &str = "COUNTERSIGN_TEST_KAFKA_CLASSPATH";
 
+/// Selects `processes`, the default, or `containers`.
 const SERVICES: &str = "COUNTERSIGN_TEST_SERVICES";
 /// Makes the scripts start servers with their production settings.
 pub(crate) const BENCHMARK: (&str, &str) = ("COUNTERSIGN_BENCHMARK", "1");
@@ -65,7 +66,7 @@ impl Services {
     }
 
     /// The services that the environment names, or new ones.
-    /// Those that are up have settings for tests.
+    /// Those of `services up` are not used, because they have settings for tests.
     pub(crate) fn for_benchmark() -> Result<Self> {
         if std::env::var_os(POSTGRES_URL).is_none() && !wants_containers()? {
             return Self::processes(&[BENCHMARK]);
@@ -98,6 +99,7 @@ impl Services {
         })
     }
 
+    /// Replaces this process with a build of xtask that supports containers.
     #[cfg(not(feature = "containers"))]
     fn containers() -> Result<Self> {
         let error = crate::cargo()
@@ -113,19 +115,21 @@ impl Services {
         Self::processes(&[(POSTGRES_VERSION, postgres), (KAFKA_VERSION, kafka)])
     }
 
-    fn processes(versions: &[(&str, &str)]) -> Result<Self> {
+    /// Starts local servers. `overrides` are environment variables for their scripts and for the
+    /// tests, such as a version or [`BENCHMARK`].
+    fn processes(overrides: &[(&str, &str)]) -> Result<Self> {
         println!("services: processes of this machine");
         // Kafka needs two ports.
         let [postgres_port, kafka_port, _] = ports::reserve();
 
         // Autovacuum visits every database once per nap, and a run creates hundreds of them.
         let settings: &[&str] =
-            if versions.contains(&BENCHMARK) { &[] } else { &["-c", "autovacuum_naptime=1h"] };
-        let mut postgres = Server::spawn("postgres", postgres_port, settings, versions)?;
-        let mut kafka = Server::spawn("kafka", kafka_port, &[TOPIC], versions)?;
+            if overrides.contains(&BENCHMARK) { &[] } else { &["-c", "autovacuum_naptime=1h"] };
+        let mut postgres = Server::spawn("postgres", postgres_port, settings, overrides)?;
+        let mut kafka = Server::spawn("kafka", kafka_port, &[TOPIC], overrides)?;
         postgres.wait()?;
         kafka.wait()?;
-        let variables = variables(postgres.url(), kafka.url(), versions)?;
+        let variables = variables(postgres.url(), kafka.url(), overrides)?;
         Ok(Self::at(variables, vec![postgres, kafka]))
     }
 
@@ -172,16 +176,17 @@ fn version_is_requested() -> bool {
     [POSTGRES_VERSION, KAFKA_VERSION].iter().any(|name| std::env::var_os(name).is_some())
 }
 
+/// The environment variables with which tests find these servers and Kafka's tools.
 fn variables(
     postgres: &str,
     kafka: &str,
-    versions: &[(&str, &str)],
+    overrides: &[(&str, &str)],
 ) -> Result<Vec<(String, String)>> {
-    let jars = fetch("kafka_home", versions)?;
+    let jars = fetch("kafka_home", overrides)?;
     let classpath = format!("{}/*", jars.trim());
     let endpoints =
         [(POSTGRES_URL, postgres), (KAFKA_BOOTSTRAP, kafka), (KAFKA_CLASSPATH, &classpath)];
-    let all = endpoints.iter().chain(versions);
+    let all = endpoints.iter().chain(overrides);
     Ok(all.map(|&(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 

@@ -76,6 +76,7 @@ impl Step {
 
 /// Runs a command, counts its tests and passes each line of its output to `show`.
 fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> Result<Count> {
+    // Dropping the lifeline ends the command's process group.
     let mut lifeline = start_group(command)?;
     let deadline = Instant::now() + limit;
     let (reader, writer) = std::io::pipe().context("create a pipe")?;
@@ -87,14 +88,15 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
 
     let mut child = child.with_context(|| format!("start {}", command.get_program().display()))?;
     let mut count = Count::default();
-    let mut harnesses = false;
+    let mut has_test_results = false;
     let mut read = |line: String| {
         show(&line);
-        harnesses |= count.read(line.trim_end());
+        has_test_results |= count.read(line.trim_end());
     };
 
     let output = lines(reader);
     let succeeded = loop {
+        // The bound keeps endless output from postponing the deadline.
         output.try_iter().take(10_000).for_each(&mut read);
         if let Some(status) = child.try_wait().context("wait for a step")? {
             break status.success();
@@ -116,19 +118,25 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
         count.failures.push(format!("timed out after {limit:?}: this step"));
         return Ok(count);
     }
-    if !harnesses {
+    if !has_test_results {
         return Ok(Count::of_check(succeeded));
     }
 
-    if count.failed == 0 && (!succeeded || count.passed + count.ignored == 0) {
+    add_hidden_failure(&mut count, succeeded);
+    Ok(count)
+}
+
+/// Counts one failure if no test failed, but the command did or it selected no test.
+/// The report appends "failed" to each name.
+fn add_hidden_failure(count: &mut Count, command_succeeded: bool) {
+    if count.failed == 0 && (!command_succeeded || count.passed + count.ignored == 0) {
         count.failed = 1;
-        count.failures.push(if succeeded {
+        count.failures.push(if command_succeeded {
             "no test was selected: this".to_owned()
         } else {
             "the command itself".to_owned()
         });
     }
-    Ok(count)
 }
 
 /// Makes `command` start in a new process group, which lives until the result is dropped.
@@ -148,6 +156,7 @@ fn start_group(command: &mut Command) -> Result<Option<ChildStdin>> {
     Ok(lifeline)
 }
 
+/// Reads the pipe's lines on another thread.
 fn lines(pipe: PipeReader) -> Receiver<String> {
     let (sender, receiver) = channel();
     std::thread::spawn(move || {
@@ -161,6 +170,7 @@ fn lines(pipe: PipeReader) -> Receiver<String> {
 mod tests {
     use super::*;
 
+    /// The numbers of passed and of failed tests that a shell script counts as.
     fn outcome(script: &str) -> (u64, u64) {
         let mut shell = Command::new("sh");
         let count = run(shell.args(["-c", script]), DEFAULT_LIMIT, &mut |_| {}).unwrap();
@@ -190,6 +200,7 @@ mod tests {
     fn background_processes_end_with_the_step() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().display();
+        // The background process inherits the lock, which is free again only once it has ended.
         assert_eq!(outcome(&format!("exec 3> {path}; flock 3; sleep 3600 &")), (1, 0));
         assert_eq!(outcome(&format!("flock --timeout 60 {path} true")), (1, 0));
     }

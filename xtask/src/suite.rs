@@ -1,4 +1,5 @@
-//! The suites of `cargo xtask test`, their tiers and their commands.
+//! The suites of `cargo xtask test`, their tiers and their commands. A *tier* says when a suite
+//! runs: by default, in CI, or before a release. Each command is a *step* of the report.
 //!
 //! Invariant: new crates, clients, golden vectors and pages are discovered automatically.
 
@@ -13,6 +14,9 @@ use crate::nextest::{self, Selection};
 use crate::step::{LONG_LIMIT, Step};
 use crate::tiers::Tier;
 use crate::{admin, cargo, root};
+
+const RELEASE_FAULT_MINUTES: u64 = 10;
+const FIRST_SEED: u64 = 1;
 
 /// Steps that are run together.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -149,39 +153,9 @@ impl Suite {
     pub(crate) fn steps(self, selection: &Selection) -> Result<Vec<Step>> {
         Ok(match self {
             Self::Format => vec![step("format", cargo(), "fmt --all --check")],
-            Self::Clippy => {
-                // The same packages as in the test build, whose macros and build scripts are then
-                // reused.
-                let all = nextest::on_build("clippy");
-                vec![
-                    step("clippy", all, "--all-targets --keep-going -- -D warnings"),
-                    step(
-                        "clippy of xtask",
-                        cargo(),
-                        "clippy -p xtask --all-targets -- -D warnings",
-                    ),
-                ]
-            }
-            Self::Features => {
-                let deployed = "clippy -p app-bootstrap --no-default-features -- -D warnings";
-                // Every workspace build enables the adapters' optional features, which a library's
-                // user does not get.
-                let libraries = "check -p countersign-operations -p outbound-journal";
-                let containers = "clippy -p xtask --all-features -- -D warnings";
-                vec![
-                    step("the binary with only its own features", cargo(), deployed),
-                    step("libraries without optional features", cargo(), libraries),
-                    step("xtask with containers", cargo(), containers),
-                ]
-            }
-            Self::Rustdoc => {
-                let mut command = nextest::on_build("doc");
-                command.env("RUSTDOCFLAGS", "-D warnings");
-                // `--examples` brings in the dev-dependencies' features, so the dependencies that
-                // clippy checked are reused.
-                let arguments = "--no-deps --lib --examples --keep-going";
-                vec![step("rustdoc", command, arguments)]
-            }
+            Self::Clippy => clippy(),
+            Self::Features => feature_sets(),
+            Self::Rustdoc => vec![rustdoc()],
             Self::Lint => vec![Step::new(
                 "shell, Python and JavaScript lints",
                 Command::new(root().join("xtask/lint.sh")),
@@ -202,32 +176,11 @@ impl Suite {
                 steps.push(step("demo outbox", program("xtask"), "demo outbox --no-build"));
                 steps
             }
-            Self::Releases => {
-                let release = Tier::Release.filterset();
-                let extended = Tier::Extended.filterset();
-                let soaks = nextest::run_only(&format!("({release}) and not ({extended})"))?;
-                let mut nats = nextest::run_only("binary(bundle)")?;
-                nats.envs([nextest::ALL_NATS_VERSIONS]);
-
-                let mut simulations =
-                    nextest::run_only("package(conformance) and test(/^simulation::/)")?;
-                simulations.env("COUNTERSIGN_SIM_SEEDS", "2000");
-                vec![
-                    Step::new("soaks and releases", soaks).within(2 * LONG_LIMIT),
-                    Step::new("more simulated histories", simulations),
-                    Step::new("NATS versions", nats),
-                ]
-            }
-            Self::Faults => faults(10, 1)?,
-            Self::Admin => admin::Options::RELEASE.steps(1)?,
+            Self::Releases => releases()?,
+            Self::Faults => faults(RELEASE_FAULT_MINUTES, FIRST_SEED)?,
+            Self::Admin => admin::Options::RELEASE.steps(FIRST_SEED)?,
             Self::Xtask => vec![step("xtask and architecture", cargo(), "test -p xtask")],
-            Self::Interleavings => {
-                // Everything it needs is compiled for this alone, so it has a folder of its own.
-                let model = "test -p outbound-journal --test model --target-dir target/shuttle";
-                let mut command = cargo();
-                command.env("RUSTFLAGS", "--cfg shuttle");
-                vec![step("interleavings of the journal", command, model)]
-            }
+            Self::Interleavings => vec![interleavings()],
             Self::Golden => golden()?,
             Self::Clients => clients()?,
             Self::Console => {
@@ -247,14 +200,7 @@ impl Suite {
                 command.args(["--bench", "*", "--", "--quick"]);
                 vec![Step::new("benches, a little of each", command)]
             }
-            Self::Demo => {
-                let mut steps = vec![step("demo", program("countersign"), "demo")];
-                steps.extend(
-                    ["demo journal", "demo sessions", "demo nats"]
-                        .map(|name| step(name, program("xtask"), &format!("{name} --no-build"))),
-                );
-                steps
-            }
+            Self::Demo => demos(),
             Self::Docs => {
                 let mut steps = pages(Tier::Ci)?;
                 let schema = Command::new(root().join("xtask/schema.sh"));
@@ -271,6 +217,70 @@ impl Suite {
             }
         })
     }
+}
+
+fn clippy() -> Vec<Step> {
+    // The same packages as in the test build, whose macros and build scripts are then reused.
+    let workspace = nextest::on_build("clippy");
+    vec![
+        step("clippy", workspace, "--all-targets --keep-going -- -D warnings"),
+        step("clippy of xtask", cargo(), "clippy -p xtask --all-targets -- -D warnings"),
+    ]
+}
+
+fn feature_sets() -> Vec<Step> {
+    let deployed = "clippy -p app-bootstrap --no-default-features -- -D warnings";
+    // Every workspace build enables the adapters' optional features, which a library's user does
+    // not get.
+    let libraries = "check -p countersign-operations -p outbound-journal";
+    let containers = "clippy -p xtask --all-features -- -D warnings";
+    vec![
+        step("the binary with only its own features", cargo(), deployed),
+        step("libraries without optional features", cargo(), libraries),
+        step("xtask with containers", cargo(), containers),
+    ]
+}
+
+fn rustdoc() -> Step {
+    let mut command = nextest::on_build("doc");
+    command.env("RUSTDOCFLAGS", "-D warnings");
+    // `--examples` brings in the dev-dependencies' features, so the dependencies that clippy
+    // checked are reused.
+    step("rustdoc", command, "--no-deps --lib --examples --keep-going")
+}
+
+fn releases() -> Result<Vec<Step>> {
+    let release = Tier::Release.filterset();
+    let extended = Tier::Extended.filterset();
+    let soaks = nextest::run_only(&format!("({release}) and not ({extended})"))?;
+
+    let mut nats = nextest::run_only("binary(bundle)")?;
+    nats.envs([nextest::ALL_NATS_VERSIONS]);
+
+    let mut simulations = nextest::run_only("package(conformance) and test(/^simulation::/)")?;
+    simulations.env("COUNTERSIGN_SIM_SEEDS", "2000");
+    Ok(vec![
+        Step::new("soaks and releases", soaks).within(2 * LONG_LIMIT),
+        Step::new("more simulated histories", simulations),
+        Step::new("NATS versions", nats),
+    ])
+}
+
+fn interleavings() -> Step {
+    // Everything it needs is compiled for this alone, so it has a folder of its own.
+    let model = "test -p outbound-journal --test model --target-dir target/shuttle";
+    let mut command = cargo();
+    command.env("RUSTFLAGS", "--cfg shuttle");
+    step("interleavings of the journal", command, model)
+}
+
+fn demos() -> Vec<Step> {
+    let mut steps = vec![step("demo", program("countersign"), "demo")];
+    steps.extend(
+        ["demo journal", "demo sessions", "demo nats"]
+            .map(|name| step(name, program("xtask"), &format!("{name} --no-build"))),
+    );
+    steps
 }
 
 /// The extended tier's Rust tests, the tests that `scenarios` selects, and CI's compatibility
@@ -477,6 +487,8 @@ mod tests {
 
     #[test]
     fn advisories_count_as_skipped_only_without_their_database() {
+        // The argument is the body of a fake `cargo`: the download fails, everything succeeds, and
+        // only the download succeeds.
         let outcome = |cargo: &str| {
             let script =
                 format!("timeout() {{ \"${{@:2}}\"; }}; cargo() {{ {cargo}; }}; {ADVISORIES}");

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+/// Each line is `TIER BINARY TEST`.
 const SLOW_TESTS: &str = include_str!("../../.config/slow-tests.txt");
 const RELEASE_MODULES: &str = "test(/(^|::)(release_tier|soak)::/)";
 /// Tests that need released sources, the deployable binary or other languages' packages.
@@ -52,8 +53,8 @@ impl Tier {
 fn listed(tier: &str) -> String {
     let mut binaries = BTreeMap::<_, Vec<_>>::new();
     for entry in entries(SLOW_TESTS) {
-        if let [of, binary, test] = entry[..]
-            && of == tier
+        if let [listed_tier, binary, test] = entry[..]
+            && listed_tier == tier
         {
             binaries.entry(binary).or_default().push(test);
         }
@@ -89,8 +90,13 @@ fn problems_with(slow_tests: &str, binaries: &[Value]) -> Vec<String> {
     }
 
     for entry in entries(slow_tests) {
-        let has_it = |binary: &Value| matches!(entry[..], ["ci" | "extended" | "release", name, test] if binary["binary-name"] == name && binary["testcases"][test].is_object());
-        if !binaries.iter().any(has_it) {
+        let exists = match entry[..] {
+            ["ci" | "extended" | "release", name, test] => binaries.iter().any(|binary| {
+                binary["binary-name"] == name && binary["testcases"][test].is_object()
+            }),
+            _ => false,
+        };
+        if !exists {
             problems.push(format!("slow-tests.txt: `{}` matches no test", entry.join(" ")));
         }
     }

@@ -37,6 +37,9 @@ const RANKS: [(&str, u8); 20] = [
     ("app-bootstrap", 7),
 ];
 
+/// The rank of a crate in any other folder, such as the tools in `xtask`.
+const UNLISTED_RANK: u8 = 9;
+
 /// The highest rank of crates that may depend on no async runtime or driver.
 const CORE: u8 = 1;
 const NOT_IN_THE_CORE: [&str; 3] = ["serde_json", "tokio", "tracing"];
@@ -71,8 +74,8 @@ impl Crate {
 
     fn rank(&self) -> u8 {
         let mut ranks = RANKS.iter();
-        let found = ranks.find(|(prefix, _)| self.folder().starts_with(prefix));
-        found.map_or(9, |(_, rank)| *rank)
+        let entry = ranks.find(|(prefix, _)| self.folder().starts_with(prefix));
+        entry.map_or(UNLISTED_RANK, |(_, rank)| *rank)
     }
 
     /// The dependencies of its production code, for all targets and features.
@@ -106,7 +109,7 @@ fn workspace() -> BTreeMap<String, Crate> {
         .output()
         .expect("cargo");
     let metadata: Metadata = serde_json::from_slice(&output.stdout).expect("cargo's metadata");
-    let named = metadata.packages.into_iter().map(|found| (found.name.clone(), found));
+    let named = metadata.packages.into_iter().map(|package| (package.name.clone(), package));
     named.collect()
 }
 
@@ -115,8 +118,8 @@ fn modules_json_lists_exactly_the_edges_that_are_there() {
     let listed: BTreeMap<String, Names> =
         serde_json::from_str(&read("config/architecture/modules.json")).unwrap();
     let workspace = workspace();
-    let real = workspace.iter().map(|(name, found)| {
-        let own = found
+    let real = workspace.iter().map(|(name, package)| {
+        let own = package
             .production_dependencies()
             .filter(|dependency| workspace.contains_key(&dependency.name));
         (name.clone(), own.map(|dependency| dependency.name.clone()).collect())
@@ -142,24 +145,24 @@ fn modules_json_lists_exactly_the_edges_that_are_there() {
 fn the_product_depends_inwards_only() {
     let workspace = workspace();
     let mut forbidden = Vec::new();
-    for (name, found) in &workspace {
-        for dependency in found.production_dependencies() {
-            let wrong = match workspace.get(&dependency.name) {
-                // The deployed binary must not depend on an example.
-                Some(target)
-                    if target.folder().starts_with("examples/") && !dependency.optional =>
-                {
-                    true
+    for (name, package) in &workspace {
+        for dependency in package.production_dependencies() {
+            let is_forbidden = match workspace.get(&dependency.name) {
+                Some(target) => {
+                    // The deployed binary must not depend on an example.
+                    let requires_example =
+                        target.folder().starts_with("examples/") && !dependency.optional;
+                    requires_example || target.rank() >= package.rank()
                 }
-                Some(target) => target.rank() >= found.rank(),
-                None if dependency.name == "serde_json"
-                    && MAY_USE_JSON.contains(&name.as_str()) =>
-                {
-                    false
+                None => {
+                    let is_exempt =
+                        dependency.name == "serde_json" && MAY_USE_JSON.contains(&name.as_str());
+                    package.rank() <= CORE
+                        && NOT_IN_THE_CORE.contains(&dependency.name.as_str())
+                        && !is_exempt
                 }
-                None => found.rank() <= CORE && NOT_IN_THE_CORE.contains(&dependency.name.as_str()),
             };
-            if wrong {
+            if is_forbidden {
                 forbidden.push(format!("{name} -> {}", dependency.name));
             }
         }
@@ -167,6 +170,7 @@ fn the_product_depends_inwards_only() {
     assert!(forbidden.is_empty(), "{forbidden:#?}");
 }
 
+/// `deny.toml` bans each driver, such as sqlx, for all crates but those listed as its `wrappers`.
 #[test]
 fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() {
     #[derive(Deserialize)]
@@ -186,20 +190,21 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
     for Ban { driver, mut wrappers } in bans {
         // Crates from elsewhere may wrap a driver too.
         wrappers.retain(|name| workspace.contains_key(name));
-        let using = workspace
-            .values()
-            .filter(|found| found.dependencies.iter().any(|dependency| dependency.name == driver));
-        let users: Names = using.map(|found| found.name.clone()).collect();
+        let using = workspace.values().filter(|package| {
+            package.dependencies.iter().any(|dependency| dependency.name == driver)
+        });
+        let users: Names = using.map(|package| package.name.clone()).collect();
         if users != wrappers {
             wrong.push(format!("{driver}: deny.toml lets {wrappers:?}, used by {users:?}"));
         }
 
-        for found in workspace.values().filter(|found| {
-            found.production_dependencies().any(|dependency| dependency.name == driver)
+        for package in workspace.values().filter(|package| {
+            package.production_dependencies().any(|dependency| dependency.name == driver)
         }) {
-            if found.rank() <= CORE || matches!(&*found.name, "app-bootstrap" | "outbound-journal")
+            if package.rank() <= CORE
+                || matches!(&*package.name, "app-bootstrap" | "outbound-journal")
             {
-                wrong.push(format!("{} uses {driver} outside its tests", found.name));
+                wrong.push(format!("{} uses {driver} outside its tests", package.name));
             }
         }
     }
@@ -212,8 +217,8 @@ fn the_consumer_runtime_depends_on_neither_rdkafka_nor_sqlx() {
     let workspace = workspace();
     let mut reached = Names::new();
     let mut pending = vec![&workspace["library-consumer"]];
-    while let Some(found) = pending.pop() {
-        for dependency in found.production_dependencies() {
+    while let Some(package) = pending.pop() {
+        for dependency in package.production_dependencies() {
             if reached.insert(dependency.name.clone()) {
                 pending.extend(workspace.get(&dependency.name));
             }
@@ -226,9 +231,9 @@ fn the_consumer_runtime_depends_on_neither_rdkafka_nor_sqlx() {
 
 #[test]
 fn every_crate_takes_the_lints_of_the_workspace() {
-    for (name, found) in workspace() {
+    for (name, package) in workspace() {
         let manifest: toml::Table =
-            read(&format!("{}/Cargo.toml", found.folder())).parse().unwrap();
+            read(&format!("{}/Cargo.toml", package.folder())).parse().unwrap();
         let lints = manifest.get("lints").and_then(|lints| lints.get("workspace"));
         assert_eq!(lints, Some(&toml::Value::Boolean(true)), "{name}");
     }

@@ -55,7 +55,8 @@ fn the_demo_has_no_qualification_feature() {
     assert!(!packages(DEMO).iter().any(is_qualification));
 }
 
-/// The build script skips these folders, so it must list each crate in them that a release links.
+/// The build script hashes the sources of a release for its stamp. It skips some folders, so it
+/// must list each crate in them that a release links.
 #[test]
 fn the_release_stamp_covers_every_linked_crate() {
     let script = include_str!("../../app-bootstrap/build.rs");

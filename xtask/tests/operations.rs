@@ -1,5 +1,9 @@
 //! Checks that the problem codes and the metrics agree with the runbooks, alerts and dashboard.
 //!
+//! A *code*, such as `BACKLOG_AGE`, names a problem that operators see. A runbook covers several
+//! codes, each in a section, and each code also has a file that only links to its section.
+//! `COUNTERSIGN_UPDATE=1` rewrites those files and the generated alert rules.
+//!
 //! Invariant: every code has a runbook, every runbook has a code, and alerts use only metrics that
 //! exist.
 #![forbid(unsafe_code)]
@@ -33,6 +37,7 @@ fn codes() -> Words {
     SEVERITIES.iter().map(|(code, _)| (*code).to_owned()).collect()
 }
 
+/// The names of the files in `runbooks/`: both the runbooks and the codes' link files.
 fn pages() -> Words {
     let files = std::fs::read_dir(root().join("runbooks")).expect("runbooks");
     let names = files.map(|file| file.expect("a file").file_name().into_string().expect("text"));
@@ -77,9 +82,30 @@ fn every_code_has_one_section_and_a_file_that_links_to_it() {
     assert_eq!(files, covered);
 }
 
+/// Asserts that each rule names only known codes, and has their severity. Returns those codes.
+fn check_written_rules<'a>(rules: &[&'a str], known_codes: &[&str]) -> BTreeSet<&'a str> {
+    let mut codes = BTreeSet::new();
+    for &rule in rules {
+        let (rule, _) = rule.split_once("annotations:").expect("a rule has annotations");
+        for code in words(rule, |character| character.is_ascii_alphabetic() || character == '_')
+            .filter(|word| is_code(word))
+        {
+            let label = format!("severity: {}", Severity::of(code));
+            assert!(
+                known_codes.contains(&code) && rule.contains(&label),
+                "{code} needs {label}: {rule}"
+            );
+            codes.insert(code);
+        }
+    }
+    codes
+}
+
 #[test]
 fn every_code_has_one_severity_and_the_alerts_follow_it() {
     const FILE: &str = "config/deploy/prometheus/alerts.yml";
+    // The first rule pages for the codes that it lists. The second opens a ticket for all others
+    // than those that it lists.
     const GENERATED: [&str; 2] = ["CountersignStandsStill", "CountersignOtherProblem"];
     let listed = Vec::from_iter(SEVERITIES.iter().map(|(code, _)| *code));
     assert!(listed.is_sorted(), "domain-core/src/severity.rs must list the codes in order");
@@ -92,29 +118,20 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     let (generated, written): (Vec<_>, Vec<_>) =
         rules.partition(|rule| GENERATED.iter().any(|name| rule.starts_with(name)));
 
-    let mut has_rule = BTreeSet::new();
-    for rule in written {
-        let (rule, _) = rule.split_once("annotations:").unwrap();
-        for code in words(rule, |character| character.is_ascii_alphabetic() || character == '_')
-            .filter(|word| is_code(word))
-        {
-            let label = format!("severity: {}", Severity::of(code));
-            assert!(
-                listed.contains(&code) && rule.contains(&label),
-                "{code} needs {label}: {rule}"
-            );
-            has_rule.insert(code);
-        }
-    }
+    let has_rule = check_written_rules(&written, &listed);
 
-    let is_left = |code: &str, severity| !has_rule.contains(code) && Severity::of(code) == severity;
-    let (mut pages, mut no_tickets) = (listed.clone(), listed);
-    pages.retain(|code| is_left(code, Severity::Page));
-    no_tickets.retain(|code| !is_left(code, Severity::Ticket));
+    let needs_generated_rule =
+        |code: &str, severity| !has_rule.contains(code) && Severity::of(code) == severity;
+    let mut paging_codes = listed.clone();
+    paging_codes.retain(|code| needs_generated_rule(code, Severity::Page));
+    let mut codes_without_ticket = listed;
+    codes_without_ticket.retain(|code| !needs_generated_rule(code, Severity::Ticket));
+
     let mut expected = alerts.clone();
     assert_eq!(generated.len(), GENERATED.len());
 
-    for (rule, codes) in generated.into_iter().zip([pages, no_tickets]) {
+    for (rule, codes) in generated.into_iter().zip([paging_codes, codes_without_ticket]) {
+        // A rule's list of codes is its first quoted string.
         let (mut parts, list) = (Vec::from_iter(rule.split('"')), codes.join("|"));
         parts[1] = &list;
         expected = expected.replace(rule, &parts.join("\""));

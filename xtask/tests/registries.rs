@@ -1,5 +1,6 @@
 //! Checks that every test named in a card (a capability and its required tests) exists, and that a
-//! card claims only server or driver versions that are tested.
+//! card claims only server or driver versions that are tested. A card calls its tests *scenarios*,
+//! and that server or driver its *provider*.
 #![forbid(unsafe_code)]
 
 use std::path::Path;
@@ -107,6 +108,7 @@ fn cards_claim_only_tested_versions() {
             is_tested(card, provider, version),
             "{id} claims {provider} {version}, but no tier runs one of its scenarios with that version"
         );
+        // The check itself must reject an unknown version and an unknown provider.
         assert!(!is_tested(card, provider, "99"));
         assert!(!is_tested(card, "unknown", version));
     }

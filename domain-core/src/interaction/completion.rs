@@ -1,4 +1,7 @@
 //! Counts the peers' results of a NATS operation as votes, and decides its outcome.
+//!
+//! An operation sends a request to several peers. A *branch* is one request to one peer, and is
+//! *open* until it reaches a terminal state. A *unit* holds one vote, and is a branch or a peer.
 
 use super::BranchState;
 use std::collections::BTreeMap;
@@ -76,8 +79,15 @@ pub struct Rule {
     pub mode: CompletionMode,
     /// The holder of one vote.
     pub unit: Unit,
-    /// `onTimeout: partial`.
+    /// Whether a timeout with some successes is [`Outcome::Partial`] (`onTimeout: partial`).
     pub partial_on_timeout: bool,
+}
+
+/// The state of one unit's branches.
+#[derive(Clone, Copy, Default)]
+struct Vote {
+    any_succeeded: bool,
+    any_open: bool,
 }
 
 impl Outcome {
@@ -97,23 +107,31 @@ impl Rule {
     /// Counts branches, each given as its peer and its state.
     pub fn tally<'a>(self, branches: impl Iterator<Item = (&'a str, BranchState)>) -> Tally {
         let mut tally = Tally::default();
-        let mut peers: BTreeMap<&str, (bool, bool)> = BTreeMap::new();
-        let mut votes = Vec::new();
+        let mut peer_votes: BTreeMap<&str, Vote> = BTreeMap::new();
+        let mut branch_votes = Vec::new();
         for (peer, state) in branches {
-            let vote = (state == BranchState::Succeeded, state.is_open());
-            tally.open_branches += u64::from(vote.1);
-            if self.unit == Unit::Peer {
-                let merged = peers.entry(peer).or_default();
-                *merged = (merged.0 || vote.0, merged.1 || vote.1);
-            } else {
-                votes.push(vote);
+            let vote =
+                Vote { any_succeeded: state == BranchState::Succeeded, any_open: state.is_open() };
+            if vote.any_open {
+                tally.open_branches += 1;
+            }
+            match self.unit {
+                Unit::Branch => branch_votes.push(vote),
+                Unit::Peer => {
+                    let merged = peer_votes.entry(peer).or_default();
+                    merged.any_succeeded |= vote.any_succeeded;
+                    merged.any_open |= vote.any_open;
+                }
             }
         }
 
-        for (succeeded, open) in votes.into_iter().chain(peers.into_values()) {
+        for vote in branch_votes.into_iter().chain(peer_votes.into_values()) {
             tally.units += 1;
-            tally.succeeded += u64::from(succeeded);
-            tally.open += u64::from(open && !succeeded);
+            if vote.any_succeeded {
+                tally.succeeded += 1;
+            } else if vote.any_open {
+                tally.open += 1;
+            }
         }
         tally
     }
@@ -200,6 +218,8 @@ mod tests {
             fraction(2, 3),
         ];
 
+        // Each row has how many of three units have succeeded and are open, and then the decision
+        // under each of the `modes`. `None` means that the operation is still undecided.
         for (succeeded, open, expected) in [
             (0, 3, [None; 5]),
             (1, 2, [None, yes, None, None, None]),

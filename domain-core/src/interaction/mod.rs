@@ -1,7 +1,10 @@
 //! State tables of NATS interactions: the life of a branch, and the decision of an operation.
 //!
+//! An operation sends a request to an audience of peers and gathers their results. A *branch* is
+//! its request to one peer, over one or more attempts.
+//!
 //! Invariant: a terminal branch never changes, and a result counts only for the branch's current
-//! attempt and fence. Times are milliseconds since 1970-01-01T00:00:00Z.
+//! attempt and fencing token. Times are milliseconds since 1970-01-01T00:00:00Z.
 
 mod branch;
 mod completion;

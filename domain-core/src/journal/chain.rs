@@ -1,5 +1,9 @@
 //! The head of a journal's hash chain, and the check of the next record.
 //!
+//! A stored record has six fields. Field 1 is the SHA-256 checksum of fields 2 to 6, field 2 is the
+//! previous record's checksum, and field 3 is its sequence number. This module does not interpret
+//! the others.
+//!
 //! Invariant: a head moves forward only, one record at a time, and by a record that hashes to its
 //! own checksum, names the head's checksum as its predecessor and carries the next sequence. A
 //! chain cannot see that whole records were removed from its end; that takes a head noted
@@ -145,6 +149,7 @@ impl ChainHead {
 mod tests {
     use super::*;
 
+    /// An intact record of 10 bytes that names `head` as its predecessor.
     fn link<'a>(head: &ChainHead, sequence: u64, covered: &'a [u8]) -> Link<'a> {
         Link {
             checksum: Sha256Digest::of(covered),

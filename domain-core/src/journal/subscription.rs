@@ -1,5 +1,9 @@
 //! The state machine of a journal subscription.
 //!
+//! A journal is an append-only log of numbered records. A subscription first replays the records
+//! that existed when it registered. It then *cuts over*: it processes those that arrived during the
+//! replay, waits for its consumer to become ready, and from then on follows new records.
+//!
 //! ```text
 //! Replaying ── the cut-over is chosen ──▶ CuttingOver ── ready ──▶ Online
 //!     └──────────────┴──── failed ────▶ Degraded ◀──── failed ───────┘

@@ -1,5 +1,5 @@
 //! Tests a journal subscription's state machine: every step in every phase, where a replay may
-//! start, and barriers.
+//! start, and barriers, which ask whether the cursor has reached a given record.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn sequence(value: u64) -> Sequence {
     Sequence::new(value).expect("in range")
 }
 
-fn at(processed_through: u64, phase: Phase) -> Progress {
+fn cursor_at(processed_through: u64, phase: Phase) -> Progress {
     Progress { processed_through, phase }
 }
 
@@ -26,69 +26,39 @@ fn every_step_from_every_phase() {
         Step::Failed,
     ];
 
-    let on_the_way = at(5, Phase::Replaying { through: 6 });
-    let replayed = at(5, Phase::Replaying { through: 5 });
-    let cutting = at(5, Phase::CuttingOver { at: 6 });
-    let cut_over = at(5, Phase::CuttingOver { at: 5 });
-    let online = at(5, Phase::Online);
-    let degraded = at(5, Phase::Degraded);
+    // Every state has processed record 5.
+    let replaying = cursor_at(5, Phase::Replaying { through: 6 });
+    let replayed = cursor_at(5, Phase::Replaying { through: 5 });
+    let before_cutover = cursor_at(5, Phase::CuttingOver { at: 6 });
+    let at_cutover = cursor_at(5, Phase::CuttingOver { at: 5 });
+    let online = cursor_at(5, Phase::Online);
+    let degraded = cursor_at(5, Phase::Degraded);
 
-    // Each row has an initial state and the result of each step above.
+    // Each state with its legal steps and their results. All other steps must be rejected.
+    let failure = (Step::Failed, degraded);
     let table = [
-        (
-            on_the_way,
-            [
-                None,
-                None,
-                Some(at(6, Phase::Replaying { through: 6 })),
-                None,
-                None,
-                None,
-                None,
-                None,
-                Some(degraded),
-            ],
-        ),
+        (replaying, vec![(processed(6), cursor_at(6, Phase::Replaying { through: 6 })), failure]),
         (
             replayed,
-            [
-                None,
-                None,
-                None,
-                None,
-                None,
-                Some(at(5, Phase::CuttingOver { at: 5 })),
-                Some(at(5, Phase::CuttingOver { at: 9 })),
-                None,
-                Some(degraded),
+            vec![
+                (Step::CutOver { at: 5 }, at_cutover),
+                (Step::CutOver { at: 9 }, cursor_at(5, Phase::CuttingOver { at: 9 })),
+                failure,
             ],
         ),
-        (
-            cutting,
-            [
-                None,
-                None,
-                Some(at(6, Phase::CuttingOver { at: 6 })),
-                None,
-                None,
-                None,
-                None,
-                None,
-                Some(degraded),
-            ],
-        ),
-        (cut_over, [None, None, None, None, None, None, None, Some(online), Some(degraded)]),
-        (
-            online,
-            [None, None, Some(at(6, Phase::Online)), None, None, None, None, None, Some(degraded)],
-        ),
-        (degraded, [None; 9]),
+        (before_cutover, vec![(processed(6), cursor_at(6, Phase::CuttingOver { at: 6 })), failure]),
+        (at_cutover, vec![(Step::Readied, online), failure]),
+        (online, vec![(processed(6), cursor_at(6, Phase::Online)), failure]),
+        (degraded, vec![]),
     ];
 
-    for (start, expected) in table {
-        for (step, expected) in steps.into_iter().zip(expected) {
-            let refused = IllegalStep { progress: start, step };
-            assert_eq!(start.next(step), expected.ok_or(refused), "{start:?}, {step:?}");
+    for (start, transitions) in table {
+        for step in steps {
+            let expected = match transitions.iter().find(|(legal, _)| *legal == step) {
+                Some(&(_, next)) => Ok(next),
+                None => Err(IllegalStep { progress: start, step }),
+            };
+            assert_eq!(start.next(step), expected, "{start:?}, {step:?}");
         }
     }
 }
@@ -118,10 +88,10 @@ fn a_barrier_looks_at_the_cursor_first() {
         (Phase::Degraded, Barrier::Degraded),
     ];
 
-    for (phase, beyond) in phases {
-        let progress = at(5, phase);
+    for (phase, ahead_of_cursor) in phases {
+        let progress = cursor_at(5, phase);
         assert_eq!(progress.barrier(sequence(1)), Barrier::Reached);
         assert_eq!(progress.barrier(sequence(5)), Barrier::Reached);
-        assert_eq!(progress.barrier(sequence(6)), beyond);
+        assert_eq!(progress.barrier(sequence(6)), ahead_of_cursor);
     }
 }

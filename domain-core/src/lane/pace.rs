@@ -1,5 +1,7 @@
-//! Adjusts a lane's batch size and backoff after each batch, and searches for poison messages. A
-//! lane that is `alone` uses the isolated producer, which sends one record per request and is not
+//! Adjusts a lane's batch size and backoff after each batch, and searches for poison messages.
+//!
+//! A lane is the queue of outbox events for one Kafka partition.
+//! A lane that is `alone` uses the isolated producer, which sends one record per request and is not
 //! shared with healthy lanes.
 //!
 //! Invariant: an event is marked as failed only after the broker has rejected it on its own,
@@ -8,6 +10,9 @@
 //! success.
 
 use std::time::Duration;
+
+/// Limits the backoff's exponent, so that the shift cannot overflow.
+const MAX_DOUBLINGS: u32 = 20;
 
 /// A lane's batch size and backoff limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,27 +95,10 @@ impl Pace {
             // Other lanes filled the send buffer, which does not count as a failure of this one.
             Ending::Short if acknowledged == 0 => Next::Wait(self.limits.first_wait),
             Ending::Complete | Ending::Short => {
-                let searching = self.suspects > 0;
-                self.suspects = self.suspects.saturating_sub(acknowledged);
-                self.records = match (searching, self.suspects) {
-                    (true, left @ 1..) => left.div_ceil(2),
-                    // An isolated batch takes one round trip per event, so on a slow link it runs
-                    // out of time long before it is full. It must still grow, or the lane would
-                    // never leave isolation.
-                    _ if ending == Ending::Short && !self.alone => self.records,
-                    _ => self.records.saturating_mul(2).min(self.limits.records),
-                };
-                self.alone &= self.suspects > 0 || self.records < self.limits.records;
+                self.resize_after_success(acknowledged, ending);
                 Next::Go
             }
-            Ending::Refused => {
-                let refused = sent.saturating_sub(acknowledged);
-                let certain = self.alone && sent == 1;
-                self.alone = true;
-                self.suspects = if certain { 0 } else { refused };
-                self.records = (refused / 2).max(1);
-                if certain { Next::GiveUp } else { Next::Go }
-            }
+            Ending::Refused => self.bisect(sent, acknowledged),
             Ending::Failed { alone } => {
                 self.alone |= alone;
                 self.wait()
@@ -118,9 +106,44 @@ impl Pace {
         }
     }
 
+    /// Halves the remaining suspects during a search, and otherwise lets the batch grow. The lane
+    /// leaves isolation once it has no suspects and is back at full batches.
+    fn resize_after_success(&mut self, acknowledged: u32, ending: Ending) {
+        self.suspects = self.suspects.saturating_sub(acknowledged);
+        if self.suspects > 0 {
+            self.records = self.suspects.div_ceil(2);
+            return;
+        }
+
+        // An isolated batch takes one round trip per event, so on a slow link it runs out of time
+        // long before it is full. It must still grow, or the lane would never leave isolation.
+        if ending == Ending::Complete || self.alone {
+            self.records = self.records.saturating_mul(2).min(self.limits.records);
+        }
+        if self.records >= self.limits.records {
+            self.alone = false;
+        }
+    }
+
+    /// Isolates the lane after a rejection, and limits the next batch to half of the rejected
+    /// events.
+    fn bisect(&mut self, sent: u32, acknowledged: u32) -> Next {
+        let rejected = sent.saturating_sub(acknowledged);
+        let found_poison = self.alone && sent == 1;
+        self.alone = true;
+        self.records = (rejected / 2).max(1);
+        if found_poison {
+            self.suspects = 0;
+            Next::GiveUp
+        } else {
+            self.suspects = rejected;
+            Next::Go
+        }
+    }
+
     /// Records a transient failure and returns the backoff.
     pub fn wait(&mut self) -> Next {
-        let doublings = self.failures.min(20);
+        let doublings = self.failures.min(MAX_DOUBLINGS);
         self.failures = self.failures.saturating_add(1);
         let wait = self.limits.first_wait.saturating_mul(1 << doublings);
         Next::Wait(wait.min(self.limits.longest_wait))
@@ -138,6 +161,7 @@ mod tests {
     };
 
     /// Simulates a lane with one poison message, for which the broker rejects the whole batch.
+    /// Returns the index of the event that the lane gave up, and the number of batches it sent.
     fn batches_until_given_up(poison: u32) -> (u32, u32) {
         let (mut pace, mut first, mut batches) = (Pace::new(LIMITS), 0, 0);
         loop {
@@ -160,6 +184,8 @@ mod tests {
 
     #[test]
     fn isolates_a_poison_message_in_a_few_batches() {
+        // The start, middle and end of the first batch, and two later batches. The limit allows for
+        // the full batches before the poison message, and for the search within its batch.
         for poison in [0, 1, 499, 500, 999, 1_000, 7_777] {
             let (found, batches) = batches_until_given_up(poison);
             assert_eq!(found, poison);
@@ -217,8 +243,11 @@ mod tests {
             (0..100).map(|_| pace.ended(10, 0, Ending::Failed { alone: false })).collect();
         assert_eq!(waits[0], Next::Wait(Duration::from_millis(100)));
         assert_eq!(waits[1], Next::Wait(Duration::from_millis(200)));
+        // Six doublings of 100 ms exceed the limit of 5 s.
         assert!(waits[6..].iter().all(|wait| *wait == Next::Wait(LIMITS.longest_wait)));
         assert!(!pace.alone());
+
+        // One acknowledged event resets the backoff.
         assert_eq!(pace.ended(10, 1, Ending::Failed { alone: true }), waits[0]);
         assert!(pace.alone());
     }

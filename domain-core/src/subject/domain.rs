@@ -111,9 +111,10 @@ impl Domain {
         if !shape.prefix.is_empty() && !is_token(shape.prefix) {
             return Err(DomainError::NoToken(shape.prefix.to_owned()));
         }
-        let least = *shape.length.start();
-        let most = *shape.length.end();
-        canonical(shape.prefix, shape.alphabet, shape.first, least, most).ok_or(DomainError::Empty)
+        let min = *shape.length.start();
+        let max = *shape.length.end();
+        canonical_domain(shape.prefix, shape.alphabet, shape.first, min, max)
+            .ok_or(DomainError::Empty)
     }
 
     /// Exactly these tokens.
@@ -127,10 +128,11 @@ impl Domain {
                 return Err(DomainError::Repeated(value.to_owned()));
             }
         }
-        Self::of(set).ok_or(DomainError::Empty)
+        Self::enumerated(set).ok_or(DomainError::Empty)
     }
 
-    fn of(set: BTreeSet<String>) -> Option<Self> {
+    /// `None` if the set is empty.
+    fn enumerated(set: BTreeSet<String>) -> Option<Self> {
         (!set.is_empty()).then_some(Self(Set::Values(Arc::new(set))))
     }
 
@@ -149,10 +151,11 @@ impl Domain {
     /// The tokens of both; `None` if there are none.
     pub fn intersection(&self, other: &Self) -> Option<Self> {
         match (&self.0, &other.0) {
-            (Set::Values(values), _) => {
-                Self::of(values.iter().filter(|value| other.contains(value)).cloned().collect())
-            }
+            (Set::Values(values), _) => Self::enumerated(
+                values.iter().filter(|value| other.contains(value)).cloned().collect(),
+            ),
             (_, Set::Values(_)) => other.intersection(self),
+            // Swap the operands, so that the next arm has the shorter prefix first.
             (Set::Rule(long), Set::Rule(short)) if long.prefix.len() > short.prefix.len() => {
                 other.intersection(self)
             }
@@ -171,7 +174,7 @@ impl Domain {
                 let alphabet = short.alphabet.min(long.alphabet);
                 let min = short.min.max(long.min);
                 let max = short.max.min(long.max);
-                canonical(&long.prefix, alphabet, first, min, max)
+                canonical_domain(&long.prefix, alphabet, first, min, max)
             }
         }
     }
@@ -189,7 +192,7 @@ impl Domain {
         }
     }
 
-    /// The listed values, unless the domain is kept by its rule.
+    /// The listed values, or `None` if the domain is stored as a rule.
     pub fn listed(&self) -> Option<&BTreeSet<String>> {
         match &self.0 {
             Set::Values(values) => Some(values),
@@ -226,44 +229,86 @@ impl Domain {
         self.candidates(other.longest()).find(|token| !other.contains(token))
     }
 
-    /// Candidate tokens outside another domain, whose longest token has `beyond` bytes. They vary
-    /// the length, the first character after the prefix and the last character, and outnumber any
-    /// enumerated domain.
-    fn candidates(&self, beyond: usize) -> Box<dyn Iterator<Item = String> + '_> {
-        let (prefix, alphabet, first, min, max) = match &self.0 {
+    /// Tokens of this domain among which to look for one outside another domain, whose longest
+    /// token has `other_longest` bytes. They vary the length, the first character after the prefix
+    /// and the last character, and outnumber any enumerated domain.
+    fn candidates(&self, other_longest: usize) -> Box<dyn Iterator<Item = String> + '_> {
+        let rule = match &self.0 {
             Set::Values(values) => return Box::new(values.iter().cloned()),
-            Set::Rule(rule) => (&rule.prefix, rule.alphabet, rule.first, rule.min, rule.max),
+            Set::Rule(rule) => rule,
         };
-        let lengths: BTreeSet<usize> = [min, min + 1, beyond + 1, max]
+        let lengths: BTreeSet<usize> = [rule.min, rule.min + 1, other_longest + 1, rule.max]
             .into_iter()
-            .filter(|length| (min..=max).contains(length))
+            .filter(|length| (rule.min..=rule.max).contains(length))
             .collect();
-
-        let texts = move |first| alphabet.characters(first).map(String::from);
-        Box::new(lengths.into_iter().flat_map(move |length| {
-            let none = || vec![String::new()];
-            let (heads, lasts) = match length - prefix.len() {
-                0 => (none(), none()),
-                1 => (texts(first).collect(), none()),
-                _ => (texts(first).collect(), texts(First::Any).collect()),
-            };
-
-            texts(First::Any).flat_map(move |filler| {
-                let lasts = lasts.clone();
-                heads.clone().into_iter().flat_map(move |head| {
-                    let begin = format!("{prefix}{head}");
-                    let filler = filler.clone();
-                    lasts.clone().into_iter().map(move |last| {
-                        let fill = length - begin.len() - last.len();
-                        format!("{begin}{}{last}", filler.repeat(fill))
-                    })
-                })
-            })
-        }))
+        Box::new(lengths.into_iter().flat_map(move |length| rule.samples(length)))
     }
 }
 
 impl Rule {
+    /// Tokens of one length, each made of the prefix, a head character, a repeated filler and a
+    /// last character. Every combination appears, as far as the length has room for the parts.
+    fn samples(&self, length: usize) -> impl Iterator<Item = String> {
+        let prefix = &self.prefix;
+        let alphabet = self.alphabet;
+        let characters = move |first| alphabet.characters(first).map(String::from);
+        let omitted = || vec![String::new()];
+        let (heads, lasts) = match length - prefix.len() {
+            0 => (omitted(), omitted()),
+            1 => (characters(self.first).collect(), omitted()),
+            _ => (characters(self.first).collect(), characters(First::Any).collect()),
+        };
+
+        characters(First::Any).flat_map(move |filler| {
+            let lasts = lasts.clone();
+            heads.clone().into_iter().flat_map(move |head| {
+                let start = format!("{prefix}{head}");
+                let filler = filler.clone();
+                lasts.clone().into_iter().map(move |last| {
+                    let repetitions = length - start.len() - last.len();
+                    format!("{start}{}{last}", filler.repeat(repetitions))
+                })
+            })
+        })
+    }
+
+    /// The number of tokens that follow the rule, saturating at `u128::MAX`.
+    fn token_count(&self) -> u128 {
+        let first_choices = self.alphabet.characters(self.first).count() as u128;
+        let later_choices = self.alphabet.characters(First::Any).count() as u128;
+        (self.min..=self.max)
+            .map(|length| match length - self.prefix.len() {
+                0 => 1,
+                suffix => {
+                    first_choices.saturating_mul(later_choices.saturating_pow(suffix as u32 - 1))
+                }
+            })
+            .fold(0_u128, u128::saturating_add)
+    }
+
+    /// Every token that follows the rule, built by extending the prefix one character at a time.
+    fn all_tokens(&self) -> BTreeSet<String> {
+        let mut tokens = BTreeSet::new();
+        let mut of_this_length = vec![self.prefix.clone()];
+        for length in self.prefix.len()..=self.max {
+            if length >= self.min {
+                tokens.extend(of_this_length.iter().cloned());
+            }
+            if length < self.max {
+                let constraint = if length == self.prefix.len() { self.first } else { First::Any };
+                of_this_length = of_this_length
+                    .iter()
+                    .flat_map(|start| {
+                        self.alphabet
+                            .characters(constraint)
+                            .map(move |next| format!("{start}{next}"))
+                    })
+                    .collect();
+            }
+        }
+        tokens
+    }
+
     /// Whether the characters of `rest` may follow the prefix.
     fn allows_suffix(&self, rest: &str) -> bool {
         rest.bytes().all(|byte| self.alphabet.has(byte))
@@ -273,58 +318,33 @@ impl Rule {
 }
 
 /// The canonical form of a set; `None` if it is empty.
-fn canonical(
+fn canonical_domain(
     prefix: &str,
     alphabet: Alphabet,
     first: First,
     min: usize,
     max: usize,
 ) -> Option<Domain> {
-    let shortest = prefix.len() + usize::from(first == First::Letter);
+    let shortest = match first {
+        First::Any => prefix.len(),
+        First::Letter => prefix.len() + 1,
+    };
     let min = min.max(shortest).max(1);
     let max = max.min(MAX_TOKEN_BYTES);
     if min > max {
         return None;
     }
 
-    let heads = alphabet.characters(first).count() as u128;
-    let others = alphabet.characters(First::Any).count() as u128;
-    let count = (min..=max)
-        .map(|length| match length - prefix.len() {
-            0 => 1,
-            suffix => heads.saturating_mul(others.saturating_pow(suffix as u32 - 1)),
-        })
-        .fold(0_u128, u128::saturating_add);
-
-    if count > MAX_ENUMERATED {
-        return Some(Domain(Set::Rule(Rule {
-            prefix: prefix.to_owned(),
-            alphabet,
-            first,
-            min,
-            max,
-        })));
+    let rule = Rule { prefix: prefix.to_owned(), alphabet, first, min, max };
+    if rule.token_count() > MAX_ENUMERATED {
+        Some(Domain(Set::Rule(rule)))
+    } else {
+        Domain::enumerated(rule.all_tokens())
     }
-
-    let mut values = BTreeSet::new();
-    let mut grown = vec![prefix.to_owned()];
-    for length in prefix.len()..=max {
-        if length >= min {
-            values.extend(grown.iter().cloned());
-        }
-        if length < max {
-            let next = if length == prefix.len() { first } else { First::Any };
-            grown = grown
-                .iter()
-                .flat_map(|begin| alphabet.characters(next).map(move |c| format!("{begin}{c}")))
-                .collect();
-        }
-    }
-    Domain::of(values)
 }
 
 impl fmt::Display for Domain {
-    /// For example `a, b` or `2 to 20 of a-z 0-9 _ -, starting with a letter`.
+    /// For example `a, b` or `2 to 20 bytes of a-z 0-9 _ -, starting with a letter`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Set::Values(values) => {

@@ -8,14 +8,17 @@ use std::collections::HashMap;
 /// A trie of patterns, each with an associated value.
 #[derive(Clone, Debug)]
 pub struct Index<T> {
+    /// The children whose next segment is one literal token.
     literals: HashMap<String, Index<T>>,
+    /// The children whose next segment is a wildcard or allows several tokens.
     others: HashMap<Segment, Index<T>>,
-    here: Vec<T>,
+    /// The values of the patterns that end at this node.
+    values_here: Vec<T>,
 }
 
 impl<T> Default for Index<T> {
     fn default() -> Self {
-        Self { literals: HashMap::new(), others: HashMap::new(), here: Vec::new() }
+        Self { literals: HashMap::new(), others: HashMap::new(), values_here: Vec::new() }
     }
 }
 
@@ -29,7 +32,7 @@ impl<T: Clone> Index<T> {
                 None => node.others.entry(segment.clone()).or_default(),
             };
         }
-        node.here.push(value);
+        node.values_here.push(value);
     }
 
     /// The values of all patterns that share a subject with this one, in no order.
@@ -41,15 +44,16 @@ impl<T: Clone> Index<T> {
 
     fn search(&self, segments: &[Segment], found: &mut Vec<T>) {
         let Some((first, rest)) = segments.split_first() else {
-            found.extend_from_slice(&self.here);
+            found.extend_from_slice(&self.values_here);
             return;
         };
         if *first == Segment::Rest {
-            self.literals.values().for_each(|node| node.all(found));
-            self.others.values().for_each(|node| node.all(found));
+            self.literals.values().for_each(|node| node.collect_all(found));
+            self.others.values().for_each(|node| node.collect_all(found));
             return;
         }
 
+        // A domain is the set of tokens that a segment allows.
         // Look up an enumerated domain's values directly; otherwise test every child.
         match first {
             Segment::Token(domain) if domain.listed().is_some() => domain
@@ -70,7 +74,7 @@ impl<T: Clone> Index<T> {
 
         for (segment, node) in &self.others {
             match (segment, first) {
-                (Segment::Rest, _) => node.all(found),
+                (Segment::Rest, _) => node.collect_all(found),
                 (Segment::Token(ours), Segment::Token(theirs))
                     if ours.intersection(theirs).is_none() => {}
                 _ => node.search(rest, found),
@@ -78,10 +82,11 @@ impl<T: Clone> Index<T> {
         }
     }
 
-    fn all(&self, found: &mut Vec<T>) {
-        found.extend_from_slice(&self.here);
-        self.literals.values().for_each(|node| node.all(found));
-        self.others.values().for_each(|node| node.all(found));
+    /// Adds the values of this node and of all its descendants.
+    fn collect_all(&self, found: &mut Vec<T>) {
+        found.extend_from_slice(&self.values_here);
+        self.literals.values().for_each(|node| node.collect_all(found));
+        self.others.values().for_each(|node| node.collect_all(found));
     }
 }
 

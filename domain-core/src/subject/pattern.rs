@@ -98,7 +98,8 @@ impl Pattern {
         self.example_outside(other).is_none()
     }
 
-    /// A short subject of this pattern that is not one of `other`.
+    /// A short subject of this pattern that is not one of `other`. It differs at the first segment
+    /// that `other` does not cover, or in its length.
     pub fn example_outside(&self, other: &Self) -> Option<String> {
         let mut position = 0;
         loop {
@@ -108,13 +109,14 @@ impl Pattern {
                     // One token more than the other has.
                     return Some(format!("{}.a", self.example_with(position, "a")));
                 }
+                // The shortest subject of this pattern is too short or too long for the other.
                 (Some(Segment::Rest), Some(_)) | (None, _) | (_, None) => {
                     return Some(self.example());
                 }
                 (Some(Segment::Token(ours)), Some(Segment::Token(theirs))) => {
                     ours.example_outside(theirs)
                 }
-                (Some(Segment::Any), Some(Segment::Token(theirs))) => Some(foreign(theirs)),
+                (Some(Segment::Any), Some(Segment::Token(theirs))) => Some(token_outside(theirs)),
                 (Some(_), Some(Segment::Any)) => None,
             };
 
@@ -131,14 +133,15 @@ impl Pattern {
         let subjects: Vec<Vec<&str>> =
             subjects.iter().map(|subject| subject.as_ref().split('.').collect()).collect();
         let subjects: Vec<&[&str]> = subjects.iter().map(Vec::as_slice).collect();
-        missed(&self.0, &subjects, &mut HashSet::new()).map(|tokens| tokens.join("."))
+        find_uncovered(&self.0, &subjects, &mut HashSet::new()).map(|tokens| tokens.join("."))
     }
 
     /// A short subject of this pattern.
     pub fn example(&self) -> String {
-        self.example_with(usize::MAX, "")
+        self.0.iter().map(example_of).collect::<Vec<_>>().join(".")
     }
 
+    /// A short subject of this pattern, with `token` in place of the one at `position`.
     fn example_with(&self, position: usize, token: &str) -> String {
         let tokens = self.0.iter().enumerate().map(|(at, segment)| {
             if at == position { token.to_owned() } else { example_of(segment) }
@@ -161,7 +164,7 @@ fn example_of(segment: &Segment) -> String {
 }
 
 /// A token outside the domain, made by exceeding its maximum length.
-fn foreign(domain: &Domain) -> String {
+fn token_outside(domain: &Domain) -> String {
     "a".repeat(domain.longest() + 1)
 }
 
@@ -169,32 +172,34 @@ fn foreign(domain: &Domain) -> String {
 /// suffixes.
 type Covered<'s> = HashSet<(usize, Vec<&'s [&'s str]>)>;
 
-/// Searches recursively for an uncovered subject. Tries each first token that a subject names, and
-/// one representative of all other tokens.
-fn missed<'s>(
+/// The tokens of a subject that matches `segments` but none of `subjects`. This adds memoization to
+/// [`search_uncovered`], without which the search can take exponential time.
+fn find_uncovered<'s>(
     segments: &[Segment],
     subjects: &[&'s [&'s str]],
     covered: &mut Covered<'s>,
 ) -> Option<Vec<String>> {
-    let here = (segments.len(), subjects.to_vec());
-    if covered.contains(&here) {
+    let case = (segments.len(), subjects.to_vec());
+    if covered.contains(&case) {
         return None;
     }
-    let missed = missed_here(segments, subjects, covered);
+    let missed = search_uncovered(segments, subjects, covered);
     if missed.is_none() {
-        covered.insert(here);
+        covered.insert(case);
     }
     missed
 }
 
-fn missed_here<'s>(
+/// One level of the search. Tries each first token that one of the `subjects` names, and one
+/// representative of all other tokens.
+fn search_uncovered<'s>(
     segments: &[Segment],
     subjects: &[&'s [&'s str]],
     covered: &mut Covered<'s>,
 ) -> Option<Vec<String>> {
     let Some((first, others)) = segments.split_first() else {
-        let ends = subjects.iter().any(|subject| subject.is_empty());
-        return (!ends).then(Vec::new);
+        let is_covered = subjects.iter().any(|subject| subject.is_empty());
+        return (!is_covered).then(Vec::new);
     };
     if subjects.iter().any(|subject| subject.first() == Some(&">")) {
         return None;
@@ -203,48 +208,65 @@ fn missed_here<'s>(
         return Some(segments.iter().map(example_of).collect());
     }
 
+    // Chooses `token` as the first token, and searches on among the subjects that match it.
+    let mut descend = |token: &str, literal: Option<&str>| {
+        let suffixes = suffixes_after(subjects, literal);
+
+        // `>` is one token, or one token and `>` again.
+        let longer = match first {
+            Segment::Rest => find_uncovered(segments, &suffixes, covered),
+            _ => None,
+        };
+        let rest = find_uncovered(others, &suffixes, covered).or(longer)?;
+        Some([vec![token.to_owned()], rest].concat())
+    };
+
+    let named = named_first_tokens(first, subjects);
+    let through_unnamed = unnamed_token(first, &named).and_then(|token| descend(&token, None));
+    through_unnamed.or_else(|| named.iter().find_map(|token| descend(token, Some(token))))
+}
+
+/// The distinct literal tokens that start one of the `subjects` and that `segment` allows.
+fn named_first_tokens<'s>(segment: &Segment, subjects: &[&'s [&'s str]]) -> Vec<&'s str> {
     let mut named: Vec<&str> = subjects
         .iter()
         .filter_map(|subject| subject.first().copied())
-        .filter(|token| match first {
+        .filter(|token| match segment {
             Segment::Token(domain) => domain.contains(token),
             Segment::Any | Segment::Rest => *token != "*",
         })
         .collect();
     named.sort_unstable();
     named.dedup();
+    named
+}
 
-    let mut go_on = |token: &str, literal: Option<&str>| {
-        let mut next: Vec<&[&str]> = subjects
-            .iter()
-            .filter_map(|subject| subject.split_first())
-            .filter(|(begin, _)| **begin == "*" || Some(**begin) == literal)
-            .map(|(_, rest)| rest)
-            .collect();
-        next.sort_unstable();
-        next.dedup();
-
-        // `>` is one token, or one token and `>` again.
-        let again = match first {
-            Segment::Rest => missed(segments, &next, covered),
-            _ => None,
-        };
-        let rest = missed(others, &next, covered).or(again)?;
-        Some([vec![token.to_owned()], rest].concat())
-    };
-
-    let unnamed = match first {
+/// A token that `segment` allows and that is not among `named`.
+fn unnamed_token(segment: &Segment, named: &[&str]) -> Option<String> {
+    match segment {
         Segment::Token(domain) => match Domain::values(named.iter().copied()) {
             Ok(named) => domain.example_outside(&named),
+            // `named` is empty.
             Err(_) => Some(domain.example()),
         },
         Segment::Any | Segment::Rest => {
             let longest = named.iter().map(|token| token.len()).max().unwrap_or(0);
             Some("a".repeat(longest + 1))
         }
-    };
-    let unnamed = unnamed.and_then(|token| go_on(&token, None));
-    unnamed.or_else(|| named.iter().find_map(|token| go_on(token, Some(token))))
+    }
+}
+
+/// The distinct remainders of the `subjects` that start with `*` or with `literal`.
+fn suffixes_after<'s>(subjects: &[&'s [&'s str]], literal: Option<&str>) -> Vec<&'s [&'s str]> {
+    let mut suffixes: Vec<&[&str]> = subjects
+        .iter()
+        .filter_map(|subject| subject.split_first())
+        .filter(|(first, _)| **first == "*" || Some(**first) == literal)
+        .map(|(_, rest)| rest)
+        .collect();
+    suffixes.sort_unstable();
+    suffixes.dedup();
+    suffixes
 }
 
 impl fmt::Display for Pattern {

@@ -10,8 +10,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use uuid::Uuid;
 
+/// An order of two units at 19.95, which total 39.90.
 const ORDER: &str = "POST /orders HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: 71\r\n\r\n\
                      {\"customer\":\"Ada\",\"lines\":[{\"sku\":\"A-1\",\"quantity\":2,\"price\":\"19.95\"}]}";
+/// Makes the scheduled events due, and moves them into the outbox.
 const HALF_AN_HOUR_LATER: &str = "UPDATE countersign.outbox_scheduled SET due_at = due_at - interval '30 min', attempt_at = due_at - interval '30 min';
      SELECT countersign.release_scheduled()";
 
@@ -72,6 +74,7 @@ async fn a_redelivered_order_is_counted_once() -> Result<(), Error> {
 
     let ordered: Decimal =
         sqlx::query_scalar("SELECT ordered FROM customer_totals").fetch_one(&pool).await?;
+    // Two orders of 19.95.
     assert_eq!(ordered, Decimal::new(3990, 2));
 
     Ok(())
@@ -91,14 +94,17 @@ async fn an_order_has_its_event_and_expires_unless_paid() -> Result<(), Error> {
         client.read_to_string(&mut response).await.map(|_| response)
     };
 
+    // Returns the order's id. The response's body is that id in quotes.
     let place =
         async || send(ORDER).await.map(|response| response.split('"').skip(1).collect::<String>());
     let pay = async |id: &str| send(&format!("POST /orders/{id}/payment HTTP/1.0\r\n\r\n")).await;
+
     let paid = place().await?;
     let total: Decimal = sqlx::query_scalar("SELECT total FROM orders").fetch_one(&pool).await?;
     assert_eq!(total, Decimal::new(3990, 2));
     assert_eq!(appended::<OrderPlaced>(&pool).await?[0].total, total);
 
+    // One order is paid in time. The other's payment comes after its expiry, and is a conflict.
     let unpaid = place().await?;
     assert!(pay(&paid).await?.contains(" 204 "));
     raw_sql(HALF_AN_HOUR_LATER).execute(&pool).await?;

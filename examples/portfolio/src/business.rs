@@ -54,14 +54,56 @@ pub enum Error {
     Database(#[from] sqlx::Error),
 }
 
-/// The same code for both databases.
-macro_rules! with {
+/// Expands `$code` once for each database, because their pools have different types.
+macro_rules! with_pool {
     ($business:expr, $pool:ident => $code:expr) => {
         match $business {
             Business::Sqlite($pool) => $code,
             Business::Postgres($pool) => $code,
         }
     };
+}
+
+/// The change that a command makes to its aggregate's row.
+struct RowChange<'a> {
+    /// `RESERVE`, `COMPLETE` or `PUBLISH`.
+    statement: &'static str,
+    /// `$1`.
+    aggregate_id: &'a String,
+    /// `$2`: the title or the status.
+    text: &'a String,
+    /// `$3`: the minutes or the edition.
+    number: i64,
+    /// The business rule that is broken if the statement changes no row.
+    rule: &'static str,
+}
+
+impl<'a> RowChange<'a> {
+    fn of(action: &'a Action) -> Self {
+        match action {
+            Action::Reserve(event) => Self {
+                statement: RESERVE,
+                aggregate_id: &event.work_log_id,
+                text: &event.title,
+                number: event.minutes,
+                rule: "/workLogId: the work log is already completed",
+            },
+            Action::Complete(event) => Self {
+                statement: COMPLETE,
+                aggregate_id: &event.work_log_id,
+                text: &event.status,
+                number: event.minutes_spent,
+                rule: "/workLogId: no work log that is open has this ID",
+            },
+            Action::Publish(event) => Self {
+                statement: PUBLISH,
+                aggregate_id: &event.poster_id,
+                text: &event.title,
+                number: event.edition,
+                rule: "/edition: greater than the current edition is required",
+            },
+        }
+    }
 }
 
 impl Business {
@@ -87,42 +129,34 @@ impl Business {
 
     /// Commits a change with its event; does nothing when the same line was executed before.
     pub async fn execute(&self, command: &Command) -> Result<(), Error> {
-        let (statement, id, text, number, rule) = match &command.action {
-            Action::Reserve(it) => (
-                RESERVE,
-                &it.work_log_id,
-                &it.title,
-                it.minutes,
-                "/workLogId: the work log is already completed",
-            ),
-            Action::Complete(it) => (
-                COMPLETE,
-                &it.work_log_id,
-                &it.status,
-                it.minutes_spent,
-                "/workLogId: no work log that is open has this ID",
-            ),
-            Action::Publish(it) => (
-                PUBLISH,
-                &it.poster_id,
-                &it.title,
-                it.edition,
-                "/edition: greater than the current edition is required",
-            ),
-        };
+        let RowChange { statement, aggregate_id: id, text, number, rule } =
+            RowChange::of(&command.action);
 
-        with!(self, pool => {
+        with_pool!(self, pool => {
             let mut tx = pool.begin().await?;
-            let new = "INSERT INTO portfolio_command VALUES ($1, $2) ON CONFLICT DO NOTHING";
-            let new = sqlx::query(new).bind(&command.event_id).bind(&command.line).execute(&mut *tx).await?;
-            if new.rows_affected() == 0 {
-                let before = "SELECT line FROM portfolio_command WHERE event_id = $1";
-                let before: String = sqlx::query_scalar(before).bind(&command.event_id).fetch_one(&mut *tx).await?;
-                return if before == command.line { Ok(()) } else { Err(refused("/eventId: another line has taken it; \
-                    use a unique event ID")) };
+
+            // Record the command. If its event id is taken, it must be a repetition of that line.
+            let recorded = sqlx::query("INSERT INTO portfolio_command VALUES ($1, $2) ON CONFLICT DO NOTHING")
+                .bind(&command.event_id)
+                .bind(&command.line)
+                .execute(&mut *tx)
+                .await?;
+            if recorded.rows_affected() == 0 {
+                let earlier_line: String =
+                    sqlx::query_scalar("SELECT line FROM portfolio_command WHERE event_id = $1")
+                        .bind(&command.event_id)
+                        .fetch_one(&mut *tx)
+                        .await?;
+                if earlier_line == command.line {
+                    return Ok(());
+                }
+                return Err(refused("/eventId: another line has taken it; use a unique event ID"));
             }
+
+            // The aggregate's new version becomes the event's sequence.
             let change = sqlx::query_scalar::<_, i64>(statement).bind(id).bind(text).bind(number);
             let version = change.fetch_optional(&mut *tx).await?.ok_or_else(|| refused(rule))?;
+
             let appended = match &command.action {
                 Action::Reserve(event) => command.outbox.append(&mut tx, id, version, event).await,
                 Action::Complete(event) => command.outbox.append(&mut tx, id, version, event).await,
@@ -143,7 +177,7 @@ impl Business {
     /// A database error.
     pub async fn applied(&self) -> Result<i64, sqlx::Error> {
         let applied = "SELECT CAST(coalesce(sum(events), 0) AS BIGINT) FROM portfolio_activity";
-        with!(self, pool => sqlx::query_scalar(applied).fetch_one(pool).await)
+        with_pool!(self, pool => sqlx::query_scalar(applied).fetch_one(pool).await)
     }
 
     /// The event ids of all committed commands.
@@ -152,7 +186,7 @@ impl Business {
     /// A database error.
     pub async fn committed(&self) -> Result<Vec<String>, sqlx::Error> {
         let committed = "SELECT event_id FROM portfolio_command";
-        with!(self, pool => sqlx::query_scalar(committed).fetch_all(pool).await)
+        with_pool!(self, pool => sqlx::query_scalar(committed).fetch_all(pool).await)
     }
 }
 
@@ -160,9 +194,9 @@ fn refused(rule: &str) -> Error {
     Error::Refused(Findings::from(rule.to_owned()))
 }
 
-/// Defines the handler for one database.
+/// Defines the consumer's handler for one database, which maintains `portfolio_activity`.
 /// It counts an event if it directly follows its aggregate's previous one.
-macro_rules! effect {
+macro_rules! define_handler {
     ($(#[$about:meta])* $name:ident $database:ty) => {
         $(#[$about])*
         pub fn $name() -> Handler<Transaction<'static, $database>> {
@@ -186,11 +220,11 @@ macro_rules! effect {
         }
     };
 }
-effect!(
+define_handler!(
     /// The consumer's handler for SQLite.
     effect_in_file Sqlite
 );
-effect!(
+define_handler!(
     /// The consumer's handler for PostgreSQL.
     effect_on_server Postgres
 );

@@ -53,8 +53,9 @@ impl Command {
             return Err(Findings::from("the line must be a JSON object".to_owned()));
         };
 
+        // Remove the metadata from the object. The remaining members are the event's payload.
         let mut errors = Vec::new();
-        let mut text = |name: &str, presence: Presence| match members.remove(name) {
+        let mut take_string = |name: &str, presence: Presence| match members.remove(name) {
             Some(Value::String(text)) => Some(text),
             None if presence == Presence::Optional => None,
             _ => {
@@ -62,37 +63,19 @@ impl Command {
                 None
             }
         };
-        let kind = text("kind", Presence::Required);
+        let kind = take_string("kind", Presence::Required);
 
-        let occurred_at = text("occurredAt", Presence::Required);
-        let correlation_id = text("correlationId", Presence::Required);
-        let causation_id = text("causationId", Presence::Optional);
-        let event_id = text("eventId", Presence::Optional);
-        let traceparent = text("traceparent", Presence::Optional);
+        let occurred_at = take_string("occurredAt", Presence::Required);
+        let correlation_id = take_string("correlationId", Presence::Required);
+        let causation_id = take_string("causationId", Presence::Optional);
+        let event_id = take_string("eventId", Presence::Optional);
+        let traceparent = take_string("traceparent", Presence::Optional);
 
-        let occurred_at = occurred_at.and_then(|at| {
-            let parsed = OffsetDateTime::parse(&at, &Rfc3339);
-            parsed
-                .map_err(|_| {
-                    errors.push(
-                        "/occurredAt: must be an RFC 3339 timestamp, \
-                                such as 2026-07-28T05:10:30.123Z"
-                            .to_owned(),
-                    )
-                })
-                .ok()
-        });
-
-        let action = match kind.as_deref() {
-            Some("reserve-work-log") => event(members).map(Action::Reserve),
-            Some("complete-work-log") => event(members).map(Action::Complete),
-            Some("publish-poster") => event(members).map(Action::Publish),
-            _ => Err(Findings::from(
-                "/kind: one of reserve-work-log, complete-work-log or publish-poster is required"
-                    .to_owned(),
-            )),
-        };
-        let action = action.map_err(|findings| errors.extend(findings.0)).ok();
+        let occurred_at = occurred_at
+            .and_then(|text| parse_occurred_at(&text).map_err(|error| errors.push(error)).ok());
+        let action = parse_action(kind.as_deref(), members)
+            .map_err(|findings| errors.extend(findings.0))
+            .ok();
 
         let hash = Sha256Digest::of(line.as_bytes()).to_hex();
         let event_id = event_id.unwrap_or_else(|| format!("line-{}", &hash[..32]));
@@ -118,8 +101,26 @@ impl Command {
     }
 }
 
+fn parse_occurred_at(text: &str) -> Result<OffsetDateTime, String> {
+    OffsetDateTime::parse(text, &Rfc3339).map_err(|_| {
+        "/occurredAt: must be an RFC 3339 timestamp, such as 2026-07-28T05:10:30.123Z".to_owned()
+    })
+}
+
+fn parse_action(kind: Option<&str>, payload: Map<String, Value>) -> Result<Action, Findings> {
+    match kind {
+        Some("reserve-work-log") => parse_event(payload).map(Action::Reserve),
+        Some("complete-work-log") => parse_event(payload).map(Action::Complete),
+        Some("publish-poster") => parse_event(payload).map(Action::Publish),
+        _ => Err(Findings::from(
+            "/kind: one of reserve-work-log, complete-work-log or publish-poster is required"
+                .to_owned(),
+        )),
+    }
+}
+
 /// Validates a payload against its contract, and deserializes it.
-fn event<E: Event + DeserializeOwned>(members: Map<String, Value>) -> Result<E, Findings> {
+fn parse_event<E: Event + DeserializeOwned>(members: Map<String, Value>) -> Result<E, Findings> {
     let payload = Value::Object(members);
     E::contract().check(&payload)?;
     serde_json::from_value(payload)

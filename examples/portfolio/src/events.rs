@@ -1,4 +1,5 @@
-//! The feature's events and their contracts.
+//! The sample application's events, and their contracts: each event type's settings and JSON
+//! Schema.
 
 use countersign::Event;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,7 @@ struct Author {
     team: String,
 }
 
+/// Embeds each contract as its file stem, its settings and its schema.
 macro_rules! files {
     ($($stem:literal)*) => {
         [$((
@@ -55,10 +57,10 @@ macro_rules! files {
 /// The events' contracts, from their embedded files.
 pub fn contracts() -> Vec<contracts::Contract> {
     let files = files!("portfolio.worklog.reserved.v1" "portfolio.worklog.completed.v1" "portfolio.poster.published.v1");
-    let read = |(stem, terms, schema): (_, _, &str)| {
-        contracts::Contract::read(stem, terms, schema.to_owned())
+    let read = |(stem, settings, schema): (_, _, &str)| {
+        contracts::Contract::read(stem, settings, schema.to_owned())
     };
-    files.map(|files| read(files).expect("a test reads them")).into()
+    files.map(|files| read(files).expect("the embedded contracts are valid")).into()
 }
 
 /// A subscription to all of the contracts.

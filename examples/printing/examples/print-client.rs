@@ -1,6 +1,9 @@
 //! Prints a job with the session client, and kills the print service on the way.
 //! Run it with `cargo xtask demo sessions`.
 //!
+//! A session is one print job's durable sequence of commands, and of the updates that they cause.
+//! A cursor marks the last update that the client has applied.
+//!
 //! Its argument is the service's executable, which inherits `DATABASE_URL`.
 
 use countersign_sessions::client::{Change, Client, Cursor, Profile, Session, Status};
@@ -82,6 +85,7 @@ async fn follow(session: &mut Session, command: &str) -> Result<Value, Error> {
     }
 }
 
+/// Replaces the file atomically.
 fn save(saved: &Saved) -> Result<(), Error> {
     std::fs::write("job.partial", serde_json::to_vec(saved)?)?;
     Ok(std::fs::rename("job.partial", SAVED)?)
@@ -96,7 +100,7 @@ impl Drop for Host {
     }
 }
 
-/// Returns the process, its source and its address.
+/// Returns the process, its source (the URI that identifies the service) and its address.
 fn start_host(address: &str) -> Result<(Host, String, String), Error> {
     let mut service = Command::new(std::env::args().nth(1).ok_or("usage: print-client SERVICE")?);
     service.envs([("PRINTING_TOKEN", TOKEN), ("PRINTING_ADDRESS", address)]);

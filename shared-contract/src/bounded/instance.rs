@@ -13,6 +13,9 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
 
+/// The longest array whose uniqueness is left to the validator's own check.
+const SMALL_ARRAY_ITEMS: usize = 16;
+
 /// `serde_json` values whose reads are counted.
 #[derive(Debug)]
 pub struct Metered;
@@ -165,17 +168,18 @@ impl<'a> Array<'a, Metered> for Items<&'a [Value]> {
     /// The validator's own hash ignores the nesting of arrays and rounds large integers, so it can
     /// take quadratic time.
     fn is_unique(&self) -> bool {
+        // After the limit, the array counts as empty.
         if !meter::descend(self.0.iter().map(size).sum()) {
             return true;
         }
-        if <[Value]>::len(self.0) <= 16 {
+        if <[Value]>::len(self.0) <= SMALL_ARRAY_ITEMS {
             return Array::<SerdeJson>::is_unique(&self.0);
         }
 
         let state = RandomState::new();
         let mut seen = HashSet::with_capacity(<[Value]>::len(self.0));
         self.0.iter().all(|value| {
-            let hash = hash(value, &state);
+            let hash = hash_value(value, &state);
             seen.insert(Unique { value, hash })
         })
     }
@@ -205,7 +209,7 @@ impl Hash for Unique<'_> {
 }
 
 /// Equal for equal values, whatever their member order and number notation.
-fn hash(value: &Value, state: &RandomState) -> u64 {
+fn hash_value(value: &Value, state: &RandomState) -> u64 {
     match value {
         Value::Number(number) => {
             let float = number.as_f64().unwrap_or_default();
@@ -216,11 +220,12 @@ fn hash(value: &Value, state: &RandomState) -> u64 {
             }
         }
         Value::Array(items) => {
-            items.iter().fold(0, |all, item| state.hash_one((all, hash(item, state))))
+            items.iter().fold(0, |all, item| state.hash_one((all, hash_value(item, state))))
         }
+        // XOR ignores the members' order. The seed tells an empty object from an empty array.
         Value::Object(members) => members
             .iter()
-            .fold(1, |all, (name, member)| all ^ state.hash_one((name, hash(member, state)))),
+            .fold(1, |all, (name, member)| all ^ state.hash_one((name, hash_value(member, state)))),
         _ => state.hash_one(value),
     }
 }

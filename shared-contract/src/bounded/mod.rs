@@ -78,6 +78,8 @@ impl Validator {
         Ok(self.explain(payload, collect)?.pop())
     }
 
+    /// Decides whether the payload is valid, and only if it is not, runs `collect` for its errors.
+    /// Each pass has its own step limit.
     fn explain<'v>(
         &self,
         payload: &'v Value,
@@ -96,7 +98,8 @@ impl Validator {
             limit,
         };
         let verdict = quick.or_else(|_| Meter::new(limit).run(is_valid));
-        if verdict.map_err(too_complex)?.0 {
+        let (is_accepted, _) = verdict.map_err(too_complex)?;
+        if is_accepted {
             return Ok(Vec::new());
         }
 
@@ -107,7 +110,8 @@ impl Validator {
             errors.truncate(1);
         }
         if errors.is_empty() {
-            // No errors would mean valid.
+            // The payload is invalid, but an empty list would mean valid. No value has address 0,
+            // so the error points at the whole payload.
             return Err(too_complex(Exhausted { address: 0 }));
         }
         Ok(errors)
@@ -147,6 +151,7 @@ fn address_of(value: &Value) -> usize {
     std::ptr::from_ref(value).addr()
 }
 
+/// The JSON Pointer of the value inside `value` that has this memory address.
 fn pointer_to(address: usize, value: &Value) -> Option<String> {
     match value {
         _ if address_of(value) == address => Some(String::new()),

@@ -1,4 +1,5 @@
-//! Payloads that are expensive to validate, from the table that all clients share.
+//! Validation stays within its step limit on expensive payloads, and never gives a wrong result
+//! because of it. `golden/bounds.json` has the schemas and cases that all client libraries share.
 
 use crate::json::{self, MAXIMUM_DEPTH};
 use crate::schema::Schema;
@@ -8,6 +9,7 @@ fn table() -> Value {
     serde_json::from_str(include_str!("../../golden/bounds.json")).unwrap()
 }
 
+/// The validation errors of the payload `{"value": VALUE}`.
 fn findings_of(schema: &Value, value: &str) -> Vec<String> {
     let payload = format!(r#"{{"value":{value}}}"#);
     let payload = json::read(payload.as_bytes(), MAXIMUM_DEPTH).unwrap();
@@ -27,6 +29,7 @@ fn validation_is_bounded() {
             continue;
         }
 
+        // The value is a list of texts with repeat counts. `#` stands for the repetition's index.
         let parts: Vec<(String, usize)> = serde_json::from_value(case["value"].clone()).unwrap();
         let value: String = parts
             .iter()
@@ -43,6 +46,7 @@ fn validation_is_bounded() {
             finding.starts_with("/value") && finding.contains("too complex") == too_complex
         };
 
+        // At most 20 errors are reported for one payload.
         if case["valid"] != findings.is_empty()
             || findings.len() > 20
             || !findings.iter().all(is_expected)
@@ -55,6 +59,7 @@ fn validation_is_bounded() {
 
 #[test]
 fn exceeding_the_limit_states_the_limit_and_the_remedy() {
+    // The limit is 1,000,000 steps, plus 1,000 for each of the payload's two values.
     assert_eq!(
         findings_of(&table()["schemas"]["doubling"], "1"),
         ["/value: too complex to validate within the limit of 1002000 steps; \
@@ -84,6 +89,8 @@ fn the_limit_grows_with_the_payload() {
 
 #[test]
 fn truncation_reports_no_false_error() {
+    // After too many errors, the validator sees arrays as empty. `contains` would then fail,
+    // although the last item satisfies it.
     let schema = json!({"properties": {"value": {"items": {"anyOf": [{"type": "string"}, {"required": ["a"]}]},
         "allOf": [{"items": {"type": "object"}}, {"contains": {"type": "object"}}]}}});
     let value = format!(r#"[{}{{"a":1}}]"#, "1,".repeat(20_000));
@@ -93,6 +100,7 @@ fn truncation_reports_no_false_error() {
 #[test]
 fn unique_items_compares_numbers_by_value() {
     let schema = &table()["schemas"]["unique"];
+    // More than 16 items, so that they are compared by hash.
     let filler: String = (100..120).map(|n| format!("{n},")).collect();
     for (items, unique) in [
         ("0,-0.0", false),

@@ -24,7 +24,7 @@ fn period() -> (OffsetDateTime, OffsetDateTime) {
     (now - Duration::days(1), now + Duration::days(30))
 }
 
-fn parameters(name: &str) -> CertificateParams {
+fn ca_parameters(name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name.to_owned());
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -36,8 +36,8 @@ fn parameters(name: &str) -> CertificateParams {
 impl Authority {
     pub fn create(name: &str) -> Self {
         let key = KeyPair::generate().expect("key");
-        let certificate = parameters(name).self_signed(&key).expect("certificate");
-        Self { issuer: Issuer::new(parameters(name), key), pem: certificate.pem() }
+        let certificate = ca_parameters(name).self_signed(&key).expect("certificate");
+        Self { issuer: Issuer::new(ca_parameters(name), key), pem: certificate.pem() }
     }
 
     /// The CA of a shared fixture, created on the first call.
@@ -50,7 +50,7 @@ impl Authority {
             fixture.write("ca.pem", &created.pem);
         }
         let key = KeyPair::from_pem(&fixture.read("ca.key")).expect("key");
-        Self { issuer: Issuer::new(parameters(NAME), key), pem: fixture.read("ca.pem") }
+        Self { issuer: Issuer::new(ca_parameters(NAME), key), pem: fixture.read("ca.pem") }
     }
 
     /// A broker's key and certificate in one PEM file, valid for `localhost` but not for an IP
@@ -71,9 +71,7 @@ impl Authority {
         let certificate = parameters.signed_by(&key, &self.issuer).expect("certificate");
         (certificate.pem(), key.serialize_pem())
     }
-}
 
-impl Authority {
     /// Like [`Self::broker`], with a certificate that expired an hour ago.
     pub fn expired_broker(&self) -> String {
         self.dated_broker(Duration::ZERO)

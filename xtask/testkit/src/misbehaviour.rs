@@ -12,33 +12,33 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 /// Each handler writes its effect once, and does this too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Misbehaviour {
-    /// The control.
+    /// It behaves correctly, as a control.
     Nothing,
     /// Not a fault: it rolls a failed statement back to a savepoint.
     UsesSavepoint,
-    /// As a timeout does when it fires during a nested `begin()`.
+    /// Cancels a nested `begin()`, as a timeout would. sqlx then rolls the whole transaction back.
     CancelsBegin,
     /// Cancels a nested `begin()` before its write, which then commits by itself.
     CancelsBeginFirst,
-    /// Continues in a new transaction.
+    /// Rolls back, and continues in a new transaction.
     RollsBack,
-    /// Continues in a new transaction.
+    /// Commits, and continues in a new transaction.
     Commits,
-    /// Continues in a new transaction, and ignores whether the commit failed.
+    /// Like `Commits`, but ignores whether the commit failed.
     CommitsBlindly,
-    /// Returns an error afterwards.
+    /// Like `Commits`, and then returns an error.
     CommitsAndFails,
-    /// As SQL, which the driver does not notice.
+    /// Sends COMMIT as SQL, which the driver does not notice.
     SendsCommit,
-    /// As SQL, which the driver does not notice.
+    /// Sends ROLLBACK as SQL, which the driver does not notice.
     SendsRollback,
     /// Ignores a failed statement.
     SwallowsError,
-    /// On every call.
+    /// Panics on every call.
     Panics,
-    /// On every call.
+    /// Never returns.
     Hangs,
-    /// Needs a runtime with several threads.
+    /// Blocks its thread briefly. Needs a runtime with several threads.
     BlocksThread,
 }
 
@@ -68,7 +68,7 @@ impl Misbehaviour {
 
     /// The misbehaviour whose name is one of the words of `id`.
     pub fn named_in(id: &str) -> Option<Self> {
-        let is_named = |one: &Self| id.split(['-', '.']).any(|word| word == one.name());
+        let is_named = |candidate: &Self| id.split(['-', '.']).any(|word| word == candidate.name());
         Self::ALL.into_iter().find(is_named)
     }
 

@@ -30,7 +30,8 @@ pub const VERSIONS: [(&str, &str); 2] = [
 /// release tier.
 pub fn versions() -> impl Iterator<Item = (&'static str, &'static str)> {
     let all = std::env::var("COUNTERSIGN_TEST_NATS_VERSIONS").is_ok_and(|value| value == "all");
-    VERSIONS.into_iter().skip(usize::from(!all))
+    let skipped = if all { 0 } else { VERSIONS.len() - 1 };
+    VERSIONS.into_iter().skip(skipped)
 }
 
 /// A server or a cluster that stops when dropped.
@@ -74,6 +75,7 @@ impl Nats {
         let data = tempfile::tempdir().unwrap();
         std::fs::write(data.path().join("nats.conf"), format!("debug: false\n{config}")).unwrap();
 
+        // Each node has a port for clients, and one for the cluster's routes.
         let ports: Vec<u16> = (0..nodes * 2).map(|_| crate::ports::reserve::<1>()[0]).collect();
         let (ports, routes) = ports.split_at(nodes);
         let routes: Vec<_> = routes.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
@@ -123,7 +125,8 @@ impl Nats {
         self.nodes.iter().map(|node| format!("nats://127.0.0.1:{}", node.port)).collect()
     }
 
-    /// Sends SIGKILL to the node that leads a stream or consumer.
+    /// Sends SIGKILL to the node that leads a stream or consumer. `info` is the JetStream API
+    /// subject that describes it, such as `STREAM.INFO.NAME`.
     pub fn kill_leader(&mut self, info: &str) {
         let leader = until("there is a leader", || {
             let info = self.try_api_request(info, &json!({}))?;
@@ -220,7 +223,8 @@ impl Message {
             }
 
             let words: Vec<&str> = line.split_whitespace().collect();
-            let (reply, headers, total) = match words[..] {
+            // The subject and the subscription id precede the optional reply subject.
+            let (reply, header_bytes, total) = match words[..] {
                 ["MSG", _, _, ref reply @ .., total] => (reply, "0", total),
                 ["HMSG", _, _, ref reply @ .., headers, total] => (reply, headers, total),
                 ["-ERR", ..] => {
@@ -235,7 +239,7 @@ impl Message {
             let mut bytes = vec![0; total.parse().ok()?];
             connection.read_exact(&mut bytes).ok()?;
 
-            let payload = bytes.split_off(headers.parse().ok()?);
+            let payload = bytes.split_off(header_bytes.parse().ok()?);
             return Some(Self {
                 reply: reply.first().map(|reply| (*reply).to_owned()),
                 headers: String::from_utf8(bytes).ok()?,

@@ -1,4 +1,5 @@
-//! Copies of the example bundle with edits.
+//! Editable copies of `examples/plant`, a *bundle*: a directory of AsyncAPI contracts for NATS
+//! applications, with a lock file of their hashes.
 //!
 //! Invariant: an edit that changes nothing fails the test, so that a typo cannot make a fixture
 //! pass.
@@ -24,9 +25,12 @@ x-nats-contract:
     onSeen: {subscribe: {api: core}}
 ";
 
+/// A section `workflows`, to put in place of the heading `pipelines`, which it repeats.
 const WORKFLOW: &str = "  workflows:
     shifts: {artifact: {path: shifts.yaml, sha256: '0000000000000000000000000000000000000000000000000000000000000001'}, adapter: runner, inputSchema: '#/components/schemas/Site', outputSchema: '#/components/schemas/Verdict'}
   pipelines:";
+
+const DIGEST_LENGTH: usize = 64;
 
 /// A temporary copy of `examples/plant`.
 pub struct Plant {
@@ -59,10 +63,11 @@ impl Plant {
     }
 
     /// `[file, text]` writes a file, `[file, "->", target]` creates a symlink, and
-    /// `[file, old, new]` replaces text once.
+    /// `[file, old, new]` replaces text once. The texts `WATCHER` and `WORKFLOW` stand for those
+    /// constants.
     pub fn edit(&self, edit: &[&str]) {
         let path = self.path(edit[0]);
-        let word = |text: &str| match text {
+        let expand = |text: &str| match text {
             "WATCHER" => WATCHER.to_owned(),
             "WORKFLOW" => WORKFLOW.to_owned(),
             text => text.to_owned(),
@@ -71,13 +76,13 @@ impl Plant {
         match edit {
             [_, text] => {
                 std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-                crate::replace_file(path, word(text));
+                crate::replace_file(path, expand(text));
             }
             [_, "->", target] => std::os::unix::fs::symlink(target, path).unwrap(),
             [_, old, new] => {
                 let text = std::fs::read_to_string(&path).unwrap();
                 assert!(text.contains(old), "{}: no {old}", path.display());
-                crate::replace_file(path, text.replacen(old, &word(new), 1));
+                crate::replace_file(path, text.replacen(old, &expand(new), 1));
             }
             other => panic!("{other:?} is no edit"),
         }
@@ -90,15 +95,20 @@ impl Plant {
                 continue;
             };
 
-            let mark = ", sha256: '";
-            let places: Vec<usize> = text.match_indices(mark).map(|(at, _)| at).collect();
-            for at in places {
-                let (begin, digest) = (text[..at].rfind("path: ").unwrap() + 6, at + mark.len());
-                let Ok(bytes) = std::fs::read(self.folder().join(&text[begin..at])) else {
+            // A pin has the form `path: FILE, sha256: 'DIGEST'`.
+            let (path_key, digest_key) = ("path: ", ", sha256: '");
+            let path_ends: Vec<usize> = text.match_indices(digest_key).map(|(at, _)| at).collect();
+            for path_end in path_ends {
+                let path_start = text[..path_end].rfind(path_key).unwrap() + path_key.len();
+                let Ok(bytes) = std::fs::read(self.folder().join(&text[path_start..path_end]))
+                else {
                     continue;
                 };
-                if text[digest..digest + 64] != *"0".repeat(64) {
-                    text.replace_range(digest..digest + 64, &sha256(&bytes));
+
+                let digest_start = path_end + digest_key.len();
+                let digest = digest_start..digest_start + DIGEST_LENGTH;
+                if text[digest.clone()].bytes().any(|digit| digit != b'0') {
+                    text.replace_range(digest, &sha256(&bytes));
                 }
             }
             crate::replace_file(self.path(name), text);
@@ -158,6 +168,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// Adds the files below the subfolder `inside` to `files`, with paths relative to `folder`.
 fn list(folder: &Path, inside: &str, files: &mut Vec<String>) {
     for entry in std::fs::read_dir(folder.join(inside)).unwrap() {
         let entry = entry.unwrap();

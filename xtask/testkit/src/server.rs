@@ -11,8 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// The first start may download it; any start may have to recover.
-const START: Duration = Duration::from_mins(10);
+/// The deadline for a server to start or end. The first start may download it, and any start may
+/// have to recover.
+const SERVER_LIMIT: Duration = Duration::from_mins(10);
+
+const SIGKILL: i32 = 9;
+/// The index of `num_threads` among the fields after the name in `/proc/PID/stat`.
+const THREADS_FIELD: usize = 17;
 
 pub struct Server {
     name: &'static str,
@@ -32,6 +37,7 @@ impl Server {
 
     /// Starts the server on an existing data folder.
     pub fn start_on(folder: PathBuf, name: &'static str, arguments: &[&str]) -> Self {
+        // Kafka also uses the port after its own.
         let [port, _] = crate::ports::reserve();
         Self::start_at(folder, port, name, arguments)
     }
@@ -46,12 +52,12 @@ impl Server {
         let folder = new_folder("kafka");
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join("server.properties"), properties).unwrap();
-        Self::start_at(folder, port, "kafka", &["", "1", "", id])
+        Self::start_at(folder, port, "kafka", &with_cluster_id(id))
     }
 
     /// Runs a Kafka broker whose cluster id differs from that of the shared brokers.
     pub fn other_kafka() -> Self {
-        Self::start("kafka", &["", "1", "", "b3RoZXItY2x1c3Rlci1pZA"])
+        Self::start("kafka", &with_cluster_id("b3RoZXItY2x1c3Rlci1pZA"))
     }
 
     fn start_at(folder: PathBuf, port: u16, name: &'static str, arguments: &[&str]) -> Self {
@@ -86,7 +92,7 @@ impl Server {
     pub async fn url(&mut self) -> String {
         let condition = format!("{} answers", self.name);
         let file = self.folder.join("url");
-        let url = within(START, &condition, async || {
+        let url = within(SERVER_LIMIT, &condition, async || {
             // A start can fail while a killed predecessor still holds resources, so retry.
             if self.child.try_wait().unwrap().is_some() {
                 self.child = spawn(self.name, &self.folder, self.port, &self.arguments);
@@ -100,7 +106,7 @@ impl Server {
     pub async fn kill(&mut self) {
         signal(self.child.id(), "-KILL");
         let ended = self.end().await;
-        assert_eq!(ended.signal(), Some(9), "{} ended by itself", self.name);
+        assert_eq!(ended.signal(), Some(SIGKILL), "{} ended by itself", self.name);
     }
 
     /// Shuts the server down cleanly.
@@ -124,7 +130,7 @@ impl Server {
     /// Waits for the server to exit.
     pub async fn end(&mut self) -> ExitStatus {
         let condition = format!("{} ends", self.name);
-        let ended = within(START, &condition, async || self.child.try_wait().unwrap()).await;
+        let ended = within(SERVER_LIMIT, &condition, async || self.child.try_wait().unwrap()).await;
         std::fs::remove_file(self.folder.join("url")).unwrap();
         ended
     }
@@ -156,6 +162,11 @@ impl Drop for Server {
         // xtask removes any leftovers when it next starts the services.
         let _ = std::fs::remove_dir_all(&self.folder);
     }
+}
+
+/// The arguments of `kafka.sh` for a single broker without a topic, in the cluster `id`.
+fn with_cluster_id(id: &str) -> [&str; 4] {
+    ["", "1", "", id]
 }
 
 /// An unused folder path. It is under `/var/tmp`, because PostgreSQL runs as another user.
@@ -190,7 +201,7 @@ fn spawn(name: &str, folder: &Path, port: u16, arguments: &[String]) -> Child {
 /// Sends SIGSTOP, and waits until the process is suspended.
 pub async fn stop(pid: u32) {
     signal(pid, "-STOP");
-    within(START, "a process is stopped", async || is_stopped(pid).then_some(())).await;
+    within(SERVER_LIMIT, "a process is stopped", async || is_stopped(pid).then_some(())).await;
 }
 
 /// Sends SIGCONT to a suspended process.
@@ -212,7 +223,7 @@ pub(crate) fn state(pid: u32) -> Option<char> {
     let (_, rest) = stat.rsplit_once(") ")?;
     // The main thread of a killed process is a zombie while the other threads still hold its files
     // and ports.
-    let threads = rest.split(' ').nth(17)?;
+    let threads = rest.split(' ').nth(THREADS_FIELD)?;
     match rest.chars().next()? {
         'Z' if threads != "1" => Some('R'),
         state => Some(state),

@@ -31,6 +31,7 @@ impl Snapshot {
     pub async fn restore(self) {
         let Self { database, copy } = self;
         // A physical restore keeps the object ids, whereas a template copy gets a new one.
+        // Record the copy's own ids, so that it is not taken for a clone.
         let physical = "UPDATE countersign.outbox_served_instance SET instance = '0/' || countersign.database_objects()";
         execute(&crate::postgres::url(&server(), &copy), physical).await;
 

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// A stream by its name.
+/// A stream, given by its server and its name.
 #[derive(Clone, Copy)]
 pub struct Stream<'a>(pub &'a Nats, pub &'a str);
 
@@ -54,7 +54,7 @@ impl Stream<'_> {
 
     pub fn event_ids(self) -> Vec<String> {
         let messages = self.messages().into_iter();
-        messages.map(|one| one.headers["id"].clone()).collect()
+        messages.map(|message| message.headers["id"].clone()).collect()
     }
 
     #[track_caller]

@@ -13,6 +13,9 @@ type ItemPath = Vec<String>;
 /// Files by their path below `src/`, each with the files that it imports.
 pub(crate) type Graph = BTreeMap<String, BTreeSet<String>>;
 
+/// Following glob imports can lengthen a path without end, so a longer one is given up.
+const MAX_PATH_SEGMENTS: usize = 16;
+
 #[derive(Default)]
 struct Module {
     file: String,
@@ -57,7 +60,7 @@ fn resolve(
     visited: &mut Vec<(ItemPath, ItemPath)>,
 ) -> Option<ItemPath> {
     let step = (from.to_vec(), reference.to_vec());
-    if visited.contains(&step) || reference.len() > 16 {
+    if visited.contains(&step) || reference.len() > MAX_PATH_SEGMENTS {
         return None;
     }
 
@@ -73,6 +76,7 @@ fn resolve(
         "crate" => follow(&[], rest),
         "self" => follow(from, rest),
         "super" => follow(from.split_last()?.1, rest),
+        // A module can share its name with an item or an import, which wins at the end of a path.
         _ if module.items.contains(name) && rest.is_empty() => Some(from.to_vec()),
         _ if modules.contains_key(&child)
             && !(rest.is_empty() && module.bindings.contains_key(name)) =>
@@ -89,6 +93,7 @@ fn resolve(
     }
 }
 
+/// Visits one file, and records its modules' items, imports and references.
 struct Reader<'a> {
     file: &'a str,
     path: ItemPath,
@@ -96,12 +101,14 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// The module that is being visited, which is created on first use.
     fn module(&mut self) -> &mut Module {
         let module = self.modules.entry(self.path.clone()).or_default();
         self.file.clone_into(&mut module.file);
         module
     }
 
+    /// Records the names that a `use` tree binds. `is_import` is false for a re-export.
     fn read_use(&mut self, prefix: &[String], tree: &UseTree, is_import: bool) {
         let extended = |name: &syn::Ident| {
             if name == "self" && !prefix.is_empty() {
@@ -168,6 +175,7 @@ impl Visit<'_> for Reader<'_> {
         self.read_use(&[], &item.tree, matches!(item.vis, Visibility::Inherited));
     }
 
+    // The path in `pub(crate)` or `pub(super)` is no reference.
     fn visit_visibility(&mut self, _: &Visibility) {}
 
     fn visit_path(&mut self, path: &syn::Path) {

@@ -66,17 +66,18 @@ fn assert_none(violations: &[String]) {
 
 /// The imports that break the rules between features.
 fn feature_violations(core: &Graph) -> Vec<String> {
-    let between: Vec<_> = imports(core)
+    // Each import of another feature, as the two modules and a description with the files.
+    let cross_imports: Vec<_> = imports(core)
         .map(|(from, to)| (module_of(from), module_of(to), format!("{from} -> {to}")))
         .filter(|(from, to, _)| from != to && FEATURES.contains(to))
         .collect();
     let mut features = Graph::new();
-    for (from, to, _) in &between {
+    for (from, to, _) in &cross_imports {
         features.entry((*from).into()).or_default().insert((*to).into());
     }
 
     let cycles = cycles(&features);
-    let violations = between.iter().filter_map(|(from, to, import)| {
+    let violations = cross_imports.iter().filter_map(|(from, to, import)| {
         let rule = match (*from, *to) {
             ("relay" | "inbox", _) => "the relay and the inbox import no other feature",
             (_, "nats") => "the outbox does not import nats",

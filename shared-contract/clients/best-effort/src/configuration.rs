@@ -1,4 +1,5 @@
-//! Which contracts a publisher may send, and where.
+//! The settings of a best-effort publisher: which contracts it may send, and where. A contract is a
+//! versioned event type, and names a logical destination, which these settings map to a topic.
 
 use application_core::wire::{DestinationFormat, EventFormat, Format, KeySource};
 use contracts::{Contract, Findings};
@@ -56,6 +57,7 @@ pub(crate) type Routes = BTreeMap<(String, u32), Result<Route, String>>;
 /// How the events of one contract version are sent.
 pub(crate) struct Route {
     pub(crate) contract: Contract,
+    /// The hash of the contract's schema, which the compiled event type's schema must match.
     pub(crate) schema_identity: Option<String>,
     pub(crate) format: EventFormat,
     pub(crate) tenants: TenantMode,
@@ -90,6 +92,7 @@ impl Configuration {
         }
     }
 
+    /// Reads the contracts, and decides for each version how it is sent, or why it cannot be.
     pub(crate) fn routes(&self) -> Result<Routes, ConfigurationError> {
         let unreadable = |Findings(findings)| ConfigurationError(findings);
         let contracts = contracts::locked(&self.contracts).map_err(unreadable)?;
@@ -133,6 +136,7 @@ impl Configuration {
         Ok(routes)
     }
 
+    /// Validates the destinations, and starts the Kafka client for their topics.
     pub(crate) fn connect(self) -> Result<Kafka, ConfigurationError> {
         let mut destinations = BTreeMap::new();
         let mut options = Options::default();

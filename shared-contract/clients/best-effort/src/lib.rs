@@ -30,7 +30,7 @@ mod metadata;
 pub mod types;
 
 use application_core::relay::best_effort::{BestEffortBroker as _, record};
-use configuration::Routes;
+use configuration::{Route, Routes};
 use domain_core::envelope::Envelope;
 use domain_core::identity::AggregateId;
 use outbound_messaging_kafka::Kafka;
@@ -96,6 +96,7 @@ impl BestEffort {
         let routes = configuration.routes()?;
         let outcomes = Family::<_, Counter>::default();
         for destination in &configuration.destinations {
+            // Create every series now, so that it is exported as 0 before its first attempt.
             for outcome in Outcome::NAMES {
                 drop(outcomes.get_or_create(&labels(&destination.name, outcome)));
             }
@@ -146,19 +147,12 @@ impl BestEffort {
     ) -> Result<Outcome, Error> {
         let enabled = self.0.as_ref().ok_or(Error::Disabled)?;
         let contract = E::contract();
-        let unusable =
-            |reason: &str| Error::Contract { contract: contract.id(), reason: reason.to_owned() };
-
         let version = contract.version().unsigned_abs();
-        let route = enabled.routes.get(&(contract.id().to_owned(), version)).ok_or_else(|| {
-            unusable(
-                "this version is not in the contracts folder; deploy the folder with the program",
-            )
-        })?;
-        let route = route.as_ref().map_err(|reason| unusable(reason))?;
+        let route = enabled.route(contract)?;
         let (payload, schema_sha256) = contract.payload(event).map_err(invalid)?;
         if Some(schema_sha256) != route.schema_identity.as_deref() {
             return Err(unusable(
+                contract,
                 "its schema differs from the one in the contracts folder; deploy the folder with the program",
             ));
         }
@@ -170,11 +164,7 @@ impl BestEffort {
 
         let event_id =
             metadata.event_id.clone().unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
-        let format = format_description!(
-            "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"
-        );
-
-        let occurred_at = OffsetDateTime::now_utc().format(format).map_err(invalid)?;
+        let occurred_at = now_in_envelope_format()?;
         let destination = &route.contract.destination;
         let envelope = Envelope {
             event_id: &event_id,
@@ -200,6 +190,7 @@ impl BestEffort {
         let tracestate = tracestate.as_deref();
         let record = record(&envelope, &route.format, traceparent, tracestate).map_err(invalid)?;
 
+        // If the caller drops this future during the send, the attempt counts as indeterminate.
         let mut attempt =
             Attempt { enabled, destination: destination.as_str(), outcome: "INDETERMINATE" };
         let outcome = Outcome::from(enabled.kafka.send_once(destination, &record).await);
@@ -243,6 +234,21 @@ impl BestEffort {
     }
 }
 
+impl Enabled {
+    /// How the contract's events are sent, or why they cannot be.
+    fn route(&self, contract: &countersign::Contract) -> Result<&Route, Error> {
+        let key = (contract.id().to_owned(), contract.version().unsigned_abs());
+        match self.routes.get(&key) {
+            Some(Ok(route)) => Ok(route),
+            Some(Err(reason)) => Err(unusable(contract, reason)),
+            None => Err(unusable(
+                contract,
+                "this version is not in the contracts folder; deploy the folder with the program",
+            )),
+        }
+    }
+}
+
 /// Counts an attempt when it ends, also if the caller stops waiting for it.
 struct Attempt<'a> {
     enabled: &'a Enabled,
@@ -258,6 +264,17 @@ impl Drop for Attempt<'_> {
 
 fn labels(destination: &str, outcome: &str) -> [(&'static str, String); 2] {
     [("destination", destination.to_owned()), ("outcome", outcome.to_owned())]
+}
+
+/// The current time in UTC, to the millisecond.
+fn now_in_envelope_format() -> Result<String, Error> {
+    let format =
+        format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
+    OffsetDateTime::now_utc().format(format).map_err(invalid)
+}
+
+fn unusable(contract: &countersign::Contract, reason: &str) -> Error {
+    Error::Contract { contract: contract.id(), reason: reason.to_owned() }
 }
 
 fn invalid(reason: impl Display) -> Error {

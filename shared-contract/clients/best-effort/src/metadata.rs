@@ -44,7 +44,10 @@ impl Metadata {
     }
 }
 
-/// The id that an append would store; `golden/request-ids.json` keeps the two equal.
+/// Keeps a valid id. An invalid one becomes its first 64 characters, sanitized, and 16 hex digits
+/// of its SHA-256, which keep different ids apart.
+///
+/// An outbox append stores the same id; `golden/request-ids.json` keeps the two equal.
 fn normalize_request_id(id: &str) -> String {
     if CorrelationId::parse(id).is_ok() {
         return id.to_owned();
@@ -53,6 +56,7 @@ fn normalize_request_id(id: &str) -> String {
     let start = id.chars().take(64).skip_while(|c| !c.is_ascii_alphanumeric());
     let prefix: String = start.map(|c| if allowed(c) { c } else { '_' }).collect();
     let separator = if prefix.is_empty() { "" } else { "-" };
+    // An append replaces NUL before the database hashes the id.
     let hash = Sha256Digest::of(id.replace('\0', "\u{fffd}").as_bytes()).to_hex();
     format!("{prefix}{separator}{hash:.16}")
 }

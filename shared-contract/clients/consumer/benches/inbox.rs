@@ -24,13 +24,43 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-const WINDOW: usize = 500;
+const BATCH_RECORDS: usize = 500;
 const AGGREGATES: u32 = 1_000;
+
+/// The consumers that the benchmark compares.
+#[derive(Clone, Copy)]
+enum Subject {
+    Bare,
+    Inbox,
+    /// The inbox with one transaction per event, as Watermill has.
+    InboxOneByOne,
+    Watermill,
+}
+
+impl Subject {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Bare => "bare",
+            Self::Inbox => "inbox",
+            Self::InboxOneByOne => "one by one",
+            Self::Watermill => "watermill",
+        }
+    }
+}
+
+/// Each subject's best rate in events per second, or 0 if it was not measured.
+#[derive(Default)]
+struct BestRates {
+    bare: f64,
+    inbox: f64,
+    one_by_one: f64,
+    watermill: f64,
+}
 
 #[tokio::main]
 async fn main() {
-    let asked = |word: &str| std::env::args().any(|argument| argument == word);
-    let quick = asked("--quick");
+    let has_flag = |word: &str| std::env::args().any(|argument| argument == word);
+    let quick = has_flag("--quick");
     let events = if quick { 2_000 } else { 100_000 };
     let fixture = ConsumerFixture::new().await;
     for sequence in 1..=events / AGGREGATES {
@@ -40,36 +70,48 @@ async fn main() {
         fixture.flush();
     }
 
-    let mut figures = serde_json::Map::new();
-    let mut best = [0.0_f64; 4];
-    let names = ["bare", "inbox", "one by one", "watermill"];
-    let measured = if asked("--peers") { 4 } else { 2 };
+    let mut subjects = vec![Subject::Bare, Subject::Inbox];
+    if has_flag("--peers") {
+        subjects.extend([Subject::InboxOneByOne, Subject::Watermill]);
+    }
+    report(measure(&fixture, &subjects, events).await);
+}
 
-    // Two alternating rounds. The first is a warm-up.
+/// Runs the subjects in turn, for two rounds. The first round warms the servers up.
+async fn measure(fixture: &ConsumerFixture, subjects: &[Subject], events: u32) -> BestRates {
+    let mut best = BestRates::default();
     for round in 0..2 {
-        for (place, name) in names.into_iter().enumerate().take(measured) {
+        for subject in subjects {
             fixture
                 .pool
                 .execute("TRUNCATE effect; TRUNCATE countersign.inbox_consumption")
                 .await
                 .unwrap();
 
-            let rate = match place {
-                0 => bare(&fixture, events).await,
-                1 => inbox(&fixture, events, round, WINDOW).await,
-                2 => inbox(&fixture, events, round, 1).await,
-                _ => watermill(&fixture, events).await,
+            let (rate, best_rate) = match subject {
+                Subject::Bare => (bare(fixture, events).await, &mut best.bare),
+                Subject::Inbox => {
+                    (inbox(fixture, events, round, BATCH_RECORDS).await, &mut best.inbox)
+                }
+                Subject::InboxOneByOne => {
+                    (inbox(fixture, events, round, 1).await, &mut best.one_by_one)
+                }
+                Subject::Watermill => (watermill(fixture, events).await, &mut best.watermill),
             };
-            println!("{name:<10} {rate:>10.0} events/s");
-            best[place] = best[place].max(rate);
+            println!("{:<10} {rate:>10.0} events/s", subject.name());
+            *best_rate = f64::max(*best_rate, rate);
         }
     }
+    best
+}
 
-    let [bare, inbox, one_by_one, watermill] = best;
-    let mut found =
+/// Prints the rates and their ratios, and writes them to `target/bench/inbox.json`.
+fn report(best: BestRates) {
+    let BestRates { bare, inbox, one_by_one, watermill } = best;
+    let mut rates =
         vec![("bare_consumer", bare), ("inbox", inbox), ("inbox_vs_bare_consumer", inbox / bare)];
     if watermill > 0.0 {
-        found.extend([
+        rates.extend([
             ("inbox_one_by_one", one_by_one),
             ("watermill", watermill),
             ("inbox_vs_watermill", inbox / watermill),
@@ -77,7 +119,8 @@ async fn main() {
         ]);
     }
 
-    for (name, value) in found {
+    let mut figures = serde_json::Map::new();
+    for (name, value) in rates {
         println!("{name:<30} {value:>10.2}");
         figures.insert(name.to_owned(), value.into());
     }
@@ -88,33 +131,34 @@ async fn main() {
     std::fs::write(folder.join("inbox.json"), text).unwrap();
 }
 
-/// Measures from the first effect to the last, which excludes joining the group.
-async fn rate(events: u32, done: impl Fn() -> u64) -> f64 {
-    let until = Instant::now() + LIMIT * 4;
-    let mut first = None;
+/// Events per second from the first applied event to the last, which excludes joining the group.
+async fn await_rate(events: u32, count_applied: impl Fn() -> u64) -> f64 {
+    let deadline = Instant::now() + LIMIT * 4;
+    let mut first_progress = None;
     loop {
-        let now = done();
-        if now > 0 && first.is_none() {
-            first = Some((Instant::now(), now));
+        let applied = count_applied();
+        if applied > 0 && first_progress.is_none() {
+            first_progress = Some((Instant::now(), applied));
         }
-        if now >= u64::from(events) {
-            let (since, before) = first.unwrap();
-            let count = u32::try_from(now - before).unwrap();
-            return f64::from(count) / since.elapsed().as_secs_f64();
+        if applied >= u64::from(events) {
+            let (started, applied_before) = first_progress.unwrap();
+            let count = u32::try_from(applied - applied_before).unwrap();
+            return f64::from(count) / started.elapsed().as_secs_f64();
         }
-        assert!(Instant::now() < until, "{now} of {events}");
+        assert!(Instant::now() < deadline, "{applied} of {events}");
 
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-async fn inbox(fixture: &ConsumerFixture, events: u32, round: u32, window: usize) -> f64 {
+async fn inbox(fixture: &ConsumerFixture, events: u32, round: u32, batch: usize) -> f64 {
     let mut configuration = fixture.configuration();
-    configuration.group = Some(format!("{}-{round}-{window}", fixture.topic));
-    configuration.window_records = window;
+    // A new group reads the topic from its start.
+    configuration.group = Some(format!("{}-{round}-{batch}", fixture.topic));
+    configuration.window_records = batch;
     let consumer = fixture.consume(configuration);
     let status = Arc::clone(&consumer.status);
-    let rate = rate(events, || status.progress().applied).await;
+    let rate = await_rate(events, || status.progress().applied).await;
     consumer.stop().await;
     rate
 }
@@ -139,68 +183,77 @@ async fn watermill(fixture: &ConsumerFixture, events: u32) -> f64 {
     rate.trim().parse().unwrap()
 }
 
+/// The baseline: one plain Kafka consumer for each partition, without deduplication.
 async fn bare(fixture: &ConsumerFixture, events: u32) -> f64 {
-    let done = Arc::new(AtomicU64::new(0));
+    let applied = Arc::new(AtomicU64::new(0));
     let tasks: Vec<_> = (0..PARTITIONS)
-        .map(|partition| {
-            let mut config = ClientConfig::new();
-            let consumer: BaseConsumer = config
-                .set("bootstrap.servers", &fixture.brokers)
-                .set("group.id", format!("{}-bare", fixture.topic))
-                .set("enable.auto.commit", "false")
-                .create()
-                .unwrap();
-
-            let mut one = TopicPartitionList::new();
-            one.add_partition_offset(&fixture.topic, partition, Offset::Beginning).unwrap();
-            consumer.assign(&one).unwrap();
-
-            let (pool, topic, done) =
-                (fixture.pool.clone(), fixture.topic.clone(), Arc::clone(&done));
-
-            tokio::spawn(async move {
-                loop {
-                    let (mut window, mut next) = (Vec::new(), 0);
-                    while window.len() < WINDOW {
-                        let Some(Ok(message)) = consumer.poll(Duration::ZERO) else {
-                            break;
-                        };
-                        next = message.offset() + 1;
-                        window.push(
-                            serde_json::from_slice::<Value>(message.payload().unwrap()).unwrap(),
-                        );
-                    }
-
-                    if window.is_empty() {
-                        tokio::time::sleep(Duration::from_millis(1)).await;
-                        continue;
-                    }
-
-                    let mut tx = pool.begin().await.unwrap();
-                    for event in &window {
-                        let insert =
-                            "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
-                 WHERE NOT EXISTS (SELECT FROM bad WHERE event_id = $1)";
-                        let insert = sqlx::query(insert)
-                            .bind(event["eventId"].as_str())
-                            .bind(event["aggregate"]["id"].as_str())
-                            .bind(event["aggregate"]["sequence"].as_i64());
-                        insert.execute(&mut *tx).await.unwrap();
-                    }
-
-                    tx.commit().await.unwrap();
-                    let mut offsets = TopicPartitionList::new();
-                    offsets.add_partition_offset(&topic, partition, Offset::Offset(next)).unwrap();
-                    consumer.commit(&offsets, CommitMode::Async).unwrap();
-                    done.fetch_add(u64::try_from(window.len()).unwrap(), Ordering::Relaxed);
-                }
-            })
-        })
+        .map(|partition| spawn_bare_consumer(fixture, partition, Arc::clone(&applied)))
         .collect();
 
-    let rate = rate(events, || done.load(Ordering::Relaxed)).await;
+    let rate = await_rate(events, || applied.load(Ordering::Relaxed)).await;
     for task in tasks {
         task.abort();
     }
     rate
+}
+
+/// Applies a partition's events in batches until the task is aborted, and counts them in `applied`.
+fn spawn_bare_consumer(
+    fixture: &ConsumerFixture,
+    partition: i32,
+    applied: Arc<AtomicU64>,
+) -> tokio::task::JoinHandle<()> {
+    let consumer: BaseConsumer = ClientConfig::new()
+        .set("bootstrap.servers", &fixture.brokers)
+        .set("group.id", format!("{}-bare", fixture.topic))
+        .set("enable.auto.commit", "false")
+        .create()
+        .unwrap();
+    let mut assignment = TopicPartitionList::new();
+    assignment.add_partition_offset(&fixture.topic, partition, Offset::Beginning).unwrap();
+    consumer.assign(&assignment).unwrap();
+
+    let pool = fixture.pool.clone();
+    let topic = fixture.topic.clone();
+    tokio::spawn(async move {
+        loop {
+            let (batch, next_offset) = poll_batch(&consumer);
+            if batch.is_empty() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                continue;
+            }
+
+            let mut tx = pool.begin().await.unwrap();
+            for event in &batch {
+                // The same statement as in the fixture's handler.
+                let insert = "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
+                 WHERE NOT EXISTS (SELECT FROM bad WHERE event_id = $1)";
+                let insert = sqlx::query(insert)
+                    .bind(event["eventId"].as_str())
+                    .bind(event["aggregate"]["id"].as_str())
+                    .bind(event["aggregate"]["sequence"].as_i64());
+                insert.execute(&mut *tx).await.unwrap();
+            }
+            tx.commit().await.unwrap();
+
+            let mut offsets = TopicPartitionList::new();
+            offsets.add_partition_offset(&topic, partition, Offset::Offset(next_offset)).unwrap();
+            consumer.commit(&offsets, CommitMode::Async).unwrap();
+            applied.fetch_add(u64::try_from(batch.len()).unwrap(), Ordering::Relaxed);
+        }
+    })
+}
+
+/// The events that are already fetched, up to a full batch, and the offset after them.
+fn poll_batch(consumer: &BaseConsumer) -> (Vec<Value>, i64) {
+    let mut batch = Vec::new();
+    let mut next_offset = 0;
+    while batch.len() < BATCH_RECORDS {
+        let Some(Ok(message)) = consumer.poll(Duration::ZERO) else {
+            break;
+        };
+        next_offset = message.offset() + 1;
+        batch.push(serde_json::from_slice::<Value>(message.payload().unwrap()).unwrap());
+    }
+    (batch, next_offset)
 }

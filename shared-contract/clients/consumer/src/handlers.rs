@@ -14,8 +14,10 @@ use tracing::Instrument as _;
 #[derive(Default)]
 pub(crate) struct Handlers(BTreeMap<(String, u32), Registered>);
 
+/// A handler whose payload type is erased.
 pub(crate) struct Registered {
     call: Handler<Transaction>,
+    /// Whether the handler owns the transaction, and so is allowed to commit it.
     may_commit: bool,
 }
 
@@ -30,6 +32,7 @@ impl Handlers {
         self.find(event).is_some_and(|handler| handler.may_commit)
     }
 
+    /// One handler that passes each event to its registered handler, in a tracing span.
     pub(crate) fn dispatch(self: Arc<Self>, consumer: String) -> Handler<Transaction> {
         Arc::new(move |tx, event| match self.find(&event) {
             Some(handler) => {
@@ -53,6 +56,8 @@ impl Handlers {
         })
     }
 
+    /// The handler of the event's contract version, or else the catch-all handler, which is
+    /// registered as version 1 of `Subscription::ANY`.
     fn find(&self, event: &Raw) -> Option<&Registered> {
         let key = (event.contract_id.to_string(), event.payload_version.value());
         let any = || self.0.get(&(Subscription::ANY.to_owned(), 1));
@@ -61,6 +66,7 @@ impl Handlers {
 }
 
 impl Registered {
+    /// Adapts a handler that takes the transaction and returns it.
     pub(crate) fn owning<E, F, R>(handler: F) -> Self
     where
         E: DeserializeOwned + Send + 'static,
@@ -85,6 +91,7 @@ impl Registered {
         Self { call, may_commit: true }
     }
 
+    /// Adapts a handler that borrows the transaction, and must not end it.
     pub(crate) fn borrowing<E, F>(handler: F) -> Self
     where
         E: DeserializeOwned + Send + 'static,

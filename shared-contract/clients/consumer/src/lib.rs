@@ -126,6 +126,7 @@ pub struct Consumer {
     store: PostgresStore,
     subscription: Subscription,
     handlers: Handlers,
+    /// The configuration errors so far, which `subscribe` reports together.
     findings: Vec<String>,
     connections: u32,
     policy: Option<Policy>,
@@ -146,14 +147,16 @@ impl Consumer {
     /// It opens a few connections of its own, with the pool's current options. Each event is
     /// applied once per `name`, so keep the name for as long as the effect is the same.
     pub fn with_pool(name: &str, pool: &PgPool) -> Self {
-        Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, true))
+        let handlers_use_pool = true;
+        Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, handlers_use_pool))
     }
 
     /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ
     /// COMMITTED. Those have the pool's present connect options, and nothing that its
     /// `after_connect` hook sets.
     pub fn new(name: &str, pool: &PgPool) -> Self {
-        Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, false))
+        let handlers_use_pool = false;
+        Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, handlers_use_pool))
     }
 
     fn with_store(name: &str, store: PostgresStore) -> Self {
@@ -232,6 +235,7 @@ impl Consumer {
         self.register(None, Registered::owning(handler))
     }
 
+    /// Without a `contract`, the handler is the catch-all handler.
     fn register(mut self, contract: Option<&'static Contract>, handler: Registered) -> Self {
         let (contract_id, version) = match contract {
             Some(contract) => {
@@ -258,7 +262,7 @@ impl Consumer {
     /// default.
     #[must_use]
     pub fn handler_timeout(mut self, timeout: Duration) -> Self {
-        self.handler_timeout = Some(self.check("handler_timeout", timeout, HANDLER_TIMEOUTS));
+        self.handler_timeout = Some(self.check_range("handler_timeout", timeout, HANDLER_TIMEOUTS));
         self
     }
 
@@ -267,11 +271,12 @@ impl Consumer {
     /// default is 5 seconds, or the policy's with [`by_key`](Self::by_key).
     #[must_use]
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
-        self.drain_timeout = Some(self.check("drain_timeout", timeout, DRAIN_TIMEOUTS));
+        self.drain_timeout = Some(self.check_range("drain_timeout", timeout, DRAIN_TIMEOUTS));
         self
     }
 
-    fn check(
+    /// Returns `value`, and records a finding if it is outside `range`.
+    fn check_range(
         &mut self,
         setting: &str,
         value: Duration,
@@ -393,14 +398,16 @@ impl Consumer {
             handler_timeout,
             drain_timeout,
         } = self;
-        findings
-            .extend(subscription.set_mapping(mapping).err().into_iter().flat_map(|error| error.0));
+        if let Err(error) = subscription.set_mapping(mapping) {
+            findings.extend(error.0);
+        }
 
         let id = ConsumerId::parse(name).map_err(|error| findings.push(error.to_string()));
         let (Ok(id), true) = (id, findings.is_empty()) else {
             return Err(ConfigurationError(findings));
         };
 
+        // Generation 0 is live consumption. Only a replay that reprocesses events has a later one.
         let identity = Identity { id, effect_generation: 0 };
         let handlers = Arc::new(handlers);
         let dispatch = Arc::clone(&handlers).dispatch(identity.to_string());

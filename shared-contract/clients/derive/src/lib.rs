@@ -28,11 +28,12 @@ use syn::{DeriveInput, LitStr};
 #[proc_macro_derive(Event, attributes(event))]
 pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let input = syn::parse_macro_input!(input as DeriveInput);
+    // `Span::unwrap` converts to the compiler's span, which knows the source file.
     let source = input.ident.span().unwrap().file();
 
     // Implement the trait even after an error, so that the compiler reports it once instead of at
     // every append.
-    let body = body(&input, &source).unwrap_or_else(|error| {
+    let body = contract_body(&input, &source).unwrap_or_else(|error| {
         let error = error.into_compile_error();
         quote!(#error ::core::unreachable!())
     });
@@ -50,12 +51,12 @@ pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
 }
 
 /// Generates the body of `Event::contract`, which embeds the contract's files.
-fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
+fn contract_body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
     let name = &input.ident;
     let declared = Declared::of(name, &input.attrs)?;
     let contract_error = |text: String| syn::Error::new(declared.contract.span(), text);
     let stem = declared.stem();
-    let (schema, settings) = find(&stem).ok_or_else(|| {
+    let (schema, settings) = find_contract_files(&stem).ok_or_else(|| {
         let suggestion = nearest::suggestion(&declared.contract.value(), file_names());
         let suggestion = suggestion.map(|text| format!("{text}; correct the attribute, or "));
         let suggestion = suggestion.unwrap_or_default();
@@ -65,11 +66,12 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
              countersign contracts add {source} {name}"
         ))
     })?;
+    // The schema is read only to report an unreadable file more clearly than `include_str!` does.
     read(&schema).map_err(contract_error)?;
     let text = read(&settings).map_err(contract_error)?;
 
     for (key, argument) in [("destination", &declared.to), ("aggregate", &declared.aggregate)] {
-        if let (Some(argument), Some(in_file)) = (argument, value(&text, key))
+        if let (Some(argument), Some(in_file)) = (argument, setting_value(&text, key))
             && argument.value() != in_file
         {
             let text = format!(
@@ -81,8 +83,8 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
 
     let contract = &declared.contract;
     let version = declared.version;
-    let schema = literal(&schema);
-    let settings = literal(&settings);
+    let schema = path_literal(&schema);
+    let settings = path_literal(&settings);
     Ok(quote! {
         // Including the file makes Cargo rebuild the crate when it changes.
         const _: &str = include_str!(#settings);
@@ -105,7 +107,7 @@ fn read(file: &Path) -> Result<String, String> {
 
 /// Finds the contract's schema and `.toml` file, in the crate's directory or the nearest parent
 /// that has both.
-fn find(stem: &str) -> Option<(PathBuf, PathBuf)> {
+fn find_contract_files(stem: &str) -> Option<(PathBuf, PathBuf)> {
     folders()
         .into_iter()
         .map(|folder| {
@@ -128,7 +130,7 @@ fn file_names() -> impl Iterator<Item = String> {
 
 /// Reads a `key = "value"` line without a TOML parser. That is enough to detect a conflict with the
 /// attribute; `countersign contracts check` validates the syntax.
-fn value<'t>(settings: &'t str, key: &str) -> Option<&'t str> {
+fn setting_value<'t>(settings: &'t str, key: &str) -> Option<&'t str> {
     settings.lines().find_map(|line| {
         let (name, value) = line.split_once('=')?;
         let value = value.trim().strip_prefix('"')?;
@@ -136,7 +138,7 @@ fn value<'t>(settings: &'t str, key: &str) -> Option<&'t str> {
     })
 }
 
-fn literal(path: &Path) -> LitStr {
+fn path_literal(path: &Path) -> LitStr {
     LitStr::new(&path.display().to_string(), proc_macro2::Span::call_site())
 }
 
@@ -148,7 +150,7 @@ mod tests {
     /// It uses the contracts in `shared-contract/messaging`.
     fn expand(attribute: TokenStream) -> String {
         let input = syn::parse2(quote!(#attribute struct OrderPlaced;)).expect("a type");
-        let expanded = body(&input, "src/events.rs");
+        let expanded = contract_body(&input, "src/events.rs");
         expanded.map_or_else(|error| error.to_string(), |tokens| tokens.to_string())
     }
 

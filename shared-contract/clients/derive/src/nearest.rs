@@ -18,6 +18,7 @@ pub(crate) fn suggestion(contract: &str, files: impl Iterator<Item = String>) ->
     }
 
     let nearest = versions.keys().min_by_key(|name| edit_distance(contract, name))?;
+    // At most a third of the name may differ.
     let is_similar = 3 * edit_distance(contract, nearest) <= nearest.len();
     is_similar.then(|| format!("the nearest name in the contracts directory is {nearest}"))
 }

@@ -1,4 +1,5 @@
-//! The process's clock, timer and log, behind the executor's ports.
+//! Implements the NATS executor's `Clock`, `Timer` and `Observer` traits with the system clock,
+//! tokio and `tracing`.
 
 use application_core::clock::{Clock, Timer};
 use application_core::error_chain;
@@ -9,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 /// How long a warning is not repeated.
-const QUIET: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of different warnings logged in that time.
 const MAX_WARNINGS: usize = 100;
 
@@ -54,9 +55,10 @@ pub(crate) struct Log {
 struct Recent(Mutex<HashMap<String, Instant>>);
 
 impl Recent {
-    fn is_new(&self, warning: &str) -> bool {
+    /// Whether the warning is new and within the limit. If so, records it as logged.
+    fn should_log(&self, warning: &str) -> bool {
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        logged.retain(|_, at| at.elapsed() < QUIET);
+        logged.retain(|_, at| at.elapsed() < REPEAT_INTERVAL);
         let new = logged.len() < MAX_WARNINGS && !logged.contains_key(warning);
         if new {
             logged.insert(warning.to_owned(), Instant::now());
@@ -77,16 +79,16 @@ impl Observer for Log {
                 );
             }
             Event::InvalidResult { peer, violation }
-                if self.results.is_new(&format!("{peer} {violation}")) =>
+                if self.results.should_log(&format!("{peer} {violation}")) =>
             {
                 tracing::warn!(peer, violation, "ignored an invalid result; fix the peer's worker");
             }
-            Event::Ignored(reason) if self.results.is_new(reason) => {
+            Event::Ignored(reason) if self.results.should_log(reason) => {
                 tracing::info!(reason, "ignored a result")
             }
             Event::Failed(error) => {
                 let error = error_chain(error);
-                if self.failures.is_new(&error) {
+                if self.failures.should_log(&error) {
                     tracing::warn!(error, "the NATS executor will retry");
                 }
             }

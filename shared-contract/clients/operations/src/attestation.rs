@@ -37,13 +37,16 @@ pub enum Attestation {
     Unreadable(String),
 }
 
+/// The result of verifying the latest [`Attestation`].
 pub(crate) struct CurrentEvidence {
+    /// The application's loaded contracts, which say what the evidence must cover.
     runtime: Runtime,
     inbox_prefix: Option<String>,
     state: RwLock<State>,
 }
 
 enum State {
+    /// There is no evidence, and operations that need it are all accepted or all refused.
     Without(WithoutEvidence),
     Verified(runtime::Evidence),
     Invalid(String),
@@ -95,7 +98,8 @@ impl CurrentEvidence {
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
-    /// The attested system and account; without evidence, the binding's name stands for both.
+    /// The attested NATS system and account. Without evidence, the name of the contracts' NATS
+    /// binding stands for both.
     pub(crate) fn system_and_account(&self) -> (String, String) {
         match &*self.state.read().unwrap_or_else(PoisonError::into_inner) {
             State::Verified(evidence) => {
@@ -127,6 +131,7 @@ impl CurrentEvidence {
         }))
     }
 
+    /// Runs a check against the current evidence, or fails with the reason that it is invalid.
     fn check(&self, check: impl FnOnce(&dyn Evidence) -> Result<(), String>) -> Result<(), String> {
         match &*self.state.read().unwrap_or_else(PoisonError::into_inner) {
             State::Without(policy) => check(policy),

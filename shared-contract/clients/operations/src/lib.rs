@@ -2,6 +2,10 @@
 //! `countersign operation` and `countersign serve` are built on it. See
 //! `docs/components/nats-operations.md`.
 //!
+//! A *bundle* is a directory of AsyncAPI contracts. An *operation* is one run of an interaction or
+//! a pipeline: it sends requests to *peers* and gathers their results. *Evidence* is a signed
+//! statement that NATS permissions keep one peer from answering for another.
+//!
 //! ```no_run
 //! use countersign_operations::{Attestation, Config, Invocation, Operations, Store};
 //! use serde_json::json;
@@ -104,7 +108,8 @@ pub enum Store {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Policy {
-    /// The peers of each group or scope, for `directory.v1`.
+    /// The peers of each group or scope, for the built-in adapter `directory.v1`, which selects and
+    /// authorizes peers.
     pub groups: BTreeMap<String, Vec<String>>,
     /// The peers that `directory.v1` does not authorize, and the principals that may neither start
     /// nor send anything.
@@ -145,9 +150,22 @@ impl Config {
             store,
             principal: "countersign".to_owned(),
             peer: "countersign".to_owned(),
-            retention: Duration::from_secs(7 * 86_400),
+            retention: Duration::from_hours(7 * 24),
             policy: Policy::default(),
         }
+    }
+}
+
+impl Store {
+    async fn open(self) -> Result<Arc<dyn ports::InteractionStore>, OpenError> {
+        let store: Arc<dyn ports::InteractionStore> = match self {
+            Self::Postgres(store) => Arc::new(store),
+            Self::Sqlite(path) => match SqliteInteractions::open(&path).await {
+                Ok(store) => Arc::new(store),
+                Err(error) => return Err(OpenError::Store(path, error)),
+            },
+        };
+        Ok(store)
     }
 }
 
@@ -162,20 +180,8 @@ impl Operations {
         config: Config,
         customize: impl FnOnce(&mut Setup),
     ) -> Result<Self, OpenError> {
-        let runtime = load(&config).map_err(|error| match error {
-            runtime::Error::Refused(Refused::Findings(findings)) => OpenError::Findings(
-                findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
-            ),
-            other => OpenError::Bundle(other),
-        })?;
-
-        let store: Arc<dyn ports::InteractionStore> = match config.store {
-            Store::Postgres(store) => Arc::new(store),
-            Store::Sqlite(path) => match SqliteInteractions::open(&path).await {
-                Ok(store) => Arc::new(store),
-                Err(error) => return Err(OpenError::Store(path, error)),
-            },
-        };
+        let runtime = load(&config).map_err(bundle_error)?;
+        let store = config.store.open().await?;
 
         let connection = if config.require_connection {
             Connection::open(&config.nats).await?
@@ -216,16 +222,21 @@ impl Operations {
             observer: Arc::new(Log::default()),
             retention: config.retention,
         };
-        let shipped = setup.adapters.aggregators.clone();
+        let built_in_aggregators = setup.adapters.aggregators.clone();
         customize(&mut setup);
 
+        // An interaction cannot run if the built-in aggregator of its results does not fit its
+        // schemas. The application may have replaced that aggregator with one that does.
         let mut executor = Executor::new(setup.clone());
         for (name, reason) in &mismatches {
-            // The application may have replaced the adapter with one that fits.
-            let adapter =
-                setup.contract.interactions.get(name).and_then(|it| it.aggregation.as_ref());
-            let used = adapter.and_then(|it| setup.adapters.aggregators.get(&it.version));
-            if used.is_some_and(|used| shipped.values().any(|it| Arc::ptr_eq(it, used))) {
+            let interaction = setup.contract.interactions.get(name);
+            let aggregator = interaction
+                .and_then(|interaction| interaction.aggregation.as_ref())
+                .and_then(|aggregation| setup.adapters.aggregators.get(&aggregation.version));
+            let is_built_in = aggregator.is_some_and(|aggregator| {
+                built_in_aggregators.values().any(|built_in| Arc::ptr_eq(built_in, aggregator))
+            });
+            if is_built_in {
                 executor.set_unrunnable(name, reason);
             }
         }
@@ -254,7 +265,9 @@ impl Operations {
     /// The error with which [`Executor::start`] rejects an affected operation.
     #[doc(hidden)]
     pub async fn check_admission(&self) -> Result<Vec<String>, Error> {
-        let expiry = self.evidence.status(self.store.load("", 0).await?.now_ms)?;
+        // No operation has the empty id, so this only reads the store's clock.
+        let now_ms = self.store.load("", 0).await?.now_ms;
+        let expiry = self.evidence.status(now_ms)?;
         self.executor.check_deployment().await?;
         Ok(self.executor.unrunnable().cloned().chain(expiry).collect())
     }
@@ -275,6 +288,7 @@ impl Operations {
             return Err(NotReady::Disconnected);
         }
 
+        // Any lookup shows whether the store answers.
         self.store.load("", 0).await.map_err(NotReady::Store)?;
         let peers = self.directory.peers();
         self.resources.check(&self.connection, &self.contract, &peers).await
@@ -289,6 +303,16 @@ impl std::ops::Deref for Operations {
     }
 }
 
+fn bundle_error(error: runtime::Error) -> OpenError {
+    match error {
+        runtime::Error::Refused(Refused::Findings(findings)) => OpenError::Findings(
+            findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
+        ),
+        other => OpenError::Bundle(other),
+    }
+}
+
+/// Reads and checks the bundle, and selects the application.
 fn load(config: &Config) -> Result<runtime::Runtime, runtime::Error> {
     // Accept bindings that cannot be proved compatible, because the executor validates every
     // payload that it builds.

@@ -1,5 +1,8 @@
 //! Checks that the streams and consumers that the operations need exist, and that the streams
 //! capture the operations' subjects.
+//!
+//! An operation sends requests to *peers* over NATS, and reads their results. Each peer reads its
+//! requests through a JetStream consumer of its own, and the executor has result consumers.
 
 use application_core::Cause;
 use application_core::nats::definition::{Address, Consumer, Contract, Receiver, Token};
@@ -43,6 +46,7 @@ pub enum NotReady {
     NoSubject { stream: String, subject: String, filter: String },
 }
 
+/// Checks the JetStream resources, and remembers what earlier checks found.
 #[derive(Default)]
 pub(crate) struct Resources(Mutex<State>);
 
@@ -50,9 +54,10 @@ pub(crate) struct Resources(Mutex<State>);
 struct State {
     /// Whether each peer's consumer still exists, once it has been seen.
     /// A peer may be listed before it is provisioned.
-    seen: BTreeMap<Consumer, bool>,
+    known_consumers: BTreeMap<Consumer, bool>,
     /// The position of the next peer's consumer to look up.
     position: usize,
+    /// The problem that the last check found, so that it is not logged again.
     logged: Option<String>,
 }
 
@@ -93,38 +98,21 @@ impl State {
         peers: &BTreeSet<String>,
     ) -> Result<(), NotReady> {
         connection.check_version().map_err(NotReady::ServerVersion)?;
-        let results: BTreeSet<_> = result_receivers(contract).flat_map(|it| &it.consumer).collect();
-        for consumer in &results {
-            let presence = connection.presence(consumer).await;
-            match presence.map_err(NotReady::JetStream)? {
-                Presence::Present => {}
-                Presence::NoConsumer => return Err(NotReady::NoConsumer((*consumer).clone())),
-                Presence::NoStream => return Err(NotReady::NoStream(consumer.stream.clone())),
-            }
-        }
-
-        // The user may lack the permission for the other lookups, so only a definite answer counts.
-        let streams: BTreeSet<_> = contract
-            .senders
-            .values()
-            .flat_map(|it| &it.stream)
-            .map(|stream| &stream.name)
-            .collect();
-
-        for stream in streams {
-            // The answer for any consumer name tells whether the stream exists.
-            let any = Consumer { stream: stream.clone(), name: "countersign".to_owned() };
-            if !results.iter().any(|consumer| consumer.stream == *stream)
-                && matches!(connection.presence(&any).await, Ok(Presence::NoStream))
-            {
-                return Err(NotReady::NoStream(stream.clone()));
-            }
-        }
-
+        let result_consumers: BTreeSet<_> =
+            result_receivers(contract).flat_map(|receiver| &receiver.consumer).collect();
+        check_result_consumers(connection, &result_consumers).await?;
+        check_sender_streams(connection, contract, &result_consumers).await?;
         check_subjects(connection, contract).await?;
+        self.check_peer_consumers(connection, &peer_consumers(contract, peers)).await
+    }
 
-        let consumers = peer_consumers(contract, peers);
-        self.seen.retain(|consumer, _| consumers.contains(consumer));
+    /// Looks up the next few consumers in rotation. Fails if one that existed has disappeared.
+    async fn check_peer_consumers(
+        &mut self,
+        connection: &Connection,
+        consumers: &BTreeSet<Consumer>,
+    ) -> Result<(), NotReady> {
+        self.known_consumers.retain(|consumer, _| consumers.contains(consumer));
         let start = self.position % consumers.len().max(1);
         let next = consumers.iter().cycle().skip(start);
         for consumer in next.take(PEERS_PER_CHECK.min(consumers.len())) {
@@ -133,16 +121,57 @@ impl State {
                 break;
             };
             let exists = presence == Presence::Present;
-            if exists || self.seen.contains_key(consumer) {
-                self.seen.insert(consumer.clone(), exists);
+            if exists || self.known_consumers.contains_key(consumer) {
+                self.known_consumers.insert(consumer.clone(), exists);
             }
         }
 
-        match self.seen.iter().find(|(_, exists)| !**exists) {
+        match self.known_consumers.iter().find(|(_, exists)| !**exists) {
             Some((consumer, _)) => Err(NotReady::NoConsumer(consumer.clone())),
             None => Ok(()),
         }
     }
+}
+
+/// Fails unless every result consumer is confirmed to exist.
+async fn check_result_consumers(
+    connection: &Connection,
+    result_consumers: &BTreeSet<&Consumer>,
+) -> Result<(), NotReady> {
+    for consumer in result_consumers {
+        let presence = connection.presence(consumer).await;
+        match presence.map_err(NotReady::JetStream)? {
+            Presence::Present => {}
+            Presence::NoConsumer => return Err(NotReady::NoConsumer((*consumer).clone())),
+            Presence::NoStream => return Err(NotReady::NoStream(consumer.stream.clone())),
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a stream that the executor publishes to is known to be missing. The user may lack the
+/// permission for this lookup, so only a definite answer counts.
+async fn check_sender_streams(
+    connection: &Connection,
+    contract: &Contract,
+    result_consumers: &BTreeSet<&Consumer>,
+) -> Result<(), NotReady> {
+    let streams: BTreeSet<_> = contract
+        .senders
+        .values()
+        .flat_map(|sender| &sender.stream)
+        .map(|stream| &stream.name)
+        .collect();
+
+    for stream in streams {
+        let is_confirmed = result_consumers.iter().any(|consumer| consumer.stream == *stream);
+        // The answer for any consumer name tells whether the stream exists.
+        let probe = Consumer { stream: stream.clone(), name: "countersign".to_owned() };
+        if !is_confirmed && matches!(connection.presence(&probe).await, Ok(Presence::NoStream)) {
+            return Err(NotReady::NoStream(stream.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a stream is known not to capture a subject that an operation can use.
@@ -212,12 +241,14 @@ fn result_receivers(contract: &Contract) -> impl Iterator<Item = &Receiver> {
         .filter(|interaction| interaction.delivery.durable)
         .flat_map(|interaction| &interaction.results)
         .flat_map(|results| {
-            let cancellation = results.cancellation.as_ref().map(|it| &it.result);
+            let cancellation =
+                results.cancellation.as_ref().map(|cancellation| &cancellation.result);
             cancellation.into_iter().chain([&results.receiver])
         })
 }
 
-/// The request consumers of the groups' members, and of the peers that a token type lists.
+/// The request consumers of the groups' members, and of the peers that the contract lists as
+/// the values of a subject parameter.
 fn peer_consumers(contract: &Contract, peers: &BTreeSet<String>) -> BTreeSet<Consumer> {
     let mut consumers = BTreeSet::new();
     for interaction in contract.interactions.values() {

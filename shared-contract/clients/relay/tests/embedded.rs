@@ -9,12 +9,17 @@ use testkit::service::billing::{await_row_count, query_column};
 use testkit::wait::{LIMIT, output};
 use tokio::sync::oneshot;
 
+const SIGHUP: u32 = 1;
+const SIGINT: u32 = 2;
+const SIGTERM: u32 = 15;
+
 /// Whether the process has a handler for SIGHUP, SIGINT or SIGTERM.
 fn handles_signals() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
     let mask = u64::from_str_radix(mask.trim(), 16).unwrap();
-    [1, 2, 15].iter().any(|signal| mask & (1 << (signal - 1)) != 0)
+    // Bit N - 1 of the mask stands for signal N.
+    [SIGHUP, SIGINT, SIGTERM].iter().any(|signal| mask & (1 << (signal - 1)) != 0)
 }
 
 #[tokio::test]
@@ -35,6 +40,7 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
     let relay = tokio::spawn(countersign_relay::run(app.path().join("countersign.toml"), async {
         let _ = stopped.await;
     }));
+    // Append three events, and wait until the topic has them.
     app.append(0..3).await;
     app.records(3).await;
 
@@ -43,6 +49,7 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
     assert!(HOOK_RAN.load(Ordering::Relaxed));
     assert!(!handles_signals() && !tracing::dispatcher::has_been_set());
 
+    // A fourth record shows that the job that releases scheduled events runs.
     let schedule = r#"SELECT countersign.schedule(now() + interval '1 s', 'shop.order.placed', 'later',
                                                   '{"customer": "Ada", "total": "1", "lines": []}')"#;
     query_column(&app, schedule).await;
@@ -51,6 +58,7 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
     // The reconciliation job creates this row.
     await_row_count(&app, "outbox_account", 1).await;
 
+    // A graceful stop gives up the worker's lease.
     drop(stop);
     relay.await.unwrap().unwrap();
     let leases = "SELECT '' FROM countersign.outbox_worker WHERE lease_until > now()";
@@ -63,10 +71,12 @@ async fn names_a_missing_profile() {
     assert!(error.to_string().contains("missing.toml"), "{error}");
 }
 
-/// The fault is configured through the environment, so the host is a child process.
+/// The fault is configured through the environment, so the host is a child process, which runs
+/// this same test.
 #[tokio::test]
 async fn a_stuck_job_is_an_error_that_its_host_survives() {
     const FAULT_FILE: &str = "COUNTERSIGN_TEST_FAULT_FILE";
+    // The child's part.
     if std::env::var_os(FAULT_FILE).is_some() {
         let result = countersign_relay::run("countersign.toml", std::future::pending()).await;
         let error = result.unwrap_err().to_string();
@@ -74,6 +84,7 @@ async fn a_stuck_job_is_an_error_that_its_host_survives() {
         return;
     }
 
+    // Only the qualification build can inject faults. The limits shorten the watchdog's wait.
     testkit::require_qualification();
     let app = TestApp::ready().await;
     let mut host = Command::new(std::env::current_exe().unwrap());
@@ -85,6 +96,7 @@ async fn a_stuck_job_is_an_error_that_its_host_survives() {
         .env("COUNTERSIGN_TEST_WATCHDOG_LIMIT_MS", "15000");
     let host = tokio::task::spawn_blocking(move || output(LIMIT, &mut host));
 
+    // Once the relay delivers, make its status report job hang.
     app.append(0..1).await;
     app.records(1).await;
     testkit::replace_file(app.path().join("fault"), "hang:status report");

@@ -79,9 +79,10 @@ impl Error {
     /// Whether an error is [`Self::Frozen`], or hides one.
     #[doc(hidden)]
     pub fn is_frozen(error: &dyn std::error::Error) -> bool {
-        error.source().is_some_and(|it| it.is::<FrozenMarker>())
+        error.source().is_some_and(|source| source.is::<FrozenMarker>())
     }
 
+    /// Fails if the caller's transaction has ended.
     /// sqlx rolls the whole transaction back if a nested `begin()` is cancelled, and later
     /// statements commit by themselves.
     pub(crate) fn require_open(is_open: bool) -> Result<(), Self> {
@@ -95,6 +96,7 @@ impl Error {
         self.prefixed(format!("the event at index {index} was rejected"))
     }
 
+    /// Puts `finding` first in a rejection. Other errors are unchanged.
     pub(crate) fn prefixed(mut self, finding: String) -> Self {
         if let Self::Refused(findings) = &mut self {
             findings.0.insert(0, finding);

@@ -8,8 +8,8 @@ use shared_contract::findings::Findings;
 #[error("{0}")]
 pub(crate) struct Hint(pub(crate) &'static str);
 
-/// Part of a finding, and its remedy. [`Findings`] has no room for the hint that the database sends,
-/// so the first two repeat those.
+/// Part of a finding (one line of a rejection), and its remedy. [`Findings`] has no room for the
+/// hint that the database sends, so the first two repeat those.
 static REMEDIES: [(&str, Hint); 6] = [
     (
         ": not published in this database",
@@ -46,6 +46,7 @@ static REMEDIES: [(&str, Hint); 6] = [
     ),
 ];
 
+/// The remedy for any other finding about a field, which starts with the field's JSON pointer.
 static OTHER_RULE: Hint =
     Hint("add or correct the field, or change the rule in a new version of the contract");
 
@@ -61,14 +62,17 @@ pub(crate) fn of_findings(findings: &Findings) -> Option<&'static Hint> {
 /// Explains why a statement could not call its function.
 pub(crate) fn of_setup(error: &sqlx::Error) -> Option<&'static str> {
     match &*error.as_database_error()?.code()? {
+        // invalid_schema_name
         "3F000" => Some(
             "this database has no Countersign schema; check the database's name, \
              and run `countersign migrate`",
         ),
+        // undefined_function
         "42883" => Some(
             "the Countersign schema is incomplete or older than this library; \
              run `countersign migrate`",
         ),
+        // insufficient_privilege
         "42501" => Some(
             "the database user lacks the role countersign_business; \
              run `GRANT countersign_business TO your_user` as an administrator",

@@ -8,6 +8,13 @@ use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgConnection, PgDatabaseError, Postgres};
 use sqlx::{Connection as _, Executor as _, Row as _};
 
+/// The SQLSTATE with which the outbox rejects an invalid event.
+const EVENT_REJECTED: &str = "CS001";
+/// The SQLSTATE of an append while an operator has frozen appends.
+const APPENDS_FROZEN: &str = "CS002";
+const UNIQUE_VIOLATION: &str = "23505";
+
+/// [`store`] binds the parameters. `$8` is a time in microseconds since the Unix epoch.
 const APPEND: &str = "SELECT countersign.append($1, $2, $3, $4, $5, $6, $7, \
      timestamptz 'epoch' + $8::bigint * interval '1 microsecond', $9, $10, $11, $12, $13, $14)";
 
@@ -66,24 +73,25 @@ async fn append(connection: &mut PgConnection, event: &Append<'_>) -> Result<(),
     stored.await.map(drop)
 }
 
-/// Runs a statement with the parameters of `APPEND`, in which `$4` is `number` and `$7` is `name`.
-/// Returns the event id.
+/// Runs a statement with the parameters of `APPEND`, and returns the event id. A statement that
+/// schedules the event takes its due time in place of the sequence, and may take a key in place of
+/// the event id.
 pub(crate) async fn store(
     connection: &mut PgConnection,
     statement: &'static str,
     event: &Append<'_>,
-    number: Option<i64>,
-    name: &str,
+    sequence_or_due_time: Option<i64>,
+    event_id_or_key: &str,
 ) -> Result<String, Error> {
     require_transaction(connection).await?;
     let query = sqlx::query_scalar(statement)
         .bind(event.contract.id())
         .bind(event.aggregate_id)
         .bind(event.payload)
-        .bind(number)
+        .bind(sequence_or_due_time)
         .bind(event.index)
         .bind(event.contract.version())
-        .bind(name)
+        .bind(event_id_or_key)
         .bind(event.occurred_at.map(epoch_micros))
         .bind(event.correlation_id)
         .bind(event.causation_id)
@@ -104,6 +112,7 @@ async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Re
         .bind(members.collect::<serde_json::Value>().to_string())
         .bind(times);
     query.execute(connection).await.map(drop).map_err(|error| {
+        // The message says which event of the batch was rejected, and the detail says why.
         let message = error.as_database_error().map(DatabaseError::message);
         let position = message.unwrap_or_default().to_owned();
         refusal(error).prefixed(position)
@@ -135,16 +144,17 @@ async fn refuse(connection: &mut PgConnection, reason: &str) {
     let _refused = query.execute(connection).await;
 }
 
+/// Classifies a failed statement by its SQLSTATE. A rejection's detail has one finding per line.
 pub(crate) fn refusal(error: sqlx::Error) -> Error {
     let server_error =
         error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
     match server_error.map(|server_error| (server_error.code(), server_error)) {
-        Some(("CS001", server_error)) => {
+        Some((EVENT_REJECTED, server_error)) => {
             let findings = server_error.detail().unwrap_or(server_error.message());
             Error::Refused(Findings(findings.lines().map(str::to_owned).collect()))
         }
-        Some(("CS002", _)) => Error::Frozen,
-        Some(("23505", _)) => Error::Exists(error),
+        Some((APPENDS_FROZEN, _)) => Error::Frozen,
+        Some((UNIQUE_VIOLATION, _)) => Error::Exists(error),
         _ => Error::Database(error),
     }
 }

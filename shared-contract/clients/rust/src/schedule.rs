@@ -10,10 +10,11 @@ use sqlx::{PgConnection, Postgres};
 use std::fmt::Display;
 use std::time::SystemTime;
 
-/// The time takes the place of the sequence, and the index is unused.
+/// Takes the parameters that [`store`] binds for an append. The due time, in microseconds since the
+/// Unix epoch, takes the place of the sequence (`$4`), and the event index (`$5`) is unused.
 const SCHEDULE: &str = "SELECT countersign.schedule(timestamptz 'epoch' + $4::bigint * interval '1 microsecond', $1, $2, $3, \
      $6, $7, timestamptz 'epoch' + $8::bigint * interval '1 microsecond', $9, $10, $11, $12, $13, $14)";
-/// As `SCHEDULE`, and the key takes the place of the event id.
+/// As `SCHEDULE`, and the key takes the place of the event id (`$7`).
 const SCHEDULE_BY_KEY: &str = "SELECT countersign.schedule_by_key($7, timestamptz 'epoch' + $4::bigint * interval '1 microsecond', \
      $1, $2, $3, $6, timestamptz 'epoch' + $8::bigint * interval '1 microsecond', $9, $10, $11, $12, $13, $14)";
 

@@ -21,15 +21,19 @@ use shared_contract::json;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, Sqlite, SqliteConnection};
 
-/// Allocates the event's position from the outbox's one control row, and reads whether appends are
-/// frozen and whether the relay publishes (`ours`). Neither can change while this transaction holds
-/// the write lock.
+/// Allocates the event's position, its number in the outbox, from the one control row. Also reads
+/// whether appends are frozen, and whether the relay is the system that publishes events (`ours`).
+/// Neither can change while this transaction holds the write lock. `$1` is the event's time in Unix
+/// milliseconds, or NULL for now.
 const ALLOCATE_POSITION: &str = "UPDATE outbox_gate SET position = position + 1 \
      RETURNING position, admission = 'FROZEN' AS frozen, authority = 'POLLING_V2' AS ours, \
                strftime('%Y-%m-%dT%H:%M:%fZ', coalesce($1 / 1000.0, unixepoch('subsec')), 'unixepoch') AS occurred_at";
+/// Reads version `$2` of contract `$1` with its destination, and whether foreign keys are enforced.
+/// It always returns one row, whose contract columns are NULL if that version is not published.
 const CONTRACT: &str = "SELECT c.destination, c.aggregate_type, c.schema_sha256, c.schema, d.maximum_envelope_bytes, d.tenants, foreign_keys \
      FROM pragma_foreign_keys LEFT JOIN outbox_contract c ON c.contract_id = $1 AND c.payload_version = $2 \
      LEFT JOIN outbox_destination d ON d.destination = c.destination";
+/// `lane` is the relay's queue for the event. `vouched` means that the payload was validated.
 const APPEND: &str = "INSERT INTO outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane, \
          payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate, \
          envelope_sha256, envelope_bytes) \
@@ -38,38 +42,42 @@ const APPEND: &str = "INSERT INTO outbox_event (position, aggregate_sequence, cr
 /// The years 1 to 9999, in milliseconds.
 const YEARS: std::ops::RangeInclusive<i64> = -62_135_596_800_000..=253_402_300_799_999;
 
+const SQLITE_BUSY: &str = "5";
+
 impl Writer for sqlx::Transaction<'_, Sqlite> {
     async fn append(&mut self, event: &Append<'_>) -> Result<(), Error> {
         Error::require_open(sqlx::Connection::is_in_transaction(&**self))?;
         // The guard row stays until the event is stored, so a caller that cancels this future
         // cannot commit without it.
-        let guard = refuse(self).await?;
+        let guard = insert_guard(self).await?;
         append(self, event).await?;
-        let appended = sqlx::query("DELETE FROM outbox_refusal WHERE rowid = $1").bind(guard);
-        appended.execute(&mut **self).await?;
+        let delete_guard = sqlx::query("DELETE FROM outbox_refusal WHERE rowid = $1").bind(guard);
+        delete_guard.execute(&mut **self).await?;
         Ok(())
     }
 
     async fn refuse(&mut self, _reason: &str) {
         // If this insert fails, the transaction cannot write anything else either.
-        let _ = refuse(self).await;
+        let _ = insert_guard(self).await;
     }
 }
 
 /// Inserts the guard row that keeps the transaction from committing, and returns its rowid.
-async fn refuse(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
+async fn insert_guard(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
     loop {
-        let refuse = "INSERT INTO outbox_refusal DEFAULT VALUES RETURNING rowid";
-        let refused = sqlx::query_scalar(refuse).fetch_one(&mut *connection).await;
-        match &refused {
+        let insert = "INSERT INTO outbox_refusal DEFAULT VALUES RETURNING rowid";
+        let inserted = sqlx::query_scalar(insert).fetch_one(&mut *connection).await;
+        match &inserted {
             // Retry on SQLITE_BUSY. Otherwise the transaction could get the write lock later, and
             // commit without the guard.
-            Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("5") => {}
-            _ => return refused,
+            Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some(SQLITE_BUSY) => {}
+            _ => return inserted,
         }
     }
 }
 
+/// Allocates a position, validates the event against its published contract, builds its envelope
+/// (the JSON document with the payload and its metadata), and inserts it.
 async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result<(), Error> {
     let occurred_at = event.occurred_at.map(|at| epoch_micros(at).div_euclid(1000));
     let gate = sqlx::query(ALLOCATE_POSITION).bind(occurred_at).fetch_one(&mut *connection).await?;
@@ -82,12 +90,9 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     let published =
         sqlx::query(CONTRACT).bind(id).bind(version).fetch_one(&mut *connection).await?;
 
-    let mut findings = findings(event, occurred_at, &published)?;
+    let mut findings = validate(event, occurred_at, &published)?;
     let Some(destination) = published.try_get::<Option<&str>, _>("destination")? else {
-        let other = "SELECT 1 FROM outbox_contract WHERE contract_id = $1";
-        let other = sqlx::query(other).bind(id).fetch_optional(connection).await?;
-        let field = if other.is_some() { "version" } else { "contract" };
-        findings.push(format!("{field}: not published in this database"));
+        findings.push(unpublished_finding(connection, id).await?);
         return Err(Error::Refused(Findings(findings)));
     };
     if !findings.is_empty() {
@@ -115,21 +120,14 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     let scope = event.tenant_id.unwrap_or(SYSTEM_SCOPE);
     let key = PartitionKey::derive(scope, destination, aggregate_type, event.aggregate_id);
     let document = envelope.write().into_bytes();
-    let bytes = document.len();
-    let maximum = published.try_get::<u32, _>("maximum_envelope_bytes")?;
-    if bytes > maximum as usize {
-        let finding = format!(
-            "payload: with its envelope at most {maximum} bytes for this destination, not {bytes}"
-        );
-        return Err(Error::Refused(finding.into()));
-    }
+    check_size(&document, published.try_get("maximum_envelope_bytes")?)?;
 
     let (traceparent, tracestate) = trace::normalize(event.traceparent, event.tracestate);
     let insert = sqlx::query(APPEND)
         .bind(position)
         .bind(envelope.sequence)
         .bind(event.index)
-        // An event has no lane unless the relay is the publication authority.
+        // An event goes to lane 0 if the relay publishes, and otherwise to none.
         .bind(gate.try_get::<bool, _>("ours")?.then_some(0))
         .bind(version)
         .bind(event.schema_sha256.is_some())
@@ -144,9 +142,31 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     Ok(())
 }
 
+/// Says whether the whole contract is unpublished, or only the event's version of it.
+async fn unpublished_finding(
+    connection: &mut SqliteConnection,
+    contract_id: &str,
+) -> Result<String, sqlx::Error> {
+    let query = sqlx::query("SELECT 1 FROM outbox_contract WHERE contract_id = $1");
+    let other_version = query.bind(contract_id).fetch_optional(connection).await?;
+    let field = if other_version.is_some() { "version" } else { "contract" };
+    Ok(format!("{field}: not published in this database"))
+}
+
+fn check_size(envelope: &[u8], maximum: u32) -> Result<(), Error> {
+    let bytes = envelope.len();
+    if bytes > maximum as usize {
+        let finding = format!(
+            "payload: with its envelope at most {maximum} bytes for this destination, not {bytes}"
+        );
+        return Err(Error::Refused(finding.into()));
+    }
+    Ok(())
+}
+
 /// All validation errors, each under the name of the corresponding argument of
 /// `countersign.append`.
-fn findings(
+fn validate(
     event: &Append<'_>,
     occurred_at: Option<i64>,
     published: &SqliteRow,
@@ -164,26 +184,12 @@ fn findings(
     ];
 
     let payload = json::read(event.payload.as_bytes(), usize::MAX);
-    let schema: Option<&str> = published.try_get("schema_sha256")?;
-    let validated_hash = event.schema_sha256.filter(|_| schema.is_some());
-    let same_json = || {
-        // Hashing the published text is needed only if the compiled one was reformatted.
-        let compiled =
-            event.contract.schema().ok().filter(|compiled| Some(compiled.sha256()) == schema);
-        Ok::<_, sqlx::Error>(match compiled {
-            Some(compiled) => Some(compiled.json_sha256()) == validated_hash,
-            None => {
-                shared_contract::schema::identity(published.try_get("schema")?).as_deref()
-                    == validated_hash
-            }
-        })
-    };
-
+    // Whether each rule is met, and its finding if it is not.
     let rules = [
         (published.try_get("foreign_keys")?, CONNECTION),
         (payload.is_ok_and(|payload| payload.is_object()), PAYLOAD),
         (occurred_at.is_none_or(|at| YEARS.contains(&at)), OCCURRED_AT),
-        (validated_hash.is_none() || validated_hash == schema || same_json()?, SCHEMA),
+        (matches_published_schema(event, published)?, SCHEMA),
     ];
 
     let tenants: Option<&str> = published.try_get("tenants")?;
@@ -193,6 +199,31 @@ fn findings(
         .map(|why| format!("tenant_id: {why}"));
     let broken = rules.into_iter().filter(|(is_met, _)| !is_met).map(|(_, rule)| rule.to_owned());
     Ok(identities.into_iter().flatten().chain(tenant).chain(broken).collect())
+}
+
+/// Whether the client validated the payload against the published schema, apart from formatting.
+/// Also true if there is nothing to compare.
+fn matches_published_schema(
+    event: &Append<'_>,
+    published: &SqliteRow,
+) -> Result<bool, sqlx::Error> {
+    let published_hash: Option<&str> = published.try_get("schema_sha256")?;
+    let validated_hash = event.schema_sha256;
+    if published_hash.is_none() || validated_hash.is_none() || validated_hash == published_hash {
+        return Ok(true);
+    }
+
+    // The published hash covers the file's text, and the client's hash its JSON value.
+    // The published text needs parsing only if it differs from the text that was compiled in.
+    let same_text =
+        event.contract.schema().ok().filter(|compiled| Some(compiled.sha256()) == published_hash);
+    Ok(match same_text {
+        Some(compiled) => Some(compiled.json_sha256()) == validated_hash,
+        None => {
+            shared_contract::schema::identity(published.try_get("schema")?).as_deref()
+                == validated_hash
+        }
+    })
 }
 
 const CONNECTION: &str = "connection: foreign keys must be enabled (PRAGMA foreign_keys = ON), or the transaction \

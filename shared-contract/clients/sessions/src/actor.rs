@@ -40,7 +40,9 @@ pub struct Actor {
     authorizer: Option<Authorizer>,
     validator: Option<Validator>,
     commands: Vec<Handler>,
+    /// The `check_effect` hooks, each with the name of its command.
     hooks: Vec<(String, UserStep)>,
+    /// The configuration errors so far, which are reported together when the service is built.
     findings: Vec<String>,
 }
 
@@ -204,7 +206,8 @@ impl Actor {
         self
     }
 
-    /// Limits the updates of each new session. A command takes two, plus those that it emits.
+    /// Limits the updates (history entries) of each new session. A command takes two, for its
+    /// admission and its outcome, plus those that it emits.
     #[must_use]
     pub fn capacity(mut self, updates: u32) -> Self {
         if updates < 2 {
@@ -240,12 +243,14 @@ impl Actor {
 
         let mut hooks = self.hooks;
         for Handler { name, check, external, step } in self.commands {
-            let hook = hooks.iter().position(|(of, _)| external && *of == name);
+            // Only an external command takes its hook. The hooks that remain are reported below.
+            let hook_index = hooks.iter().position(|(command, _)| external && *command == name);
+            let hook = hook_index.map(|index| hooks.remove(index));
             let calls = external.then_some(calls);
             let handler = CommandHandler {
                 run: step.into_step(store, calls),
                 external,
-                reconcile: hook.map(|index| hooks.remove(index).1.into_step(store, calls)),
+                reconcile: hook.map(|(_, hook)| hook.into_step(store, calls)),
             };
 
             match (CommandName::parse(&name), &id) {
@@ -262,6 +267,7 @@ impl Actor {
                     let profile = self.profile.clone();
                     handlers.insert(CommandRoute { actor, profile, name }, handler);
                 }
+                // The invalid actor id is already among the findings.
                 (Ok(_), Err(())) => {}
             }
         }
@@ -288,6 +294,7 @@ impl Actor {
     }
 }
 
+/// The rules by which the service accepts a registered actor's requests and commands.
 struct Admission {
     id: ActorId,
     profile: String,
@@ -364,12 +371,14 @@ impl sessions::Actor for Admission {
     }
 }
 
+/// Deserializes a command's input.
 /// The error may quote the input, so it goes only to the client that sent it.
 pub(crate) fn parse<I: DeserializeOwned>(input: &str) -> Result<I, String> {
     let input = serde_json::from_str(input).and_then(serde_json::from_value);
     input.map_err(|error| format!("/data/input: {error}"))
 }
 
+/// Adapts a handler that owns the transaction: its success completes the command.
 fn completing<I, O, F, R>(handler: F) -> UserStep
 where
     I: DeserializeOwned + Send + 'static,

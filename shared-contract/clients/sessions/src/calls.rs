@@ -13,13 +13,16 @@ use tokio::sync::watch;
 pub(crate) struct RunningCalls(watch::Sender<BTreeSet<CommandId>>);
 
 /// Counts as running until it is dropped.
-pub(crate) struct RunningCall(RunningCalls, CommandId);
+pub(crate) struct RunningCall {
+    calls: watch::Sender<BTreeSet<CommandId>>,
+    command: CommandId,
+}
 
 impl RunningCalls {
     /// Returns `None` if an earlier call for the command is still running.
     pub(crate) fn begin(&self, command: &CommandId) -> Option<RunningCall> {
         let is_first = self.0.send_if_modified(|running| running.insert(command.clone()));
-        is_first.then(|| RunningCall(self.clone(), command.clone()))
+        is_first.then(|| RunningCall { calls: self.0.clone(), command: command.clone() })
     }
 
     /// Waits until no call for the command is running.
@@ -31,6 +34,6 @@ impl RunningCalls {
 
 impl Drop for RunningCall {
     fn drop(&mut self) {
-        self.0.0.send_if_modified(|running| running.remove(&self.1));
+        self.calls.send_if_modified(|running| running.remove(&self.command));
     }
 }

@@ -16,7 +16,7 @@ use outbound_persistence_postgres::guard;
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A business error for the client.
-/// A handler's makes the outcome `failed`; a validator's rejects the command.
+/// From a handler, it makes the outcome `failed`. From a validator, it rejects the command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {}", .0.code, .0.message)]
 pub struct Failure(#[source] pub(crate) Declined);
@@ -40,6 +40,7 @@ impl Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cancelled;
 
+/// The source by which [`Cancelled`] is recognised.
 #[derive(Debug, thiserror::Error)]
 #[error("the handler stopped")]
 struct Stopped;
@@ -77,6 +78,11 @@ impl InvalidOutput {
 #[error("invalid session configuration: {}", .0.join("; "))]
 pub struct ConfigurationError(pub Vec<String>);
 
+const SERIALIZATION_FAILURE: &str = "40001";
+const DEADLOCK_DETECTED: &str = "40P01";
+const IN_FAILED_TRANSACTION: &str = "25P02";
+
+/// Decides from a handler's error whether its command fails, is cancelled or is tried again.
 pub(crate) fn classify(error: &Error) -> HandlerError {
     if let Some(Later(reason)) = Later::find(&**error) {
         return HandlerError::Later(reason);
@@ -108,8 +114,8 @@ pub(crate) fn classify(error: &Error) -> HandlerError {
     }
 
     match &*code {
-        "40001" | "40P01" => HandlerError::Transient(reason),
-        "25P02" => {
+        SERIALIZATION_FAILURE | DEADLOCK_DETECTED => HandlerError::Transient(reason),
+        IN_FAILED_TRANSACTION => {
             HandlerError::Unexpected(format!("{reason}, because it ignored an earlier failure"))
         }
         _ => HandlerError::Unexpected(reason),

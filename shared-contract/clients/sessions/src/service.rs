@@ -44,9 +44,9 @@ pub struct Builder {
 }
 
 impl Builder {
-    fn new(pool: &PgPool, runs_handlers: bool) -> Self {
+    fn new(pool: &PgPool, handlers_use_pool: bool) -> Self {
         Self {
-            database: PostgresStore::beside(pool, CONNECTIONS, runs_handlers)
+            database: PostgresStore::beside(pool, CONNECTIONS, handlers_use_pool)
                 .with_required_role("countersign_session"),
             actors: Vec::new(),
             concurrency: 8,
@@ -107,11 +107,8 @@ impl Builder {
         self
     }
 
-    /// Checks the configuration. Connections are opened on demand.
-    ///
-    /// # Errors
-    /// Lists every invalid actor and setting.
-    pub fn build(self) -> Result<Service, ConfigurationError> {
+    /// One message for each invalid setting.
+    fn check_settings(&self) -> Vec<String> {
         let mut findings = Vec::new();
         if self.actors.is_empty() {
             findings.push("register at least one actor".to_owned());
@@ -128,7 +125,15 @@ impl Builder {
         if self.timeout.is_zero() || self.timeout > Duration::from_hours(24) {
             findings.push("the timeout must be above zero and at most 24 hours".to_owned());
         }
+        findings
+    }
 
+    /// Checks the configuration. Connections are opened on demand.
+    ///
+    /// # Errors
+    /// Lists every invalid actor and setting.
+    pub fn build(self) -> Result<Service, ConfigurationError> {
+        let mut findings = self.check_settings();
         let mut handlers = BTreeMap::new();
         let calls = RunningCalls::default();
         let mut actors: Vec<Arc<dyn sessions::Actor>> = Vec::new();
@@ -178,14 +183,16 @@ impl Service {
     /// up. Handlers run on the pool, with its role, search path and isolation level. The service
     /// opens a few connections of its own, with the pool's current options.
     pub fn with_pool(pool: &PgPool) -> Builder {
-        Builder::new(pool, true)
+        let handlers_use_pool = true;
+        Builder::new(pool, handlers_use_pool)
     }
 
     /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ
     /// COMMITTED. Those have the pool's present connect options, and nothing that its
     /// `after_connect` hook sets.
     pub fn builder(pool: &PgPool) -> Builder {
-        Builder::new(pool, false)
+        let handlers_use_pool = false;
+        Builder::new(pool, handlers_use_pool)
     }
 
     /// The `source` of every reply and update, which clients are configured with. Calling it at

@@ -1,5 +1,7 @@
-//! The slots in which a worker runs commands. A claim fills them, and so does an admission in the
-//! same process.
+//! Limits how many commands a worker runs at once, with one *slot* for each.
+//!
+//! A slot is filled in two ways. The worker *claims* a queued command from the database, or an
+//! *admission*, which saves a new command, leases it directly to the worker in its own process.
 //!
 //! Invariant: a command is leased only for a reserved slot, so its handler starts at once.
 
@@ -17,6 +19,7 @@ pub(crate) type Leased = UnboundedReceiver<(ClaimedCommand, OwnedSemaphorePermit
 /// The slots of one call of `Service::run`.
 pub(crate) struct Slots {
     free: Arc<Semaphore>,
+    /// Whether commands may be waiting in the queue. If so, admissions reserve no slot.
     has_backlog: AtomicBool,
     leased: UnboundedSender<(ClaimedCommand, OwnedSemaphorePermit)>,
 }
@@ -24,6 +27,7 @@ pub(crate) struct Slots {
 /// One reserved slot.
 pub(crate) struct Slot {
     permit: OwnedSemaphorePermit,
+    /// Identifies the owner of the command's lease.
     token: ClaimToken,
     leased: UnboundedSender<(ClaimedCommand, OwnedSemaphorePermit)>,
 }
@@ -33,6 +37,7 @@ pub(crate) struct Slot {
 pub(crate) struct ActiveSlots(Mutex<Weak<Slots>>);
 
 impl ActiveSlots {
+    /// Creates `count` slots, and makes them the active ones until they are dropped.
     pub(crate) fn open(&self, count: usize) -> (Arc<Slots>, Leased) {
         let (leased, receiver) = unbounded_channel();
         let free = Arc::new(Semaphore::new(count));

@@ -44,11 +44,13 @@ type Call = dyn Fn(Transaction, Arc<Execution>) -> BoxFuture<'static, Result<Evi
 /// An application's handler or hook.
 pub(crate) struct UserStep {
     call: Box<Call>,
+    /// Whether it owns the transaction, and so is allowed to commit it.
     may_commit: bool,
     commit_warning: Once,
 }
 
 impl UserStep {
+    /// Adapts a function that takes the transaction.
     pub(crate) fn owning<I, O, F, R>(function: F) -> Self
     where
         I: DeserializeOwned + Send + 'static,
@@ -74,7 +76,7 @@ impl UserStep {
         Self { call, may_commit: true, commit_warning: Once::new() }
     }
 
-    /// `effect` interprets the function's result.
+    /// Adapts a function that borrows the transaction. `effect` interprets the function's result.
     pub(crate) fn borrowing<I, T, O, F>(function: F, effect: fn(T) -> Effect<O>) -> Self
     where
         I: DeserializeOwned + Send + 'static,
@@ -115,7 +117,7 @@ impl UserStep {
         store: &PostgresStore,
         calls: Option<&RunningCalls>,
     ) -> Step<Transaction> {
-        let shared = Arc::new((self, store.clone()));
+        let step_and_store = Arc::new((self, store.clone()));
         let calls = calls.cloned();
         Arc::new(move |tx, execution| {
             let call = calls.as_ref().map(|calls| {
@@ -124,14 +126,17 @@ impl UserStep {
                 let reason = "an earlier call is still running";
                 calls.begin(command).ok_or_else(|| HandlerError::Transient(reason.to_owned()))
             });
-            let shared = Arc::clone(&shared);
+            let step_and_store = Arc::clone(&step_and_store);
             Box::pin(on_own_thread(async move {
                 let _running = call.transpose()?;
-                shared.0.run(&shared.1, tx, execution).await
+                let (step, store) = &*step_and_store;
+                step.run(store, tx, execution).await
             }))
         })
     }
 
+    /// Calls the function under a guard. If it has ended the transaction without being allowed to,
+    /// the command's effect is unknown.
     async fn run(
         &self,
         store: &PostgresStore,

@@ -1,5 +1,7 @@
-//! The worker: it claims queued commands under a lease, and runs those and the ones that an
-//! admission has leased to it.
+//! The worker that runs a service's commands, each in one of a fixed number of *slots*.
+//!
+//! It *claims* queued commands from the database under a lease. It also runs the commands that an
+//! *admission* (the saving of a new command) in this process has leased to it directly.
 //!
 //! Invariant: a shutdown starts every command that is already leased to the worker, because an
 //! expired lease counts as a failed attempt.
@@ -36,6 +38,7 @@ pub(crate) struct Worker {
     pub(crate) drain_timeout: Duration,
 }
 
+/// The commands in flight. A claim is freed when its task ends.
 #[derive(Default)]
 struct Running {
     tasks: JoinSet<()>,
@@ -51,6 +54,7 @@ impl Worker {
             () = self.start_each(&mut leased, &mut running) => {}
         }
 
+        // The slots are dropped by now, but an admission that has reserved one may still fill it.
         let drained = async {
             self.start_each(&mut leased, &mut running).await;
             while running.tasks.join_next().await.is_some() {}
@@ -62,6 +66,7 @@ impl Worker {
         }
     }
 
+    /// Fills the free slots with queued commands until the shutdown.
     async fn claim_until(&self, slots: Arc<Slots>, mut shutdown: Stopped) {
         while !shutdown.is_requested() {
             slots.set_backlog(true);
@@ -105,7 +110,7 @@ impl Worker {
             let (claim, executor) = (Arc::new(claim), Arc::clone(&self.executor));
             running.claims.push(Arc::downgrade(&claim));
             running.tasks.spawn(async move {
-                log(&claim, executor.execute(&claim).await);
+                log_result(&claim, executor.execute(&claim).await);
                 drop(slot);
             });
         }
@@ -122,15 +127,17 @@ impl Worker {
         join_all(claims.iter().map(|claim| self.abandon_if_running(claim))).await;
     }
 
+    /// Gives up on a command whose external handler ignores its cancellation, so that no other
+    /// process recovers it while that call can still have an effect.
     async fn abandon_if_running(&self, claim: &ClaimedCommand) {
         let ended = self.calls.clone().ended(claim.command.id.clone());
         if timeout(CANCEL_TIMEOUT, ended).await.is_err() {
-            log(claim, self.executor.abandon(claim).await);
+            log_result(claim, self.executor.abandon(claim).await);
         }
     }
 }
 
-fn log(claim: &ClaimedCommand, executed: Result<Executed, StoreError>) {
+fn log_result(claim: &ClaimedCommand, executed: Result<Executed, StoreError>) {
     let session = claim.command.session.as_str();
     let command = claim.command.id.as_str();
     let name = claim.command.name.as_str();

@@ -1,5 +1,8 @@
-//! An outbox with a `[cdc]` profile, and a direct switch of its authority for tests that are not
-//! about cutovers.
+//! An outbox whose events a Debezium connector can publish, for tests of change data capture (CDC).
+//!
+//! The *authority* is the system that publishes: the polling relay or the connector. A *cutover* is
+//! the guarded procedure that changes it, which this fixture bypasses. The *profile* is the
+//! application's configuration file.
 
 use super::connect::{CONNECT_LIMIT, Connect, read, records};
 use crate::service::app::{TestApp, within};
@@ -22,7 +25,8 @@ pub const PAYLOAD: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 const PASSWORD: &str = "cdc-s3cr3t";
 
 /// Adds `[cdc]` to the profile and creates the heartbeat and shadow topics. Debezium gets a
-/// database user that has the REPLICATION attribute and no other privilege.
+/// database user that has the REPLICATION attribute and no other privilege. `extra` has further
+/// lines for that table.
 pub async fn configure(app: &TestApp, connect: &Connect, extra: &str) {
     let name = &app.topic;
     let create = format!("CREATE ROLE {name}_debezium LOGIN REPLICATION PASSWORD '{PASSWORD}'");
@@ -65,7 +69,8 @@ pub struct CdcOutbox {
 }
 
 impl CdcOutbox {
-    /// A published outbox under polling, without a connector.
+    /// An outbox with published contracts, whose authority is the relay. It has no connector yet.
+    /// `extra` has further lines for `[cdc]`, such as [`ALLOW`].
     pub async fn new(extra: &str) -> Self {
         let app = TestApp::migrated().await;
         let connect = Connect::new(&app).await;
@@ -92,6 +97,7 @@ impl CdcOutbox {
                 source: Ok(login(&app)),
                 heartbeat_topic: format!("{name}.heartbeat"),
                 shadow_topic: format!("{name}.shadow"),
+                // Kafka's default `max.message.bytes`.
                 record_bytes: 1_048_588,
                 policy: Policy {
                     allow_ordered: extra.contains("ordered-contracts"),
@@ -141,6 +147,7 @@ impl CdcOutbox {
         self.until("the connector stops", CdcStatus::is_stopped).await;
     }
 
+    /// Waits until the production connector's status satisfies `holds`.
     pub async fn until(&self, what: &str, holds: impl Fn(&CdcStatus) -> bool) -> CdcStatus {
         within(CONNECT_LIMIT, what, async || {
             self.cdc.verify(Production).await.unwrap().filter(&holds)
@@ -195,7 +202,7 @@ impl CdcOutbox {
         records(&self.app, &self.app.topic, count).await;
         let records = read(&self.app, &self.app.topic, ReadFrom::Beginning).await;
         let mut ids: Vec<_> =
-            records.iter().map(|one| one.header("id").unwrap().to_owned()).collect();
+            records.iter().map(|record| record.header("id").unwrap().to_owned()).collect();
         ids.sort();
         ids
     }
@@ -225,11 +232,12 @@ impl CdcOutbox {
         self.wait_for_health(Some(text)).await;
     }
 
-    async fn wait_for_health(&self, code: Option<&str>) {
-        let ready = code.is_none();
-        within(Duration::from_mins(2), &format!("ready is {ready} with {code:?}"), async || {
+    /// Waits for readiness or, given a `reason`, for an unready report that contains it.
+    async fn wait_for_health(&self, reason: Option<&str>) {
+        let ready = reason.is_none();
+        within(Duration::from_mins(2), &format!("ready is {ready} with {reason:?}"), async || {
             let report = self.app.described().pop()?;
-            let found = code.is_none_or(|code| report["reasons"].to_string().contains(code));
+            let found = reason.is_none_or(|reason| report["reasons"].to_string().contains(reason));
             (report["ready"] == ready && found).then_some(())
         })
         .await;

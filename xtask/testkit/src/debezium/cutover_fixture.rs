@@ -1,5 +1,8 @@
 //! An outbox that is ready for cutovers, writers that keep appending, and a check of the topic's
 //! records.
+//!
+//! A *cutover* changes the *authority*, the system that publishes the outbox's events, between the
+//! polling relay and a Debezium connector. It freezes appends meanwhile, and starts a new *epoch*.
 
 use super::cdc_fixture::configure;
 use super::connect::{CONNECT_LIMIT, Connect, read};
@@ -16,6 +19,9 @@ use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, block_in_place};
 
 const AGGREGATES_PER_WRITER: u64 = 5;
+/// The SQLSTATE of an append during a freeze.
+const APPENDS_FROZEN: &str = "CS002";
+const SIGKILL: i32 = 9;
 
 /// Fields are dropped in order, so the relay stops before its connectors and slots are removed.
 pub struct Outbox {
@@ -74,7 +80,7 @@ impl Outbox {
         let mut command = self.command(line);
         command.env("COUNTERSIGN_TEST_KILL_AFTER", point);
         let output = block_in_place(|| command.output().unwrap());
-        assert_eq!(output.status.signal(), Some(9), "{point}: {}", text(&output));
+        assert_eq!(output.status.signal(), Some(SIGKILL), "{point}: {}", text(&output));
     }
 
     /// Plans and approves a cutover, and returns the names of its steps.
@@ -116,7 +122,7 @@ impl Outbox {
         .await;
     }
 
-    /// The authority, the epoch and the admission, such as `CDC 2 OPEN`.
+    /// The authority, the epoch and whether appends are open or frozen, such as `CDC 2 OPEN`.
     pub async fn gate(&self) -> String {
         self.value(
             "SELECT concat_ws(' ', authority, epoch, admission) FROM countersign.outbox_gate",
@@ -167,6 +173,7 @@ impl Outbox {
     }
 }
 
+/// The topic for the probe events with which a cutover tests the new publisher.
 pub fn sentinel_topic(app: &TestApp) -> String {
     format!("{}.cutover", app.topic)
 }
@@ -224,18 +231,18 @@ impl Load {
             let (stop, committed) = (load.stop.clone(), load.committed.clone());
 
             load.writers.push(tokio::spawn(async move {
-                let (mut appended, mut since) = (Appended::default(), None);
+                let (mut appended, mut first_attempt) = (Appended::default(), None);
                 while !stop.load(Ordering::Relaxed) {
-                    let began = *since.get_or_insert_with(Instant::now);
+                    let began = *first_attempt.get_or_insert_with(Instant::now);
                     let number = appended.ids.len() as u64 % AGGREGATES_PER_WRITER;
                     match append(&mut connection, &format!("order-{writer}-{number}")).await {
                         Ok(id) => {
                             appended.ids.insert(id);
                             appended.longest_wait = appended.longest_wait.max(began.elapsed());
                             committed.fetch_add(1, Ordering::Relaxed);
-                            since = None;
+                            first_attempt = None;
                         }
-                        Err(error) => assert_eq!(sqlstate(&error), "CS002"),
+                        Err(error) => assert_eq!(sqlstate(&error), APPENDS_FROZEN),
                     }
                     crate::wait::pass(pause).await;
                 }
@@ -260,9 +267,9 @@ impl Load {
         self.stop.store(true, Ordering::Relaxed);
         let mut all = Appended::default();
         for writer in self.writers {
-            let one = writer.await.unwrap();
-            all.ids.extend(one.ids);
-            all.longest_wait = all.longest_wait.max(one.longest_wait);
+            let of_writer = writer.await.unwrap();
+            all.ids.extend(of_writer.ids);
+            all.longest_wait = all.longest_wait.max(of_writer.longest_wait);
         }
         all
     }

@@ -20,12 +20,19 @@ pub enum Operation {
 pub const PRODUCER: [Operation; 3] =
     [Operation::Describe, Operation::DescribeConfigs, Operation::Write];
 
+// The protocol's codes for two resource types, a pattern type, a permission type and two API keys.
 const TOPIC: u8 = 2;
 const GROUP: u8 = 3;
 const LITERAL: u8 = 3;
 const ALLOW: u8 = 3;
 const CREATE_ACLS: u16 = 30;
 const DELETE_ACLS: u16 = 31;
+
+const API_VERSION: u16 = 1;
+/// Any number will do, because each connection sends one request.
+const CORRELATION_ID: u32 = 7;
+/// The correlation id and the throttle time.
+const RESPONSE_PREFIX_BYTES: usize = 8;
 
 /// Grants a user these operations on one topic.
 pub fn grant(broker: SocketAddr, user: &str, topic: &str, operations: &[Operation]) {
@@ -41,8 +48,7 @@ fn create(broker: SocketAddr, user: &str, resource: (u8, &str), operations: &[Op
     let response = change(broker, CREATE_ACLS, user, resource, operations);
     let mut response = response.as_slice();
     for _ in 0..read_array_length(&mut response) {
-        assert_eq!(read_int(&mut response, 2), 0, "the ACL was rejected");
-        skip_string(&mut response);
+        assert_no_error(&mut response, "the ACL was rejected");
     }
 }
 
@@ -51,35 +57,43 @@ pub fn revoke(broker: SocketAddr, user: &str, topic: &str, operations: &[Operati
     let response = change(broker, DELETE_ACLS, user, (TOPIC, topic), operations);
     let mut response = response.as_slice();
     for _ in 0..read_array_length(&mut response) {
-        assert_eq!(read_int(&mut response, 2), 0, "the ACL was not deleted");
-        skip_string(&mut response);
+        assert_no_error(&mut response, "the ACL was not deleted");
         assert_eq!(read_array_length(&mut response), 1, "one ACL matches");
-        assert_eq!(read_int(&mut response, 2), 0, "the ACL was not deleted");
-
-        skip_string(&mut response);
-        response = &response[1..];
-        skip_string(&mut response);
-        response = &response[1..];
-        skip_string(&mut response);
-        skip_string(&mut response);
-        response = &response[2..];
+        assert_no_error(&mut response, "the ACL was not deleted");
+        skip_acl(&mut response);
     }
+}
+
+/// Reads an error code, which must be 0, and its message.
+fn assert_no_error(response: &mut &[u8], failure: &str) {
+    assert_eq!(read_int(response, 2), 0, "{failure}");
+    skip_string(response);
+}
+
+fn skip_acl(response: &mut &[u8]) {
+    *response = &response[1..]; // resource type
+    skip_string(response); // resource name
+    *response = &response[1..]; // pattern type
+    skip_string(response); // principal
+    skip_string(response); // host
+    *response = &response[2..]; // operation and permission type
 }
 
 /// Sends a version 1 request with one entry per operation.
 /// Returns the response after its throttle time.
 fn change(
     broker: SocketAddr,
-    key: u16,
+    api_key: u16,
     user: &str,
     (kind, name): (u8, &str),
     operations: &[Operation],
 ) -> Vec<u8> {
     let mut request = Vec::new();
-    request.extend(key.to_be_bytes());
-    request.extend(1_u16.to_be_bytes());
-    request.extend(7_u32.to_be_bytes());
-    write_string(&mut request, "rights");
+    request.extend(api_key.to_be_bytes());
+    request.extend(API_VERSION.to_be_bytes());
+    request.extend(CORRELATION_ID.to_be_bytes());
+    let client_id = "rights";
+    write_string(&mut request, client_id);
 
     let count = u32::try_from(operations.len()).expect("few");
     request.extend(count.to_be_bytes());
@@ -103,9 +117,9 @@ fn change(
     stream.read_exact(&mut length).expect("a response");
     let mut response = vec![0; usize::try_from(u32::from_be_bytes(length)).expect("short")];
     stream.read_exact(&mut response).expect("a response");
-    assert_eq!(&response[..4], 7_u32.to_be_bytes(), "wrong correlation id");
+    assert_eq!(&response[..4], CORRELATION_ID.to_be_bytes(), "wrong correlation id");
 
-    response.split_off(8)
+    response.split_off(RESPONSE_PREFIX_BYTES)
 }
 
 fn write_string(request: &mut Vec<u8>, text: &str) {
@@ -113,6 +127,7 @@ fn write_string(request: &mut Vec<u8>, text: &str) {
     request.extend(text.as_bytes());
 }
 
+/// Reads a signed big-endian integer.
 fn read_int(response: &mut &[u8], bytes: usize) -> i64 {
     let (head, rest) = response.split_at(bytes);
     *response = rest;
@@ -127,6 +142,7 @@ fn read_array_length(response: &mut &[u8]) -> i64 {
     count
 }
 
+/// A null string has the length -1.
 fn skip_string(response: &mut &[u8]) {
     let length = usize::try_from(read_int(response, 2)).unwrap_or(0);
     *response = &response[length..];

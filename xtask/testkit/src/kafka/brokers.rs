@@ -64,7 +64,7 @@ static BROKERS: LazyLock<Brokers> = LazyLock::new(|| {
     let shared = Shared::open("cluster", Brokers::start);
     let mut listeners = BTreeMap::new();
     for id in IDS {
-        let [plain, _, safe, proxy] = ports(&shared, id);
+        let Ports { plain, safe, proxy, .. } = ports(&shared, id);
         for (listener, port) in
             [(Listener::Plain, plain), (Listener::Cut, proxy), (Listener::Safe, safe)]
         {
@@ -81,11 +81,24 @@ static BROKERS: LazyLock<Brokers> = LazyLock::new(|| {
     }
 });
 
-/// A broker's plaintext, proxied and TLS listeners, and its proxy.
-/// The fixture's first port is the controller's.
-fn ports(shared: &Shared, id: i32) -> [u16; 4] {
-    let [_, all @ ..] = shared.ports::<13>();
-    all.as_chunks().0[usize::try_from(id - 1).expect("a broker")]
+/// The controller's port, and then four for each broker.
+const CLUSTER_PORTS: usize = 1 + 4 * IDS.len();
+
+/// The ports of one broker.
+struct Ports {
+    plain: u16,
+    /// The listener behind the proxy.
+    cut: u16,
+    safe: u16,
+    /// The proxy that cuts connections, which clients of [`Listener::Cut`] connect to.
+    proxy: u16,
+}
+
+fn ports(shared: &Shared, id: i32) -> Ports {
+    let [_controller, of_brokers @ ..] = shared.ports::<CLUSTER_PORTS>();
+    let (by_broker, _) = of_brokers.as_chunks::<4>();
+    let [plain, cut, safe, proxy] = by_broker[usize::try_from(id - 1).expect("a broker")];
+    Ports { plain, cut, safe, proxy }
 }
 
 fn local(port: u16) -> SocketAddr {
@@ -106,6 +119,7 @@ impl Brokers {
             brokers.resume(broker);
         }
 
+        // `url` waits until the broker answers.
         tokio::task::block_in_place(|| IDS.map(|id| brokers.shared.url(&id.to_string())));
         brokers
             .wait("three brokers", |consumer| {
@@ -139,20 +153,20 @@ impl Brokers {
             .build()
             .expect("runtime");
         for id in IDS {
-            let [_, cut, _, proxy] = ports(&self.shared, id).map(local);
-            runtime.block_on(severing::start(Arc::clone(&self.cutter), proxy, cut));
+            let Ports { cut, proxy, .. } = ports(&self.shared, id);
+            runtime.block_on(severing::start(Arc::clone(&self.cutter), local(proxy), local(cut)));
         }
         runtime
     }
 
     fn start(shared: &Shared) {
-        let [controller, ..] = shared.ports::<13>();
+        let [controller, ..] = shared.ports::<CLUSTER_PORTS>();
         let authority = Authority::shared(shared);
         let users = USERS
             .map(|(name, password)| format!("SCRAM-SHA-512=[name={name},password={password}]"));
 
         for id in IDS {
-            let [plain, cut, safe, proxy] = ports(shared, id);
+            let Ports { plain, cut, safe, proxy } = ports(shared, id);
             let (proxy, folder) = (local(proxy), shared.path(&id.to_string()));
             let keys = folder.join("keys.pem");
             shared.write(&format!("{id}/keys.pem"), &authority.broker());
@@ -193,7 +207,7 @@ impl Brokers {
 
     /// The bootstrap addresses of a listener.
     pub fn addresses(&self, listener: Listener) -> Vec<String> {
-        let addresses = self.listeners.iter().filter(|((one, _), _)| *one == listener);
+        let addresses = self.listeners.iter().filter(|((kind, _), _)| *kind == listener);
         addresses
             .map(|(_, address)| match listener {
                 Listener::Safe => format!("localhost:{}", address.port()),
@@ -277,7 +291,7 @@ impl Brokers {
         self.install(name, &authority.broker()).await;
     }
 
-    /// Gives the TLS listeners this PEM key and certificate chain.
+    /// Gives the TLS listeners this PEM key and certificate chain, in a file called `name`.
     pub async fn install(&self, name: &str, pem: &str) {
         self.shared.write(NEW_CERTIFICATES, "");
         for id in IDS {
@@ -298,9 +312,9 @@ impl Brokers {
         let scram = format!("SCRAM-SHA-512=[password={password}]");
         let user = user.to_owned();
         let change = move || {
-            let to = ["--bootstrap-server", &server, "--alter", "--add-config", &scram];
-            let of = ["--entity-type", "users", "--entity-name", &user];
-            kafka_process::configs(&[&to[..], &of[..]].concat())
+            let alteration = ["--bootstrap-server", &server, "--alter", "--add-config", &scram];
+            let entity = ["--entity-type", "users", "--entity-name", &user];
+            kafka_process::configs(&[&alteration[..], &entity[..]].concat())
         };
         tokio::task::spawn_blocking(change).await.expect("a change");
     }
@@ -310,7 +324,8 @@ impl Brokers {
         self.wait(description, |consumer| {
             let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(5)).ok()?;
             let partitions = metadata.topics().first()?.partitions();
-            let all = partitions.iter().all(|one| wanted((one.id(), one.leader())));
+            let all =
+                partitions.iter().all(|partition| wanted((partition.id(), partition.leader())));
             (all && !partitions.is_empty()).then_some(())
         })
         .await;
@@ -321,7 +336,7 @@ impl Brokers {
         self.wait("the in-sync replicas change", |consumer| {
             let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(1)).ok()?;
             let partitions = metadata.topics().first()?.partitions();
-            let all = partitions.iter().all(|one| one.isr() == replicas);
+            let all = partitions.iter().all(|partition| partition.isr() == replicas);
             (all && !partitions.is_empty()).then_some(())
         })
         .await;

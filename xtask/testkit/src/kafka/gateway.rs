@@ -37,6 +37,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
+    /// See [`Self::require_rebootstrap`].
     pub const REBOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 
     /// Starts a gateway that advertises itself.
@@ -122,6 +123,14 @@ impl Gateway {
         });
     }
 
+    /// Replaces each broker's own host and port in a response with the advertised ones.
+    fn rewrite_addresses(&self, response: &mut [u8]) {
+        let endpoint = |port: u16| [HOST, &i32::from(port).to_be_bytes()].concat();
+        for (own, advertised) in &*self.advertised.lock().unwrap() {
+            replace(response, &endpoint(*own), &endpoint(*advertised));
+        }
+    }
+
     async fn forward(self: Arc<Self>, client: TcpStream) -> io::Result<()> {
         let broker = TcpStream::connect(self.broker).await?;
         client.set_nodelay(true)?;
@@ -134,6 +143,7 @@ impl Gateway {
         let requests = async {
             loop {
                 let request = read_frame(&mut from_client).await?;
+                // A request starts with its API key, its version and its correlation id.
                 let key = i16::from_be_bytes([request[0], request[1]]);
                 pending.lock().unwrap().insert(request[4..8].to_vec(), key);
                 write_frame(&mut to_broker, &request).await?;
@@ -149,10 +159,7 @@ impl Gateway {
                     crate::wait::pass(delay).await;
                 }
                 if key != FETCH {
-                    let endpoint = |port: u16| [HOST, &i32::from(port).to_be_bytes()].concat();
-                    for (own, advertised) in &*self.advertised.lock().unwrap() {
-                        replace(&mut response, &endpoint(*own), &endpoint(*advertised));
-                    }
+                    self.rewrite_addresses(&mut response);
                 }
 
                 let mebibytes = response.len() as f64 / f64::from(1 << 20);
@@ -188,11 +195,16 @@ pub fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
 
 /// Empties the broker list of a Metadata response in a flexible version.
 fn remove_brokers(metadata: &mut Vec<u8>) {
-    // The list's length plus one, the node id and the host's length precede the first host. The
-    // port, a null rack and no tags follow each.
-    let list = find(metadata, HOST).unwrap() - 6;
-    let length = usize::from(metadata[list] - 1) * (HOST.len() + 11);
-    metadata.splice(list..=list + length, [1]);
+    // A broker has its node id (4 bytes), its host's length (1), its host, its port (4), a null
+    // rack (1) and no tags (1).
+    const BEFORE_HOST: usize = 4 + 1;
+    const BROKER_BYTES: usize = BEFORE_HOST + HOST.len() + 4 + 1 + 1;
+    // The list starts with one byte that holds its length plus one.
+    const EMPTY_LIST: u8 = 1;
+
+    let list_start = find(metadata, HOST).unwrap() - BEFORE_HOST - 1;
+    let brokers = usize::from(metadata[list_start] - 1);
+    metadata.splice(list_start..=list_start + brokers * BROKER_BYTES, [EMPTY_LIST]);
 }
 
 async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {

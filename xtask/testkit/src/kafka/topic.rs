@@ -69,7 +69,7 @@ impl Topic {
             let described = self.admin.describe_configs([&topic], &options()).await;
             let mut own = described.ok()?.pop()?.ok()?.entries;
             own.retain(|entry| entry.source == ConfigSource::DynamicTopic);
-            let own = own.iter().map(|it| Some((&*it.name, it.value.as_deref()?)));
+            let own = own.iter().map(|entry| Some((&*entry.name, entry.value.as_deref()?)));
             (change.entries == own.collect::<Option<_>>()?).then_some(())
         })
         .await;

@@ -1,4 +1,7 @@
 //! A test application: a project folder from `countersign init`, with its own database and topic.
+//!
+//! Its *profile* is the configuration file `countersign.toml`. `serve` is the command that runs the
+//! relay, which sends the outbox's events to the topic.
 
 pub use crate::environment;
 pub use crate::kafka::topic::leaders;
@@ -31,7 +34,10 @@ pub const PARTITIONS: i32 = 6;
 /// The deadline of one command. A cutover waits for Kafka Connect several times.
 const COMMAND_LIMIT: Duration = Duration::from_mins(5);
 
+/// Makes a destination keep its events in PostgreSQL (its *log*) instead of sending them to Kafka.
 const LOG_BROKER: &str = "broker = \"postgresql\"";
+
+const SIGKILL: i32 = 9;
 
 type Admin = AdminClient<DefaultClientContext>;
 
@@ -61,6 +67,7 @@ impl TestApp {
         Self::at(environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await
     }
 
+    /// Like [`Self::new`], on the given brokers.
     pub async fn at(brokers: String) -> Self {
         Self::on(environment("COUNTERSIGN_TEST_POSTGRES_URL"), brokers).await
     }
@@ -82,6 +89,7 @@ impl TestApp {
         };
         app.create_topic(&app.topic, PARTITIONS).await;
 
+        // Replace the broker and the topic that `init` writes.
         app.run(&["init", "."]);
         app.edit("localhost:9092", &app.brokers.replace(',', "\", \""));
         app.edit("shop.events", &app.topic);
@@ -138,6 +146,7 @@ impl TestApp {
         app
     }
 
+    /// Migrates the database, and publishes the contracts.
     pub fn prepare(&self) {
         self.run(&["migrate"]);
         self.run(&["contracts", "publish"]);
@@ -336,7 +345,7 @@ impl Serving {
     pub fn kill(&mut self) {
         self.child.kill().unwrap();
         let ended = self.child.wait().unwrap();
-        assert_eq!(ended.signal(), Some(9), "the process had already exited");
+        assert_eq!(ended.signal(), Some(SIGKILL), "the process had already exited");
     }
 
     pub fn signal(&self, name: &str) {
@@ -362,7 +371,7 @@ pub async fn seen_by<'a>(
     change: impl FnOnce(),
 ) {
     let count = |process: &Serving| process.log().matches(text).count();
-    let before = Vec::from_iter(processes.into_iter().map(|it| (it, count(it))));
+    let before = Vec::from_iter(processes.into_iter().map(|process| (process, count(process))));
     change();
     eventually(&format!("every process logs `{text}` again"), async || {
         let has_seen = |(process, before): &(&Serving, usize)| count(process) > *before;

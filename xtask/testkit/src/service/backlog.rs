@@ -1,4 +1,5 @@
-//! A profile that only consumes a plain topic, and backlogs in that topic.
+//! Measures how a subscription fetches a backlog. The application only consumes: it reads a topic
+//! of plain JSON records, and posts each one to a webhook receiver.
 
 use super::app::{LIMIT, TestApp};
 use super::billing::query_column;
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 const EMPTY_FETCH_BYTES: usize = 4_000;
 
 /// Subscribes `s0`, `s1` and so on, one for each receiver.
-/// `kafka` and `each` are further settings of those tables.
+/// `kafka` has further settings for the table `[kafka]`, and `each` for every subscription.
 pub async fn app(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &str) -> TestApp {
     // The binary under test installs its own schema, so that another build can be measured too.
     let mut app = TestApp::new().await;
@@ -47,8 +48,11 @@ pub async fn app(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &
 pub struct Backlog {
     pub prefix: &'static str,
     pub partitions: Range<i32>,
+    /// The number of records in each partition.
     pub records: usize,
+    /// The number of distinct keys in each partition.
     pub keys: usize,
+    /// The approximate size of each value.
     pub bytes: usize,
     pub compression: &'static str,
 }
@@ -67,9 +71,13 @@ impl Backlog {
         let producer: BaseProducer =
             config.set("compression.type", self.compression).create().unwrap();
 
-        let (padding, mut random) = ("x".repeat(self.bytes * 4 / 5), 1_u64);
+        const DIGITS_PER_DRAW: usize = 16;
+        let padding = "x".repeat(self.bytes * 4 / 5);
+        let draws = self.bytes / 5 / DIGITS_PER_DRAW;
+        let mut random = 1_u64;
         for number in 0..self.records {
-            let digits = (0..self.bytes / 80).map(|_| {
+            let digits = (0..draws).map(|_| {
+                // A linear congruential generator, with Knuth's multiplier.
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 format!("{random:016x}")
             });
@@ -186,7 +194,7 @@ fn read_first_partition(broker: &str, topic: &str, records: usize) {
     }
 }
 
-/// The database's transactions and buffer accesses a second.
+/// The database's transactions per second and its buffer accesses per second, over `time`.
 pub async fn database_load(app: &TestApp, time: Duration) -> [f64; 2] {
     let totals = async || {
         let query = "SELECT unnest(ARRAY[xact_commit + xact_rollback, blks_hit + blks_read])::text

@@ -1,4 +1,7 @@
 //! A webhook subscription named `billing`, its receiver, and changes to its topic.
+//!
+//! A subscription is a consumer in the application's configuration file (its *profile*), for which
+//! the service posts each event to a URL.
 
 mod workers;
 
@@ -12,11 +15,14 @@ use tokio::sync::watch;
 
 /// The profile without the subscription.
 pub const RELAY_ONLY: &str = "relay.toml";
+/// The flags that every audited command requires.
 pub const REASON: [&str; 4] = ["--reference", "INC-1", "--reason", "a test"];
 
+/// The receiver: its state, and whether it is withholding its responses.
 #[derive(Clone)]
 pub struct Billing(Arc<Mutex<State>>, watch::Sender<bool>);
 
+/// Chooses the HTTP status for an event and its metadata headers.
 type Script = Box<dyn FnMut(&Value, &Value) -> u16 + Send>;
 
 struct State {
@@ -92,6 +98,7 @@ impl Billing {
         self.1.send_replace(false);
     }
 
+    /// Chooses the HTTP status for each later event. Only 200 counts as accepted.
     pub fn respond(&self, mut status: impl FnMut(&Value) -> u16 + Send + 'static) {
         self.respond_with_metadata(move |body, _| status(body));
     }
@@ -105,6 +112,7 @@ impl Billing {
         self.0.lock().unwrap().status = Box::new(status);
     }
 
+    /// The ids of the accepted events.
     pub fn ids(&self) -> BTreeSet<String> {
         let state = self.0.lock().unwrap();
         state.accepted.iter().map(|event| event["eventId"].as_str().unwrap().to_owned()).collect()
@@ -149,7 +157,7 @@ pub fn run_audited(app: &TestApp, command: &str) -> String {
     app.run(&command.split(' ').chain(REASON).collect::<Vec<_>>())
 }
 
-/// Waits until the subscription is listed with these members.
+/// Waits until the subscription's JSON listing has the fields of `wanted`, and returns it.
 pub async fn await_subscription(app: &TestApp, wanted: Value) -> Value {
     eventually(&wanted.to_string(), async || {
         let line: Value =
@@ -196,8 +204,8 @@ pub async fn missed_events(app: &TestApp) -> BTreeSet<String> {
     BTreeSet::from_iter(query_column(app, missed).await)
 }
 
-/// Repairs reconciliation's discrepancies, until the subscription has every event of its replaced
-/// topics.
+/// Resends the events that reconciliation reports as missing, until the subscription has every
+/// event of its replaced topics.
 pub async fn resend_missed(app: &TestApp) {
     let unsent = "SELECT event_id FROM countersign.outbox_discrepancy WHERE consumer_id = 'billing' AND resent_at IS NULL";
     eventually("the missed events are repaired", async || {

@@ -88,6 +88,7 @@ impl JetStreamApp {
     pub fn assert_ordered(&self) -> usize {
         let (mut latest, mut count) = (BTreeMap::new(), 0);
         for message in self.stream().messages() {
+            // The id of a resent event's message has a suffix after a dot.
             let is_resent = message.headers["Nats-Msg-Id"].contains('.');
             if !is_resent {
                 let number: u32 = message.headers["id"]["e-".len()..].parse().unwrap();

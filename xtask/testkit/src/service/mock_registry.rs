@@ -40,15 +40,16 @@ async fn respond_to(
         stream.read_line(&mut head).await.ok().filter(|read| *read > 0)?;
     }
 
-    let length =
-        head.lines().find_map(|proxy| proxy.strip_prefix("content-length: ")?.parse().ok());
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let mut request = vec![0; length.unwrap_or(0)];
     stream.read_exact(&mut request).await.ok()?;
 
     let request = serde_json::from_slice(&request).unwrap_or_default();
     let (status, body) = match respond(head.split(' ').nth(1)?, &request) {
+        // The base64 of `ada:sesame`.
         _ if !head.contains("authorization: Basic YWRhOnNlc2FtZQ==\r") => (401, json!({})),
         Some(body) => (body["error_code"].as_u64().unwrap_or(200), body),
+        // The registry's code for "schema not found".
         None => (404, json!({ "error_code": 40403 })),
     };
     let response = format!(
@@ -70,9 +71,12 @@ pub fn bank_union() -> Value {
 
 /// A value of [`bank_union`] under schema id 1.
 pub fn bank_value(branch: u8, id: &str, n: usize) -> Vec<u8> {
+    // Avro's zigzag varint, for numbers that fit in two bytes.
     let varint = |number: usize| match u8::try_from(number / 64).unwrap() {
         0 => vec![u8::try_from(number * 2).unwrap()],
         high => vec![u8::try_from(number % 64 * 2 + 128).unwrap(), high],
     };
-    [vec![0, 0, 0, 0, 1, branch * 2], varint(id.len()), id.into(), varint(n)].concat()
+    let magic_byte_and_schema_id = vec![0, 0, 0, 0, 1];
+    let union_index = vec![branch * 2];
+    [magic_byte_and_schema_id, union_index, varint(id.len()), id.into(), varint(n)].concat()
 }

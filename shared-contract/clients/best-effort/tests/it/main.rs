@@ -21,12 +21,14 @@ struct Viewed {
     path: String,
 }
 
+/// Its contract requires ordered delivery, which a best-effort publisher refuses.
 #[derive(Serialize, Event)]
 #[event("site.visit.ended")]
 struct Ordered {
     path: String,
 }
 
+/// Its contract names the destination `mail-events`, which the publisher does not have.
 #[derive(Serialize, Event)]
 #[event("site.mail.opened")]
 struct Unbound {
@@ -43,12 +45,13 @@ fn bootstrap() -> String {
     testkit::environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")
 }
 
-fn client() -> ClientConfig {
+fn client_config() -> ClientConfig {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", bootstrap());
     config
 }
 
+/// The destination `site-events`, with a new topic name. The topic does not exist yet.
 fn destination() -> Destination {
     Destination::new("site-events", &format!("best-effort-{}", uuid::Uuid::new_v4()))
 }
@@ -62,19 +65,23 @@ async fn start(destination: &Destination) -> BestEffort {
 
 /// Creates the topic and waits until the publisher sees it.
 async fn create_topic(destination: &Destination, publisher: &BestEffort) {
-    create_topic_with(destination, publisher, 1).await;
+    create_partitioned_topic(destination, publisher, 1).await;
 }
 
-async fn create_topic_with(destination: &Destination, publisher: &BestEffort, partitions: i32) {
-    let admin: AdminClient<_> = client().create().unwrap();
+async fn create_partitioned_topic(
+    destination: &Destination,
+    publisher: &BestEffort,
+    partitions: i32,
+) {
+    let admin: AdminClient<_> = client_config().create().unwrap();
     let topic = NewTopic::new(&destination.topic, partitions, TopicReplication::Fixed(1));
     let created = admin.create_topics([&topic], &AdminOptions::new()).await;
     created.unwrap().remove(0).unwrap();
     let deadline = Instant::now() + TIMEOUT;
-    let mut again = tokio::time::interval(Duration::from_millis(100));
+    let mut poll_interval = tokio::time::interval(Duration::from_millis(100));
     while let Err(failure) = publisher.check().await {
         assert!(Instant::now() < deadline, "{failure}");
-        again.tick().await;
+        poll_interval.tick().await;
     }
 }
 
@@ -82,8 +89,9 @@ fn first_record(topic: &str) -> OwnedMessage {
     records(topic).next().unwrap()
 }
 
+/// The records of partition 0, from its start. Each one is awaited.
 fn records(topic: &str) -> impl Iterator<Item = OwnedMessage> {
-    let consumer: BaseConsumer = client().set("group.id", topic).create().unwrap();
+    let consumer: BaseConsumer = client_config().set("group.id", topic).create().unwrap();
     let mut partitions = TopicPartitionList::new();
     partitions.add_partition_offset(topic, 0, Offset::Beginning).unwrap();
     consumer.assign(&partitions).unwrap();
@@ -103,6 +111,8 @@ fn outcome_count(publisher: &BestEffort, outcome: &str) -> u64 {
 async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_replayed() {
     let destination = destination();
     let publisher = start(&destination).await;
+
+    // Two events are rejected: one because the topic is missing, and one of 2 MiB for its size.
     assert_eq!(publisher.check().await.unwrap_err().code(), "DESTINATION_MISSING");
 
     let early = publisher.publish("v-1", &viewed("/early")).await.unwrap();
@@ -121,6 +131,7 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
         tracestate: Some("a=1".into()),
         ..Metadata::default()
     };
+    // The quotes in the aggregate id test escaping. Offset 0 shows that no rejected event was sent.
     let outcome = publisher.publish_with("v \"1\"", &viewed("/"), &metadata).await;
     assert_eq!(outcome, Ok(Outcome::Acknowledged { offset: Some(0) }));
 
@@ -140,7 +151,7 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
         [("id", b"e-1"), ("contract-id", b"site.page.viewed"), ("payload-version", b"1")];
     assert_eq!(headers.collect::<Vec<_>>(), expected);
 
-    // One acknowledged and two rejected.
+    // The names are ACKNOWLEDGED, ACKNOWLEDGED_MISMATCH, REJECTED and INDETERMINATE.
     assert_eq!(Outcome::NAMES.map(|name| outcome_count(&publisher, name)), [1, 0, 2, 0]);
 }
 
@@ -176,9 +187,10 @@ async fn misuse_is_an_error_and_sends_nothing() {
     let publisher = start(&destination).await;
     let path = "/".to_owned();
     let secret = Some("secret value".to_owned());
-    let bad =
+    let invalid_metadata =
         Metadata { tenant_id: Some("acme".into()), causation_id: secret, ..Metadata::default() };
 
+    // Each misuse, with words that its message must contain. No message may quote a value.
     for (result, expected) in [
         (
             publisher.publish("v-1", &Ordered { path: path.clone() }).await,
@@ -187,7 +199,10 @@ async fn misuse_is_an_error_and_sends_nothing() {
         (publisher.publish("v-1", &Unbound { path }).await, &["disabled", "mail-events"]),
         (publisher.publish("v-1", &viewed("secret value")).await, &["path"]),
         (publisher.publish("", &viewed("/")).await, &["aggregate"]),
-        (publisher.publish_with("v-1", &viewed("/"), &bad).await, &["tenant", "causation"]),
+        (
+            publisher.publish_with("v-1", &viewed("/"), &invalid_metadata).await,
+            &["tenant", "causation"],
+        ),
     ] {
         let message = result.unwrap_err().to_string();
         assert!(expected.iter().all(|word| message.contains(word)), "{message}");
@@ -222,7 +237,7 @@ async fn follows_the_partitioner() {
     destination.key = KeySource::AggregateId;
     destination.partitioner = countersign_best_effort::Partitioner::Crc32;
     let publisher = start(&destination).await;
-    create_topic_with(&destination, &publisher, 7).await;
+    create_partitioned_topic(&destination, &publisher, 7).await;
     let mut first_partition = records(&destination.topic);
 
     // Each key's CRC-32 is a multiple of 7.

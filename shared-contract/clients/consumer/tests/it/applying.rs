@@ -1,5 +1,8 @@
 //! The consumer applies each event once and in its key's order, and commits an offset only
 //! afterwards. An effect is the row that the test's handler inserts for an event.
+//!
+//! `fixture.order("a", 2)` sends the event `a-2`: the second of the aggregate `a`, which is also
+//! its key. The topic has four partitions. A *held* record has failed, and waits for an operator.
 
 use crate::fixture::{ConsumerFixture, document, eventually, record_effect};
 use sqlx::Executor as _;
@@ -18,6 +21,8 @@ async fn applies_once_in_order_before_committing_offsets() {
     }
 
     fixture.flush();
+
+    // The first consumer takes one record at a time, and stops halfway through the 500 events.
     let mut single = fixture.configuration();
     single.window_records = 1;
     let first = fixture.consume(single);
@@ -27,16 +32,17 @@ async fn applies_once_in_order_before_committing_offsets() {
     .await;
 
     first.stop().await;
-    let before = fixture.count().await;
+    let applied_by_first = fixture.count().await;
     let transactions = sqlx::query_scalar("SELECT count(DISTINCT xmin::text) FROM effect");
     let transactions: i64 = transactions.fetch_one(&fixture.pool).await.unwrap();
-    assert_eq!(transactions, before, "one transaction for each record");
+    assert_eq!(transactions, applied_by_first, "one transaction for each record");
 
+    // The second applies the rest in batches, and receives no event that the first one applied.
     let second = fixture.consume(fixture.configuration());
     fixture.await_applied(500).await;
     fixture.await_caught_up().await;
     let progress = second.status.progress();
-    assert_eq!((progress.applied + before.unsigned_abs(), progress.duplicates), (500, 0));
+    assert_eq!((progress.applied + applied_by_first.unsigned_abs(), progress.duplicates), (500, 0));
     assert!(second.status.stall_reasons().is_empty());
 
     second.stop().await;
@@ -62,8 +68,8 @@ async fn duplicates_have_no_effect() {
     let mut renamed = fixture.configuration();
     renamed.group = Some(format!("{}-renamed", fixture.topic));
     let second = fixture.consume(renamed);
-    let known = async || (second.status.progress().duplicates == 5).then_some(());
-    eventually("five duplicates", known).await;
+    let all_are_duplicates = async || (second.status.progress().duplicates == 5).then_some(());
+    eventually("five duplicates", all_are_duplicates).await;
     second.stop().await;
     assert_eq!(fixture.effects().await, ["a-1", "a-2", "a-3"]);
 }
@@ -73,7 +79,8 @@ async fn duplicates_have_no_effect() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inbox_rows_outlive_the_requeue_horizon_and_the_topic_retention() {
     let fixture = ConsumerFixture::new().await;
-    // The topic has Kafka's default retention of 7 days.
+    // The topic has Kafka's default retention of 7 days, so rows are kept for 37 days.
+    // One row is an hour younger than that, and the other an hour older.
     let rows = "INSERT INTO countersign.inbox_consumption
                 SELECT 'notes', 0, 'system', id, '', now() - interval '1 hour' * (37 * 24 + hours)
                   FROM (VALUES ('kept', -1), ('expired', 1)) AS ages (id, hours)";
@@ -98,13 +105,14 @@ async fn waits_for_an_unavailable_database() {
     fixture.order("a", 1);
     fixture.await_applied(1).await;
 
+    // The database has the topic's name. It is closed, and later reopened, from another database.
     let name = &fixture.topic;
-    let outside = ConsumerFixture::new().await;
-    let refuse = |allow| format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {allow}");
-    let end =
+    let other_database = ConsumerFixture::new().await;
+    let allow_connections = |allow| format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {allow}");
+    let disconnect =
         format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'");
-    for statement in [refuse(false), end] {
-        outside.pool.execute(sqlx::AssertSqlSafe(statement)).await.unwrap();
+    for statement in [allow_connections(false), disconnect] {
+        other_database.pool.execute(sqlx::AssertSqlSafe(statement)).await.unwrap();
     }
 
     fixture.order("a", 2);
@@ -116,8 +124,8 @@ async fn waits_for_an_unavailable_database() {
         "the offset passed an unprocessed record: {offsets:?}"
     );
 
-    let allow = sqlx::AssertSqlSafe(refuse(true));
-    outside.pool.execute(allow).await.unwrap();
+    let allow = sqlx::AssertSqlSafe(allow_connections(true));
+    other_database.pool.execute(allow).await.unwrap();
     fixture.await_applied(2).await;
     assert!(fixture.holds().await.is_empty());
 
@@ -167,6 +175,7 @@ async fn slow_handler_does_not_block_other_partitions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skips_unsubscribed_contracts() {
     let fixture = ConsumerFixture::new().await;
+    // Sequence 1 and payload version 2, under another contract's name.
     let other = document("a", 1, 2, "{}").replace("order.placed", "order.paid");
     fixture.send("a", other.as_bytes());
     fixture.order("a", 1);
@@ -205,6 +214,8 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
     };
     let first = member();
 
+    // Event 1 is applied and committed, and event 2 blocks its handler. Skipped records of another
+    // contract fill the read-ahead buffer behind it.
     fixture.order("a", 1);
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
@@ -218,6 +229,7 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
     eventually("the handler is blocked", async || entered.load(Ordering::Relaxed).then_some(()))
         .await;
 
+    // The rebalance completes, while the offset and the effects stay at event 1.
     let second = member();
     second.await_partitions(2).await;
     first.await_partitions(2).await;

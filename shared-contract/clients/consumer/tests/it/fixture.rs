@@ -1,5 +1,8 @@
 //! The fixture of these tests: a database with an inbox and a table of effects, a topic, and
 //! consumers.
+//!
+//! The standard handler inserts one row, an *effect*, for each event. It fails for the event ids in
+//! the table `bad`. A record that keeps failing is *held* until an operator retries or skips it.
 
 pub(crate) use testkit::environment;
 pub(crate) use testkit::wait::{LIMIT, eventually};
@@ -45,6 +48,7 @@ pub(crate) struct OrderPlaced {
 pub(crate) struct ConsumerFixture {
     pub(crate) pool: PgPool,
     pub(crate) store: PostgresStore,
+    /// Also the name of the database and of the consumer group.
     pub(crate) topic: String,
     pub(crate) brokers: String,
     partitions: i32,
@@ -126,10 +130,10 @@ impl ConsumerFixture {
             record = match self.producer.send(record) {
                 Ok(()) => return,
                 // Acknowledged records occupy the queue until they are polled.
-                Err((error, back)) => {
+                Err((error, unsent)) => {
                     let full = Some(RDKafkaErrorCode::QueueFull);
                     assert_eq!(error.rdkafka_error_code(), full, "{error}");
-                    back
+                    unsent
                 }
             };
             self.producer.poll(Duration::from_millis(10));
@@ -145,7 +149,7 @@ impl ConsumerFixture {
         sent.map_err(|(error, _)| error).unwrap();
     }
 
-    /// Sends an event of an aggregate; its id is the aggregate and the sequence.
+    /// Sends an event of an aggregate; its id is the aggregate and the sequence, such as `a-1`.
     pub(crate) fn order(&self, aggregate: &str, sequence: u32) {
         self.send(aggregate, document(aggregate, sequence, 2, r#"{"total":1.5}"#).as_bytes());
     }
@@ -154,6 +158,7 @@ impl ConsumerFixture {
         self.producer.flush(LIMIT).unwrap();
     }
 
+    /// The fixture's topic and group. A failing record is held after two quick attempts.
     pub(crate) fn configuration(&self) -> Configuration {
         let mut configuration = Configuration::new(
             Connection::plaintext(&self.brokers.split(',').collect::<Vec<_>>()),
@@ -170,6 +175,7 @@ impl ConsumerFixture {
         self.consume_with(configuration, record_effect)
     }
 
+    /// Starts a group member of the consumer `notes`, with the test's own handler.
     pub(crate) fn consume_with<F, R>(
         &self,
         configuration: Configuration,
@@ -194,11 +200,13 @@ impl ConsumerFixture {
         sqlx::query_scalar(effects).fetch_all(&self.pool).await.unwrap()
     }
 
+    /// The number of effects.
     pub(crate) async fn count(&self) -> i64 {
         let count = sqlx::query_scalar("SELECT count(*) FROM effect");
         count.fetch_one(&self.pool).await.unwrap()
     }
 
+    /// Waits until there are this many effects in all, and asserts that there are no more.
     pub(crate) async fn await_applied(&self, events: i64) {
         eventually(&format!("{events} effects"), async || {
             (self.count().await >= events).then_some(())
@@ -209,12 +217,14 @@ impl ConsumerFixture {
 
     /// Asserts that each aggregate's effects are in sequence order.
     pub(crate) async fn assert_order(&self) {
-        let wrong = "SELECT count(*) FROM (SELECT sequence, lag(sequence, 1, 0::bigint) OVER
+        let out_of_order = "SELECT count(*) FROM (SELECT sequence, lag(sequence, 1, 0::bigint) OVER
             (PARTITION BY aggregate ORDER BY number) AS before FROM effect) AS pairs WHERE sequence <> before + 1";
-        let wrong: i64 = sqlx::query_scalar(wrong).fetch_one(&self.pool).await.unwrap();
-        assert_eq!(wrong, 0, "events out of order");
+        let out_of_order: i64 =
+            sqlx::query_scalar(out_of_order).fetch_one(&self.pool).await.unwrap();
+        assert_eq!(out_of_order, 0, "events out of order");
     }
 
+    /// Makes the standard handler fail for this event.
     pub(crate) async fn mark_bad(&self, event_id: &str) {
         let bad = sqlx::query("INSERT INTO bad VALUES ($1)").bind(event_id);
         bad.execute(&self.pool).await.unwrap();
@@ -236,6 +246,7 @@ impl ConsumerFixture {
         .await
     }
 
+    /// Retries or skips a held record, as an operator would.
     pub(crate) async fn resume(&self, hold: &Hold, how: Resume) {
         let id = format!("{}-{}", hold.record, hold.row_version);
         let request =
@@ -244,14 +255,14 @@ impl ConsumerFixture {
         assert!(done.is_ok(), "{done:?}");
     }
 
-    /// Performs an operator action.
+    /// Performs an operator action. `id` is its idempotency key.
     pub(crate) async fn perform(
         &self,
         operator: &str,
         id: &str,
         action: &OperatorAction,
     ) -> Result<ActionOutcome, Refusal> {
-        let act = ActionContext {
+        let context = ActionContext {
             operator: OperatorId::parse(operator).unwrap(),
             permission: "outbox:disposition",
             reason_code: ReasonCode::parse("test").unwrap(),
@@ -260,7 +271,7 @@ impl ConsumerFixture {
             approval: ActReference::parse("approval-1").ok(),
         };
         let id = CommandId::parse(id).unwrap();
-        self.store.perform(&id, &act, action).await.unwrap()
+        self.store.perform(&id, &context, action).await.unwrap()
     }
 
     /// Each partition's committed offset and end offset.
@@ -279,23 +290,25 @@ impl ConsumerFixture {
             let committed = testkit::wait::until("the group's coordinator answers", || {
                 consumer.committed_offsets(all.clone(), LIMIT).ok()
             });
-            let lag = committed.elements().into_iter().map(|found| {
-                let (_, end) = consumer.fetch_watermarks(&topic, found.partition(), LIMIT).unwrap();
-                let next = match found.offset() {
+            let offsets = committed.elements().into_iter().map(|entry| {
+                let (_, end) = consumer.fetch_watermarks(&topic, entry.partition(), LIMIT).unwrap();
+                let next = match entry.offset() {
                     Offset::Offset(next) => next,
+                    // The group has not committed in this partition.
                     _ => 0,
                 };
-                (found.partition(), (next, end))
+                (entry.partition(), (next, end))
             });
-            lag.collect()
+            offsets.collect()
         };
         tokio::task::spawn_blocking(fetch_offsets).await.unwrap()
     }
 
+    /// Waits until the group has committed the end of every partition.
     pub(crate) async fn await_caught_up(&self) {
         eventually("no lag", async || {
-            let lag = self.committed_and_end_offsets().await;
-            lag.values().all(|(next, end)| next == end).then_some(())
+            let offsets = self.committed_and_end_offsets().await;
+            offsets.values().all(|(next, end)| next == end).then_some(())
         })
         .await;
     }
@@ -319,7 +332,8 @@ pub(crate) async fn record_effect(
     Ok(tx)
 }
 
-/// An event's envelope, as the outbox writes it.
+/// The JSON envelope of a `shop.order.placed` event, as the outbox writes it. `version` is the
+/// payload's; [`OrderPlaced`] has version 2.
 pub(crate) fn document(aggregate: &str, sequence: u32, version: u32, payload: &str) -> String {
     let id = format!("{aggregate}-{sequence}");
     format!(
@@ -353,8 +367,8 @@ impl RunningConsumer {
 
     /// Waits until the consumer reports no problem.
     pub(crate) async fn await_healthy(&self) {
-        let well = async || self.status.stall_reasons().is_empty().then_some(());
-        eventually("the consumer is healthy", well).await;
+        let is_healthy = async || self.status.stall_reasons().is_empty().then_some(());
+        eventually("the consumer is healthy", is_healthy).await;
     }
 
     /// Waits until the consumer reports a problem that contains `words`, and returns it.

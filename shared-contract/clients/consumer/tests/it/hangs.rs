@@ -1,5 +1,8 @@
-//! A member whose polling thread hangs reports that and gives up its partitions. A member that only
-//! waits, for a handler, an operator or a server, does neither.
+//! A group member whose polling thread hangs reports that and gives up its partitions. A member
+//! that only waits, for a handler, an operator or a server, does neither.
+//!
+//! The topic has four partitions. To *drain* is to finish the work in flight before a stop or a
+//! rebalance.
 
 use crate::fixture::{ConsumerFixture, eventually, record_effect};
 use application_core::inbox::consume::{Observation, Observer};
@@ -11,8 +14,9 @@ use std::time::Duration;
 use testkit::kafka::gateway::Gateway;
 use testkit::wait::{LIMIT, pass, within};
 
-/// The default drain timeout and a minute, with a margin.
-const BEYOND_THE_LIMIT: Duration = Duration::from_secs(80);
+/// Longer than the silence after which the polling thread counts as hung, which is the default
+/// drain timeout plus a minute.
+const BEYOND_HANG_LIMIT: Duration = Duration::from_secs(80);
 
 /// Once it is armed, it blocks the polling thread in the next rebalance until the test ends.
 struct HangingObserver {
@@ -30,6 +34,7 @@ impl Observer for HangingObserver {
     }
 }
 
+/// Sends 20 events, one for each of 20 keys.
 fn send_orders(fixture: &ConsumerFixture, sequence: u32) {
     for aggregate in 0..20 {
         fixture.order(&format!("a{aggregate}"), sequence);
@@ -88,7 +93,7 @@ async fn a_long_drain_is_no_hang() {
         .on(move |tx, order| {
             started.store(true, Ordering::Release);
             async move {
-                pass(BEYOND_THE_LIMIT).await;
+                pass(BEYOND_HANG_LIMIT).await;
                 record_effect(tx, order).await
             }
         })
@@ -116,7 +121,7 @@ async fn a_pause_is_no_hang() {
     let consumer = fixture.consume(fixture.configuration());
     consumer.await_partitions(4).await;
 
-    pass(BEYOND_THE_LIMIT).await;
+    pass(BEYOND_HANG_LIMIT).await;
 
     assert_eq!((consumer.status.partitions().len(), fixture.count().await), (4, 0));
     consumer.stop().await;
@@ -138,6 +143,7 @@ async fn a_silent_broker_is_no_hang() {
     });
     consumer.await_partitions(4).await;
 
+    // The gateway is a proxy for the broker. It now swallows responses.
     let mut is_silent = false;
     gateway.edit(move |key, response| {
         is_silent |= key == OFFSET_COMMIT;
@@ -147,9 +153,10 @@ async fn a_silent_broker_is_no_hang() {
     });
     send_orders(&fixture, 1);
     let other = fixture.consume(fixture.configuration());
-    pass(BEYOND_THE_LIMIT).await;
+    pass(BEYOND_HANG_LIMIT).await;
     other.stop().await;
 
+    // With the responses restored, the first member must still be running.
     gateway.edit(|_, _| {});
     send_orders(&fixture, 2);
     fixture.await_applied(40).await;

@@ -1,5 +1,8 @@
 //! A consumer on a database that is not set up names the same command or role as the other
 //! libraries' hints.
+//!
+//! Each `setup` vector of `golden/hints.json` has the statements that break the database
+//! (`prepare`), the resulting `sqlstate`, and the other libraries' hint for a consumer (`receive`).
 
 use crate::fixture::{ConsumerFixture, OrderPlaced, eventually};
 use countersign_consumer::{Consumer, Received};
@@ -25,6 +28,7 @@ async fn explains_a_database_that_is_not_set_up() {
         }
 
         let remedy = match vector["sqlstate"].as_str() {
+            // insufficient_privilege
             Some("42501") => "GRANT countersign_consumer",
             _ => "run `countersign migrate`",
         };

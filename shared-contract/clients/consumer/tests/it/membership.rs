@@ -1,27 +1,40 @@
 //! Rebalances lose and reorder no event, and a stopping member leaves its group promptly. A
 //! consumer that cannot write its inbox stops without committing an offset.
+//!
+//! The fixture's topic has four partitions, and its handler inserts one row, an *effect*, for each
+//! event. A *hold* is the stored form of a failed record.
 
 use crate::fixture::{ConsumerFixture, LIMIT, RunningConsumer, eventually};
 use crate::log;
 use std::time::Duration;
 
+const AGGREGATES: i64 = 20;
+
+#[derive(PartialEq)]
+enum Rebalance {
+    Cooperative,
+    Eager,
+}
+
 /// Members join and leave while events arrive. No event is lost, duplicated or reordered.
-async fn members_come_and_go(eager: bool) {
+async fn members_come_and_go(rebalance: Rebalance) {
     let fixture = ConsumerFixture::new().await;
     let mut configuration = fixture.configuration();
-    configuration.eager = eager;
+    configuration.eager = rebalance == Rebalance::Eager;
+    // Small batches, so that a rebalance finds work pending.
     configuration.window_records = 20;
 
     let mut members: Vec<RunningConsumer> = vec![fixture.consume(configuration.clone())];
     let mut sequence = 0;
-    let mut write = |rounds| {
-        for _ in 0..rounds {
+    // Returns the number of events written so far.
+    let mut write = |events_per_aggregate| {
+        for _ in 0..events_per_aggregate {
             sequence += 1;
-            for aggregate in 0..20 {
+            for aggregate in 0..AGGREGATES {
                 fixture.order(&format!("a{aggregate}"), sequence);
             }
         }
-        i64::from(sequence) * 20
+        i64::from(sequence) * AGGREGATES
     };
 
     for round in 0..6 {
@@ -49,12 +62,12 @@ async fn members_come_and_go(eager: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cooperative_rebalance_loses_and_reorders_nothing() {
-    members_come_and_go(false).await;
+    members_come_and_go(Rebalance::Cooperative).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_eager_rebalance_loses_and_reorders_nothing() {
-    members_come_and_go(true).await;
+    members_come_and_go(Rebalance::Eager).await;
 }
 
 /// A member that stops gracefully releases its partitions without waiting for its session to time
@@ -129,25 +142,28 @@ async fn the_client_is_closed_by_its_own_thread() {
     let mut revoked = logged.lines().filter(|line| {
         line.contains("partitions revoked") && line.contains("[0, 1, 2, 3, 4, 5, 6]")
     });
-    let by = revoked.next().expect("the partitions are revoked");
-    assert!(by.contains("kafka-consumer"), "{by}");
+    // A log line names the thread that wrote it.
+    let line = revoked.next().expect("the partitions are revoked");
+    assert!(line.contains("kafka-consumer"), "{line}");
 }
 
 /// A consumer stops promptly even while its inbox purge is blocked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inbox_purge_does_not_delay_shutdown() {
     let fixture = ConsumerFixture::new().await;
-    let mut slow = fixture.pool.begin().await.unwrap();
+    let mut lock_holder = fixture.pool.begin().await.unwrap();
     let lock = "LOCK TABLE countersign.inbox_consumption IN EXCLUSIVE MODE";
-    sqlx::query(lock).execute(&mut *slow).await.unwrap();
+    sqlx::query(lock).execute(&mut *lock_holder).await.unwrap();
 
     let consumer = fixture.consume(fixture.configuration());
     eventually("the purge is blocked", async || {
-        let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
+        let blocked_purges =
+            "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
                         AND wait_event_type = 'Lock' AND query LIKE '%DELETE \
                         FROM countersign.inbox_consumption%'";
-        let waits: i64 = sqlx::query_scalar(waits).fetch_one(&fixture.pool).await.unwrap();
-        (waits > 0).then_some(())
+        let blocked_purges: i64 =
+            sqlx::query_scalar(blocked_purges).fetch_one(&fixture.pool).await.unwrap();
+        (blocked_purges > 0).then_some(())
     })
     .await;
 
@@ -156,5 +172,5 @@ async fn inbox_purge_does_not_delay_shutdown() {
     // The blocked statement would take nine seconds to time out.
     let stopped = tokio::time::timeout(Duration::from_secs(7), consumer.stop());
     stopped.await.expect("it stops at once");
-    slow.rollback().await.unwrap();
+    lock_holder.rollback().await.unwrap();
 }

@@ -1,6 +1,7 @@
 //! A handler may misuse its transaction, for example by committing it, ignoring a failed statement,
-//! panicking or hanging. Each event must still be applied once, or be held with its cause. The test
-//! runs every `Misbehaviour` with owned and borrowed transactions, in batches and by key.
+//! panicking or hanging. Each event must still be applied once, or be *held*: stored with its
+//! cause for an operator. The test runs every `Misbehaviour` with owned and borrowed transactions,
+//! in batches and by key. An *effect* is the row that the handler inserts for an event.
 
 use crate::fixture::{ConsumerFixture, document, environment, eventually};
 use crate::log;
@@ -17,29 +18,42 @@ const BATCH: [&str; 7] = ["a", "b", "c", "x", "d", "e", "f"];
 
 #[derive(Debug, Clone, Copy)]
 struct HandlerMode {
+    /// Whether the handler borrows the transaction. One that owns it is allowed to commit it.
     borrows: bool,
+    /// Whether each event has its own transaction, instead of sharing its batch's.
     by_key: bool,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_event_is_applied_once_or_held_with_its_cause() {
     log::capture();
-    let modes = [(false, false), (false, true), (true, false), (true, true)];
-    let [a, b, c, d] =
-        modes.map(|(borrows, by_key)| find_violations(HandlerMode { borrows, by_key }));
-    let wrong = <[_; 4]>::from(tokio::join!(a, b, c, d)).concat();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let (owned_batches, owned_by_key, borrowed_batches, borrowed_by_key) = tokio::join!(
+        find_violations(HandlerMode { borrows: false, by_key: false }),
+        find_violations(HandlerMode { borrows: false, by_key: true }),
+        find_violations(HandlerMode { borrows: true, by_key: false }),
+        find_violations(HandlerMode { borrows: true, by_key: true }),
+    );
+    let violations = [owned_batches, owned_by_key, borrowed_batches, borrowed_by_key].concat();
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
     assert!(log::count("a handler commits its own transaction") > 0);
 }
 
+/// Runs every misbehaviour in one mode, and describes each event that ended wrongly.
 async fn find_violations(mode: HandlerMode) -> Vec<String> {
     let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
     let fixture =
         ConsumerFixture::with_partitions(brokers, Misbehaviour::ALL.len().try_into().unwrap())
             .await;
-    let repeatable = "ALTER TABLE effect DROP CONSTRAINT effect_event_id_key";
-    fixture.pool.execute(repeatable).await.unwrap();
+    // The constraint would prevent the duplicate effects that the test looks for.
+    let allow_duplicates = "ALTER TABLE effect DROP CONSTRAINT effect_event_id_key";
+    fixture.pool.execute(allow_duplicates).await.unwrap();
 
+    send_batches(&fixture);
+    consume_all(&fixture, mode).await;
+    compare_with_expected(&fixture, mode).await
+}
+
+fn send_batches(fixture: &ConsumerFixture) {
     for (partition, misbehaviour) in (0..).zip(Misbehaviour::ALL) {
         for letter in BATCH {
             let (key, contract) =
@@ -49,7 +63,10 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
         }
     }
     fixture.flush();
+}
 
+/// Runs a consumer until every offset is committed and no retry is pending.
+async fn consume_all(fixture: &ConsumerFixture, mode: HandlerMode) {
     let pool = PgPool::connect_lazy_with((*fixture.pool.connect_options()).clone());
     let mut consumer = if mode.borrows {
         Consumer::with_pool("notes", &fixture.pool)
@@ -71,6 +88,7 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
     let consumer = consumer.subscribe(fixture.configuration()).unwrap();
     let settled = async {
         fixture.await_caught_up().await;
+        // A stored record has no `trouble` until its retries have run out.
         let retrying = "SELECT FROM countersign.inbox_hold WHERE trouble IS NULL";
         eventually("no retry is pending", async || {
             let retrying = fixture.pool.fetch_optional(retrying).await.unwrap();
@@ -79,13 +97,15 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
         .await;
     };
     consumer.run(settled).await.unwrap();
+}
 
+async fn compare_with_expected(fixture: &ConsumerFixture, mode: HandlerMode) -> Vec<String> {
     let effects = fixture.effects().await;
     let holds = fixture.holds().await.into_iter();
     let holds: BTreeMap<_, _> =
         holds.map(|hold| (hold.record.to_string(), hold.failure.reason)).collect();
 
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (partition, misbehaviour) in Misbehaviour::ALL.into_iter().enumerate() {
         for (offset, letter) in BATCH.into_iter().enumerate() {
             let id = format!("{}-1", key(misbehaviour, letter));
@@ -103,18 +123,19 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
                 }
             };
             if !is_right {
-                wrong.push(format!("{mode:?} {id}: {applied} effects, held: {held:?}"));
+                violations.push(format!("{mode:?} {id}: {applied} effects, held: {held:?}"));
             }
         }
     }
-    wrong
+    violations
 }
 
 fn key(misbehaviour: Misbehaviour, letter: &str) -> String {
     format!("{}-{letter}", misbehaviour.name())
 }
 
-/// A blind commit does the most damage if every call makes one.
+/// Whether the handler misbehaves for this event of its batch. `CommitsBlindly` applies to every
+/// event, because it does the most damage that way.
 fn misbehaves(misbehaviour: Misbehaviour, letter: &str) -> bool {
     letter == "x" || misbehaviour == Misbehaviour::CommitsBlindly
 }
@@ -138,11 +159,10 @@ async fn handle(
 ) -> Result<(), Error> {
     let id = received.event.event_id.as_str();
     let misbehaviour = Misbehaviour::named_in(id).unwrap();
-    let misbehaviour = if misbehaves(misbehaviour, id.split('-').nth(1).unwrap()) {
-        misbehaviour
-    } else {
-        Misbehaviour::Nothing
-    };
+    // The id is `MISBEHAVIOUR-LETTER-1`.
+    let letter = id.split('-').nth(1).unwrap();
+    let misbehaviour =
+        if misbehaves(misbehaviour, letter) { misbehaviour } else { Misbehaviour::Nothing };
     let effect = format!("INSERT INTO effect (event_id) VALUES ('{id}')");
     misbehaviour.perform(tx, pool, effect).await
 }

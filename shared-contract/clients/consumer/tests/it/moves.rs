@@ -1,5 +1,6 @@
 //! A consumer with `moved_from` finishes the previous topic before the new one and keeps its held
-//! records, so each key stays in order.
+//! records, so each key stays in order. A *held* record has failed, and blocks its key until an
+//! operator retries it.
 
 use crate::fixture::{ConsumerFixture, record_effect};
 use countersign_consumer::Consumer;
@@ -12,6 +13,9 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
         (0..8).for_each(|number| fixture.order(&format!("a{number}"), sequence));
         fixture.flush();
     };
+
+    // On the old topic, the first events of the eight keys are consumed, and `a0`'s is held. Their
+    // second events stay unread.
     fixture.mark_bad("a0-1").await;
     send(&fixture, 1);
 
@@ -21,6 +25,7 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
     consumer.stop().await;
     send(&fixture, 2);
 
+    // The third events go to the new topic, which has fewer partitions.
     let (old, mut configuration) = (fixture.topic.clone(), fixture.configuration());
     fixture.topic = format!("{old}.new");
     configuration.topic.clone_from(&fixture.topic);
@@ -48,6 +53,8 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
     }
 
     fixture.assert_order().await;
+
+    // Only one of the two members recorded the move.
     let moves = sqlx::query_scalar(
         "SELECT count(*) FROM countersign.outbox_audit WHERE act = 'topic_moved'",
     );

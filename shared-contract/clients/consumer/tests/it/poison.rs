@@ -1,5 +1,9 @@
 //! A record that cannot be applied is held or dead-lettered, and never lost.
-//! A held record blocks only its own key.
+//! A *held* record is stored in the database until an operator retries or skips it, and blocks only
+//! its own key.
+//!
+//! `fixture.order("a", 2)` sends the event `a-2`, the second of the key `a`, and `mark_bad` makes
+//! the handler fail for an event. `await_applied` takes the total number of applied events.
 
 use crate::fixture::{ConsumerFixture, LIMIT, document, eventually};
 use application_core::operator::ports::{Hold, OperatorAction, Refusal, ResumeRequest};
@@ -24,6 +28,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
 
     fixture.flush();
     let first = fixture.consume(fixture.configuration());
+    // `a-1`, and four events each of `b` and `c`.
     fixture.await_applied(9).await;
     fixture.await_caught_up().await;
     first.stop().await;
@@ -44,6 +49,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
 
     let holds = fixture.holds().await;
     assert_eq!(holds.len(), 1);
+    // `a-3` to `a-5` are blocked behind `a-2`.
     assert_eq!((holds[0].failure.class, holds[0].behind), (TroubleClass::HandlerFailed, 3));
 
     // Retried before the fix, the record is held again.
@@ -54,6 +60,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
     })
     .await;
 
+    // An action that names the earlier hold's version is refused.
     let stale = OperatorAction::Resume(ResumeRequest {
         record: again.record.clone(),
         row_version: holds[0].row_version,
@@ -62,6 +69,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
     let skipped = fixture.perform("ada", "stale", &stale).await;
     assert_eq!(skipped, Err(Refusal::HeldAgain(again.row_version)));
 
+    // After the fix, a retry applies `a-2` and the three events behind it.
     fixture.clear_bad().await;
     fixture.resume(&again, Resume::Retry).await;
     fixture.await_applied(14).await;
@@ -79,6 +87,8 @@ async fn classifies_each_kind_of_poison_record() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(1).await;
 
+    // `document` takes the key, the sequence, the payload version and the payload. The records are
+    // not JSON, of an unknown version, against the schema, and a used id with another payload.
     let poison = [
         ("torn", b"\xff{".to_vec(), TroubleClass::Unreadable),
         ("later", document("later", 1, 9, good).into(), TroubleClass::UnknownContract),
@@ -109,6 +119,7 @@ async fn classifies_each_kind_of_poison_record() {
         fixture.resume(&hold, Resume::Skip).await;
     }
 
+    // `known-1`, and the valid event that followed each of the four poison records.
     fixture.await_applied(5).await;
     consumer.stop().await;
     assert!(fixture.holds().await.is_empty());
@@ -119,6 +130,7 @@ async fn classifies_each_kind_of_poison_record() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holds_records_with_binary_headers_or_huge_keys() {
     let fixture = ConsumerFixture::new().await;
+    // 8,000 pseudo-random bytes, which PostgreSQL cannot compress to fit an index entry.
     let key: Vec<u8> =
         (0_u32..2_000).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     fixture.send_malformed(&key, "id", b"a\0b");
@@ -143,15 +155,15 @@ async fn holds_records_with_binary_headers_or_huge_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letter_id_is_stable() {
     let fixture = ConsumerFixture::new().await;
-    let letters = format!("{}.dead", fixture.topic);
-    fixture.create_topic(&letters, 1).await;
+    let dead_letter_topic = format!("{}.dead", fixture.topic);
+    fixture.create_topic(&dead_letter_topic, 1).await;
     fixture.mark_bad("a-1").await;
     fixture.order("a", 1);
     fixture.order("a", 2);
     fixture.flush();
 
     let mut configuration = fixture.configuration();
-    configuration.dead_letter_topic = Some(letters.clone());
+    configuration.dead_letter_topic = Some(dead_letter_topic.clone());
     let first = fixture.consume(configuration.clone());
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
@@ -168,9 +180,9 @@ async fn dead_letter_id_is_stable() {
     second.stop().await;
     assert!(fixture.holds().await.is_empty());
 
-    let [first, second] = two_letters(&fixture, &letters).await;
-    assert_eq!(first, second, "one identity, and the same bytes");
-    assert_eq!(first.1, document("a", 1, 2, r#"{"total":1.5}"#).as_bytes());
+    let [original, repeated] = first_two_dead_letters(&fixture, &dead_letter_topic).await;
+    assert_eq!(original, repeated, "one identity, and the same bytes");
+    assert_eq!(original.value, document("a", 1, 2, r#"{"total":1.5}"#).as_bytes());
 }
 
 /// If the dead-letter topic is unavailable, the record is held rather than lost.
@@ -207,8 +219,8 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     }
 
     fixture.flush();
-    let lag = fixture.committed_and_end_offsets().await;
-    let (partition, (_, end)) = lag.into_iter().find(|(_, (next, end))| next < end).unwrap();
+    let offsets = fixture.committed_and_end_offsets().await;
+    let (partition, (_, end)) = offsets.into_iter().find(|(_, (next, end))| next < end).unwrap();
     fixture.kafka().delete_before(partition, end - 2).await;
     let second = fixture.consume(fixture.configuration());
     second.await_problem("consumption is stalled").await;
@@ -221,8 +233,13 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     second.stop().await;
 }
 
-/// The dead-letter id and value of the first two records in partition 0.
-async fn two_letters(fixture: &ConsumerFixture, topic: &str) -> [(Vec<u8>, Vec<u8>); 2] {
+#[derive(Debug, PartialEq)]
+struct DeadLetter {
+    id: Vec<u8>,
+    value: Vec<u8>,
+}
+
+async fn first_two_dead_letters(fixture: &ConsumerFixture, topic: &str) -> [DeadLetter; 2] {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", &fixture.brokers).set("group.id", topic);
     let consumer: BaseConsumer = config.create().unwrap();
@@ -235,7 +252,10 @@ async fn two_letters(fixture: &ConsumerFixture, topic: &str) -> [(Vec<u8>, Vec<u
             let letter = consumer.poll(LIMIT).unwrap().unwrap();
             let headers = letter.headers().unwrap();
             let id = headers.iter().find(|found| found.key == header::DEAD_LETTER_ID);
-            (id.unwrap().value.unwrap().to_vec(), letter.payload().unwrap().to_vec())
+            DeadLetter {
+                id: id.unwrap().value.unwrap().to_vec(),
+                value: letter.payload().unwrap().to_vec(),
+            }
         })
     };
     tokio::task::spawn_blocking(read).await.unwrap()

@@ -8,8 +8,8 @@ use countersign_consumer::{Consumer, Received};
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
 use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 
-/// A user who owns both tables, and a pool whose sessions act as a role that row security applies
-/// to.
+/// A pool that logs in as the owner of `tenant.secret`, and then switches to a role from which row
+/// security hides that table's row. It also sets a search path and an isolation level.
 async fn tenant_pool(fixture: &ConsumerFixture) -> PgPool {
     let name = &fixture.topic;
     let setup = format!(
@@ -62,15 +62,16 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
 
     let rotate = async {
         apply(1).await;
-        let rotate = format!(r#"ALTER ROLE "{name}" PASSWORD 'second'"#);
-        fixture.pool.execute(AssertSqlSafe(rotate)).await.unwrap();
+        let change_password = format!(r#"ALTER ROLE "{name}" PASSWORD 'second'"#);
+        fixture.pool.execute(AssertSqlSafe(change_password)).await.unwrap();
         pool.set_connect_options(login(&fixture, "second"));
         let disconnect =
             "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
         sqlx::query(disconnect).bind(name).execute(&fixture.pool).await.unwrap();
         apply(2).await;
 
-        // Only the consumer's own connections hold a record.
+        // A failed record is stored through the consumer's own connections, so this proves that
+        // they use the new password too.
         fixture.send("b", b"not an event");
         fixture.flush();
         fixture.await_holds(1).await;
@@ -79,6 +80,7 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
 
     let seen = sqlx::query_as("SELECT * FROM tenant.seen").fetch_all(&fixture.pool);
     let seen: Vec<(String, String, i64)> = seen.await.unwrap();
+    // Both events saw the pool's role and isolation level, and no secret row.
     let expected = (format!("{name}-tenant"), "serializable".to_owned(), 0);
     assert_eq!(seen, [expected.clone(), expected]);
 }

@@ -1,6 +1,9 @@
-//! A replay is first counted and then started by an operator. It applies only the events that the
-//! inbox lacks, unless it reprocesses them under a new effect generation, which the last argument
-//! of `TestReplay::new` selects.
+//! A *replay* makes a consumer read part of its topic again. An operator requests it, a running
+//! consumer counts the selected events, and an operator then starts it with `BulkStep::Apply`.
+//!
+//! A replay applies only the events that the inbox lacks, unless it *reprocesses* them. It then
+//! gets a new *effect generation*, under which the inbox has no events yet. A *held* record has
+//! failed, and waits for an operator to retry or skip it.
 
 use crate::fixture::{ConsumerFixture, eventually};
 use application_core::inbox::ports::{OffsetRange, ReplayRequest, ReplaySelection, ReplayStatus};
@@ -27,7 +30,14 @@ enum Applied {
     Reprocess,
 }
 
-/// A replay of the consumer `notes`.
+/// The number of events that a replay selects, and their hash.
+#[derive(Debug, PartialEq)]
+struct Count {
+    events: u64,
+    sha256: String,
+}
+
+/// A replay of the consumer `notes`, requested by the operator `ada`.
 struct TestReplay<'s> {
     fixture: &'s ConsumerFixture,
     id: CommandId,
@@ -55,15 +65,20 @@ impl<'s> TestReplay<'s> {
         Self { fixture, id }
     }
 
+    /// Requests a replay of all of the fixture's topic.
+    async fn of_whole_topic(fixture: &'s ConsumerFixture, id: &str, applied: Applied) -> Self {
+        Self::new(fixture, id, &fixture.topic, ReplaySelection::default(), applied).await
+    }
+
     async fn status(&self) -> ReplayStatus {
         let found = self.fixture.store.replays(Some(&self.id), 1).await;
         found.unwrap().remove(0)
     }
 
-    async fn await_count(&self) -> (u64, String) {
+    async fn await_count(&self) -> Count {
         eventually("it is counted", async || {
-            let (matched, sha256) = self.status().await.counted?;
-            Some((matched, sha256.to_hex()))
+            let (events, sha256) = self.status().await.counted?;
+            Some(Count { events, sha256: sha256.to_hex() })
         })
         .await
     }
@@ -98,48 +113,38 @@ async fn replay_applies_only_missing_events() {
 
     fixture.flush();
     let [first, second] = [(); 2].map(|()| fixture.consume(fixture.configuration()));
+
+    // Of the 30 events, `a-2` fails and is skipped.
     let holds = fixture.await_holds(1).await;
     fixture.resume(&holds[0], Resume::Skip).await;
     fixture.await_applied(29).await;
     fixture.await_caught_up().await;
     fixture.clear_bad().await;
-    let lag = fixture.committed_and_end_offsets().await;
+    let live_offsets = fixture.committed_and_end_offsets().await;
 
-    let all = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplaySelection::default(),
-        Applied::Ignore,
-    )
-    .await;
+    let all = TestReplay::of_whole_topic(&fixture, "r-1", Applied::Ignore).await;
     let counted = all.await_count().await;
-    assert_eq!(counted.0, 30);
+    assert_eq!(counted.events, 30);
     assert_eq!(fixture.count().await, 29, "counting has no effect");
 
-    let same = TestReplay::new(
-        &fixture,
-        "r-2",
-        &fixture.topic,
-        ReplaySelection::default(),
-        Applied::Ignore,
-    )
-    .await;
+    // An equal selection has the same count and hash.
+    let same = TestReplay::of_whole_topic(&fixture, "r-2", Applied::Ignore).await;
     assert_eq!(same.await_count().await, counted);
     assert_eq!(same.step("ada", BulkStep::Cancel).await, Ok(()));
 
-    let one = ReplaySelection {
+    let single_event = ReplaySelection {
         events: vec![EventId::parse("a-2").unwrap()],
         ..ReplaySelection::default()
     };
-    let one = TestReplay::new(&fixture, "r-3", &fixture.topic, one, Applied::Ignore).await;
-    assert_eq!(one.await_count().await.0, 1);
+    let single_event =
+        TestReplay::new(&fixture, "r-3", &fixture.topic, single_event, Applied::Ignore).await;
+    assert_eq!(single_event.await_count().await.events, 1);
 
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
     let done = all.wait_for_state(BulkState::Done).await;
     assert_eq!((done.left, done.problem), (Some(0), None));
     assert_eq!(fixture.count().await, 30);
-    assert_eq!(fixture.committed_and_end_offsets().await, lag);
+    assert_eq!(fixture.committed_and_end_offsets().await, live_offsets);
 
     first.stop().await;
     second.stop().await;
@@ -158,16 +163,10 @@ async fn reprocessing_needs_a_second_approver() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(20).await;
     sqlx::query("TRUNCATE effect").execute(&fixture.pool).await.unwrap();
-    let again = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplaySelection::default(),
-        Applied::Reprocess,
-    )
-    .await;
-    assert_eq!(again.await_count().await.0, 20);
+    let again = TestReplay::of_whole_topic(&fixture, "r-1", Applied::Reprocess).await;
+    assert_eq!(again.await_count().await.events, 20);
 
+    // The requester cannot approve the replay, and the approver cannot start it.
     for (operator, step, answer) in [
         ("ada", BulkStep::Apply, Err(Refusal::NoApproval)),
         ("ada", BulkStep::Approve, Err(Refusal::NoApproval)),
@@ -192,16 +191,11 @@ async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(10).await;
 
-    let replay = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplaySelection::default(),
-        Applied::Ignore,
-    )
-    .await;
+    let replay = TestReplay::of_whole_topic(&fixture, "r-1", Applied::Ignore).await;
     replay.await_count().await;
     consumer.stop().await;
+
+    // The backup is taken when the replay has been started, and has all ten events still to apply.
     let forget = sqlx::query("TRUNCATE effect, countersign.inbox_consumption");
     forget.execute(&fixture.pool).await.unwrap();
     assert_eq!(replay.step("ada", BulkStep::Apply).await, Ok(()));
@@ -241,7 +235,7 @@ async fn replays_dead_letters() {
     let replay =
         TestReplay::new(&fixture, "r-1", &letters, ReplaySelection::default(), Applied::Ignore)
             .await;
-    assert_eq!(replay.await_count().await.0, 1);
+    assert_eq!(replay.await_count().await.events, 1);
     assert_eq!(replay.step("ada", BulkStep::Apply).await, Ok(()));
 
     replay.wait_for_state(BulkState::Done).await;
@@ -253,19 +247,18 @@ async fn replays_dead_letters() {
 #[tokio::test]
 async fn concurrent_replays_get_distinct_generations() {
     let fixture = ConsumerFixture::new().await;
-    let ask = async |id| {
-        let replay = TestReplay::new(
-            &fixture,
-            id,
-            &fixture.topic,
-            ReplaySelection::default(),
-            Applied::Reprocess,
-        )
-        .await;
+    let request_generation = async |id| {
+        let replay = TestReplay::of_whole_topic(&fixture, id, Applied::Reprocess).await;
         replay.status().await.consumer.effect_generation
     };
-    let (a, b, c, d, e, f) =
-        tokio::join!(ask("r-1"), ask("r-2"), ask("r-3"), ask("r-4"), ask("r-5"), ask("r-6"));
+    let (a, b, c, d, e, f) = tokio::join!(
+        request_generation("r-1"),
+        request_generation("r-2"),
+        request_generation("r-3"),
+        request_generation("r-4"),
+        request_generation("r-5"),
+        request_generation("r-6")
+    );
     let mut generations = [a, b, c, d, e, f];
     generations.sort_unstable();
     assert_eq!(generations, [1, 2, 3, 4, 5, 6]);
@@ -278,25 +271,19 @@ async fn reprocessing_needs_the_destroy_permission() {
     let fixture = ConsumerFixture::new().await;
     let store = Arc::new(fixture.store.clone());
     let operators = Operators::new(&store);
-    let replay = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplaySelection::default(),
-        Applied::Reprocess,
-    )
-    .await;
+    let replay = TestReplay::of_whole_topic(&fixture, "r-1", Applied::Reprocess).await;
 
-    let plain = Role {
+    let without_destroy = Role {
         permissions: [Permission::Read, Permission::Dispose].into(),
         destinations: Reach::All,
         tenants: Reach::All,
     };
 
-    let oscar = Principal::with_roles(OperatorId::parse("oscar").unwrap(), [&plain]);
-    let grace = Principal::owner(OperatorId::parse("grace").unwrap());
+    let limited_operator =
+        Principal::with_roles(OperatorId::parse("oscar").unwrap(), [&without_destroy]);
+    let owner = Principal::owner(OperatorId::parse("grace").unwrap());
     let step = async |principal: &Principal, step: BulkStep| {
-        let order = ActionRequest {
+        let request = ActionRequest {
             id: CommandId::parse(format!("{step}-{}", principal.name)).unwrap(),
             why: Justification {
                 reason_code: ReasonCode::parse("test").unwrap(),
@@ -306,15 +293,18 @@ async fn reprocessing_needs_the_destroy_permission() {
             },
             action: OperatorAction::ReplayStep { replay: replay.id.clone(), step },
         };
-        operators.act(principal, order).await
+        operators.act(principal, request).await
     };
 
-    for one in BulkStep::ALL {
-        let denied = step(&oscar, *one).await;
-        assert!(matches!(denied, Err(Denial::Missing(Permission::Destroy))), "{one}: {denied:?}");
+    for each_step in BulkStep::ALL {
+        let denied = step(&limited_operator, *each_step).await;
+        assert!(
+            matches!(denied, Err(Denial::Missing(Permission::Destroy))),
+            "{each_step}: {denied:?}"
+        );
     }
 
-    let early = step(&grace, BulkStep::Approve).await;
+    let early = step(&owner, BulkStep::Approve).await;
     assert!(matches!(early, Err(Denial::Refused(Refusal::Uncounted))), "{early:?}");
     let waits_for = replay.status().await.waits_for().unwrap();
     assert!(waits_for.contains("a running consumer named notes"));
@@ -339,15 +329,17 @@ async fn failed_count_blocks_neither_replays_nor_consumption() {
     let reason = eventually("it fails", async || impossible.status().await.problem).await;
     assert!(reason.contains("could not be counted"), "{reason}");
 
-    let ever = ReplaySelection {
+    // 0001-01-01T00:00:00Z
+    let since_year_one = ReplaySelection {
         since: Some(DatabaseInstant::from_epoch_micros(-62_135_596_800_000_000)),
         ..ReplaySelection::default()
     };
-    let ever = TestReplay::new(&fixture, "r-2", &fixture.topic, ever, Applied::Ignore).await;
-    assert_eq!(ever.await_count().await.0, 1);
-    assert_eq!(ever.step("ada", BulkStep::Apply).await, Ok(()));
+    let since_year_one =
+        TestReplay::new(&fixture, "r-2", &fixture.topic, since_year_one, Applied::Ignore).await;
+    assert_eq!(since_year_one.await_count().await.events, 1);
+    assert_eq!(since_year_one.step("ada", BulkStep::Apply).await, Ok(()));
 
-    ever.wait_for_state(BulkState::Done).await;
+    since_year_one.wait_for_state(BulkState::Done).await;
     fixture.order("a", 2);
     fixture.flush();
     fixture.await_applied(2).await;
@@ -366,15 +358,8 @@ async fn held_record_does_not_block_other_replays() {
     fixture.await_holds(1).await;
     fixture.await_applied(1).await;
 
-    let all = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplaySelection::default(),
-        Applied::Ignore,
-    )
-    .await;
-    assert_eq!(all.await_count().await.0, 2);
+    let all = TestReplay::of_whole_topic(&fixture, "r-1", Applied::Ignore).await;
+    assert_eq!(all.await_count().await.events, 2);
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
     eventually("everything was read", async || (all.status().await.left == Some(0)).then_some(()))
         .await;
@@ -384,7 +369,7 @@ async fn held_record_does_not_block_other_replays() {
         ..ReplaySelection::default()
     };
     let other = TestReplay::new(&fixture, "r-2", &fixture.topic, other, Applied::Ignore).await;
-    assert_eq!(other.await_count().await.0, 1);
+    assert_eq!(other.await_count().await.events, 1);
     assert_eq!(other.step("ada", BulkStep::Apply).await, Ok(()));
     other.wait_for_state(BulkState::Done).await;
 
@@ -412,14 +397,7 @@ async fn cancelling_a_replay_discards_its_holds() {
     fixture.await_applied(2).await;
     fixture.mark_bad("a-1").await;
 
-    let again = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplaySelection::default(),
-        Applied::Reprocess,
-    )
-    .await;
+    let again = TestReplay::of_whole_topic(&fixture, "r-1", Applied::Reprocess).await;
     again.await_count().await;
     assert_eq!(again.step("grace", BulkStep::Approve).await, Ok(()));
     assert_eq!(again.step("ada", BulkStep::Apply).await, Ok(()));
@@ -458,16 +436,11 @@ async fn deleted_offsets_cancel_a_replay() {
         .into_iter()
         .find(|(_, (_, end))| *end > 0)
         .unwrap();
-    let counted = TestReplay::new(
-        &fixture,
-        "r-0",
-        &fixture.topic,
-        ReplaySelection::default(),
-        Applied::Ignore,
-    )
-    .await;
-    assert_eq!(counted.await_count().await.0, 5);
+    let counted = TestReplay::of_whole_topic(&fixture, "r-0", Applied::Ignore).await;
+    assert_eq!(counted.await_count().await.events, 5);
 
+    // Only the last two records remain. A replay that names the deleted offsets is cancelled, and
+    // so is the one that was counted before the deletion.
     fixture.kafka().delete_before(partition, end - 2).await;
     let part = OffsetRange { partition, begin: 0, end };
     let selection = ReplaySelection { part: Some(part), ..ReplaySelection::default() };
@@ -479,12 +452,13 @@ async fn deleted_offsets_cancel_a_replay() {
     let ended = counted.wait_for_state(BulkState::Cancelled).await;
     assert!(ended.problem.unwrap().contains("lost"));
 
+    // A replay by time counts the remaining records, and warns that earlier ones are gone.
     let since = ReplaySelection {
         since: Some(DatabaseInstant::from_epoch_micros(0)),
         ..ReplaySelection::default()
     };
     let since = TestReplay::new(&fixture, "r-2", &fixture.topic, since, Applied::Ignore).await;
-    assert_eq!(since.await_count().await.0, 2);
+    assert_eq!(since.await_count().await.events, 2);
 
     let reason = since.status().await.problem.unwrap();
     assert!(reason.contains("has lost the first records"), "{reason}");

@@ -1,6 +1,10 @@
-//! The consumer saves a checkpoint in the database before it commits an offset, and stamps the
-//! commit's metadata. If a restore leaves the checkpoint behind its own commit, it rewinds. It
-//! honours a commit from Kafka's tools or an earlier release.
+//! A consumer loses no event when its database is restored from a backup or fails over.
+//!
+//! Before it commits an offset to Kafka, it saves that offset in the database as its *checkpoint*.
+//! It marks its own commits with a *stamp* in their metadata. If a restore leaves the checkpoint
+//! behind its own commit, it rewinds. It honours a commit from Kafka's tools or an earlier release.
+//!
+//! The event `a-N` has offset N - 1. A *held* record has failed, and waits for an operator.
 
 use crate::fixture::{
     ConsumerFixture, OrderPlaced, PARTITIONS, RunningConsumer, eventually, record_effect,
@@ -34,16 +38,19 @@ async fn consume(fixture: &ConsumerFixture, events: i64) -> RunningConsumer {
 
 /// The partition of the aggregate `a`.
 async fn partition(fixture: &ConsumerFixture) -> i32 {
-    let lag = fixture.committed_and_end_offsets().await;
-    *lag.iter().find(|(_, (_, end))| *end > 0).unwrap().0
+    let offsets = fixture.committed_and_end_offsets().await;
+    let (partition, _) = offsets.into_iter().find(|(_, (_, end))| *end > 0).unwrap();
+    partition
 }
 
-fn tool(fixture: &ConsumerFixture) -> BaseConsumer {
+/// A client that uses the group's offsets without joining it, as Kafka's tools do.
+fn external_client(fixture: &ConsumerFixture) -> BaseConsumer {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", &fixture.brokers);
     config.set("group.id", &fixture.topic).create().unwrap()
 }
 
+/// One offset in the partition of the aggregate `a`.
 async fn offset_list(fixture: &ConsumerFixture, offset: i64, metadata: &str) -> TopicPartitionList {
     let (partition, mut list) = (partition(fixture).await, TopicPartitionList::new());
     let mut entry = list.add_partition(&fixture.topic, partition);
@@ -53,17 +60,18 @@ async fn offset_list(fixture: &ConsumerFixture, offset: i64, metadata: &str) -> 
 }
 
 /// Commits from outside the group.
-async fn commit(fixture: &ConsumerFixture, offset: i64, metadata: &str) {
-    let (tool, list) = (tool(fixture), offset_list(fixture, offset, metadata).await);
-    eventually("the commit", async || tool.commit(&list, CommitMode::Sync).ok()).await;
+async fn commit_externally(fixture: &ConsumerFixture, offset: i64, metadata: &str) {
+    let client = external_client(fixture);
+    let list = offset_list(fixture, offset, metadata).await;
+    eventually("the commit", async || client.commit(&list, CommitMode::Sync).ok()).await;
 }
 
-async fn texts(fixture: &ConsumerFixture, query: &str) -> Vec<String> {
+async fn query_strings(fixture: &ConsumerFixture, query: &str) -> Vec<String> {
     let query = sqlx::query_scalar(AssertSqlSafe(query));
     query.fetch_all(&fixture.pool).await.unwrap()
 }
 
-/// The checkpoint and the committed offset of each audit row of an action.
+/// The pair `[checkpoint, committed offset]` of each audit row of an action.
 async fn audited_offsets(fixture: &ConsumerFixture, action: &str) -> Value {
     let query = format!(
         "SELECT details FROM countersign.outbox_audit WHERE act = '{action}' ORDER BY number"
@@ -72,7 +80,7 @@ async fn audited_offsets(fixture: &ConsumerFixture, action: &str) -> Value {
         let details: Value = serde_json::from_str(&details).unwrap();
         json!([details["checkpoint"], details["committed"]])
     };
-    texts(fixture, &query).await.into_iter().map(offsets).collect()
+    query_strings(fixture, &query).await.into_iter().map(offsets).collect()
 }
 
 /// Applies 9 events, takes a backup with 20 unread, applies those, stops, and restores the backup.
@@ -112,8 +120,10 @@ async fn loses_the_events_when_the_rule_is_disabled_in_sql() {
 async fn stops_when_retention_has_passed_the_restored_checkpoint() {
     let fixture = ConsumerFixture::new().await;
     restore_with_unread_events(&fixture).await;
-    let gone = offset_list(&fixture, 15, "").await;
-    fixture.kafka().delete_records(&gone).await;
+
+    // The restored checkpoint is 9, and the log now starts at 15.
+    let log_start = offset_list(&fixture, 15, "").await;
+    fixture.kafka().delete_records(&log_start).await;
     let consumer = fixture.consume(fixture.configuration());
     consumer.await_problem("the log no longer contains the next offset").await;
     assert_eq!(fixture.count().await, 9);
@@ -151,6 +161,7 @@ async fn keeps_order_and_holds_through_a_failover_under_a_running_consumer() {
     send(&fixture, 7..=9);
     fixture.await_applied(9).await;
 
+    // `b-1` is held again. Its retry adds `b-1` and `b-2` to the nine events of `a`.
     let holds = fixture.await_holds(1).await;
     fixture.clear_bad().await;
     fixture.resume(&holds[0], Resume::Retry).await;
@@ -205,7 +216,8 @@ async fn notices_a_failover_that_loses_only_work_beyond_the_checkpoint() {
 async fn honours_an_earlier_releases_commit_and_writes_stamps_that_it_can_parse() {
     let fixture = ConsumerFixture::new().await;
     send(&fixture, 1..=5);
-    commit(&fixture, 3, "countersign:0::").await;
+    // An earlier release's stamp has revision 0, and neither a topic id nor a cluster id.
+    commit_externally(&fixture, 3, "countersign:0::").await;
     consume(&fixture, 2).await.stop().await;
     assert_eq!(fixture.effects().await, ["a-4", "a-5"]);
     assert_eq!(audited_offsets(&fixture, "offset_rewound").await, json!([]));
@@ -214,7 +226,7 @@ async fn honours_an_earlier_releases_commit_and_writes_stamps_that_it_can_parse(
     let mut all = TopicPartitionList::new();
     all.add_partition_range(&fixture.topic, 0, PARTITIONS - 1);
     let partition = partition(&fixture).await;
-    let committed = tool(&fixture).committed_offsets(all, LIMIT).unwrap();
+    let committed = external_client(&fixture).committed_offsets(all, LIMIT).unwrap();
     let entry = committed.find_partition(&fixture.topic, partition).unwrap();
     let stamp = OffsetStamp::parse(entry.metadata()).unwrap();
     assert!(stamp.revision == 0 && stamp.identity.topic_id.is_some(), "{stamp}");
@@ -227,13 +239,16 @@ async fn honours_an_unstamped_commit_and_lists_the_range_that_it_skips() {
     send(&fixture, 1..=2);
     consume(&fixture, 2).await.stop().await;
     send(&fixture, 3..=10);
-    commit(&fixture, 8, "").await;
+
+    // Moving the offset from 2 to 8 skips six records, so only `a-9` and `a-10` are applied.
+    commit_externally(&fixture, 8, "").await;
     consume(&fixture, 4).await.stop().await;
     assert_eq!(audited_offsets(&fixture, "offset_skipped").await, json!([[2, 8]]));
-    assert_eq!(texts(&fixture, ranges).await, ["2..8"]);
+    assert_eq!(query_strings(&fixture, ranges).await, ["2..8"]);
 
-    commit(&fixture, 5, "").await;
+    // Moving it back to 5 applies three of the six, and shortens the skipped range.
+    commit_externally(&fixture, 5, "").await;
     consume(&fixture, 7).await.stop().await;
-    assert_eq!(texts(&fixture, ranges).await, ["2..5"]);
+    assert_eq!(query_strings(&fixture, ranges).await, ["2..5"]);
     assert_eq!(audited_offsets(&fixture, "offset_rewound").await, json!([]));
 }

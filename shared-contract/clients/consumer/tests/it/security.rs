@@ -10,7 +10,26 @@ use domain_core::instant::DatabaseInstant;
 use inbound_messaging_kafka::GroupSurvey;
 use std::time::UNIX_EPOCH;
 
-fn secure(
+/// Runs Kafka's ACL tool for one user and topic, with further `arguments`.
+async fn run_acl_command(brokers: &Brokers, user: &str, topic: &str, arguments: &[&str]) {
+    let server = brokers.controller().to_string();
+    let principal = format!("User:{user}");
+    let target = ["--bootstrap-server", &server, "--topic", topic, "--allow-principal", &principal];
+    let arguments: Vec<String> = target.iter().chain(arguments).map(ToString::to_string).collect();
+
+    let run = move || {
+        let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
+        let class = match std::env::var("COUNTERSIGN_TEST_KAFKA_VERSION").as_deref() {
+            Ok("3.9") => "kafka.admin.AclCommand",
+            _ => "org.apache.kafka.tools.AclCommand",
+        };
+        kafka_process::tool(class, &arguments)
+    };
+    tokio::task::spawn_blocking(run).await.unwrap();
+}
+
+/// The fixture's configuration, for the brokers' listener with TLS and SCRAM.
+fn scram_configuration(
     fixture: &ConsumerFixture,
     brokers: &Brokers,
     user: &str,
@@ -37,42 +56,32 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
     let fixture = ConsumerFixture::at(brokers.addresses(Listener::Plain).join(",")).await;
     fixture.order("a", 1);
     fixture.flush();
-    let [(user, password), stranger] = USERS;
-    let guessed = fixture.consume(secure(&fixture, brokers, user, "guessed"));
-    guessed.await_problem("uthentication").await;
-    guessed.stop().await;
 
-    let consumer = fixture.consume(secure(&fixture, brokers, user, password));
+    // The expected words omit their first letter, which may be a capital.
+    let [(user, password), stranger] = USERS;
+    let wrong_password = fixture.consume(scram_configuration(&fixture, brokers, user, "guessed"));
+    wrong_password.await_problem("uthentication").await;
+    wrong_password.stop().await;
+
+    let consumer = fixture.consume(scram_configuration(&fixture, brokers, user, password));
     consumer.await_problem("uthoriz").await;
     assert_eq!(fixture.count().await, 0);
 
-    let (server, topic) = (brokers.controller().to_string(), fixture.topic.clone());
-    let principal = format!("User:{user}");
-    let change = async |how: &[&str]| {
-        let to = ["--bootstrap-server", &server, "--topic", &topic];
-        let all = [&to[..], &["--allow-principal", &principal], how].concat();
-        let all: Vec<_> = all.into_iter().map(str::to_owned).collect();
-        let change = move || {
-            let all: Vec<_> = all.iter().map(String::as_str).collect();
-            let class = match std::env::var("COUNTERSIGN_TEST_KAFKA_VERSION").as_deref() {
-                Ok("3.9") => "kafka.admin.AclCommand",
-                _ => "org.apache.kafka.tools.AclCommand",
-            };
-            kafka_process::tool(class, &all)
-        };
-        tokio::task::spawn_blocking(change).await.unwrap();
-    };
-    change(&["--add", "--consumer", "--group", &topic]).await;
+    let topic = fixture.topic.clone();
+    let change_acl =
+        async |arguments: &[&str]| run_acl_command(brokers, user, &topic, arguments).await;
+    change_acl(&["--add", "--consumer", "--group", &topic]).await;
 
     fixture.await_applied(1).await;
     consumer.await_partitions(usize::try_from(PARTITIONS).unwrap()).await;
 
-    // Another database sees this member with the group's ACLs alone.
-    // Without them, it does not take the group for empty.
+    // A survey inspects a group's members, and refuses a database whose group is in use by another
+    // one. The consumer's ACLs are enough to see this member. The stranger, who has none, sees
+    // nothing, but does not take the group for empty: it stays unchecked.
     let copy = ConsumerFixture::at(fixture.brokers.clone()).await;
     let group = [topic.clone()];
     for ((user, password), is_refused) in [(stranger, false), ((user, password), true)] {
-        let login = |_: &str| Ok(secure(&fixture, brokers, user, password).connection);
+        let login = |_: &str| Ok(scram_configuration(&fixture, brokers, user, password).connection);
         let mut survey = GroupSurvey::new(&topic);
         survey.run(&copy.store, &group, &login).await.unwrap();
         assert_eq!(copy.store.refusal().await.unwrap().is_some(), is_refused);
@@ -81,9 +90,9 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
 
     // It reports both the loss of read access and its return, even on an idle topic.
     consumer.await_healthy().await;
-    change(&["--remove", "--force", "--operation", "Read"]).await;
+    change_acl(&["--remove", "--force", "--operation", "Read"]).await;
     consumer.await_problem("uthoriz").await;
-    change(&["--add", "--operation", "Read"]).await;
+    change_acl(&["--add", "--operation", "Read"]).await;
     consumer.await_healthy().await;
     consumer.stop().await;
 }

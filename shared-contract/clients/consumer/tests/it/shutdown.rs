@@ -26,6 +26,7 @@ async fn every_finished_call_commits_with_its_offset() {
     let third_call = async { drop(finished.wait_for(|calls| *calls >= 3).await) };
     consumer.run(third_call).await.unwrap();
 
+    // Each finished call has its row and its offset, and the backlog of 400 was not worked off.
     let calls = *finished.borrow();
     let offsets: i64 =
         fixture.committed_and_end_offsets().await.values().map(|(next, _)| next).sum();
@@ -43,6 +44,7 @@ async fn a_longer_drain_timeout_lets_a_slow_call_commit() {
     let consumer = Consumer::with_pool("notes", &fixture.pool)
         .handle(async move |tx, _: Received<OrderPlaced>| {
             start.send_replace(());
+            // Longer than the default drain timeout of 5 seconds.
             tx.execute("INSERT INTO effect DEFAULT VALUES; SELECT pg_sleep(6)").await?;
             Ok(())
         })
@@ -67,7 +69,9 @@ async fn rejects_time_limits_outside_their_ranges() {
     );
 }
 
-/// The consumer's own watchers are part of that future, and can hold a lock that the drain needs.
+/// A pause makes the consumer drain, which means waiting for the running call. Only the stop future
+/// releases that call, so it commits only if the future is polled meanwhile. This matters because
+/// the consumer's own watchers are part of that future, and can hold a lock that the drain needs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_stop_future_keeps_running_during_a_drain_that_it_did_not_cause() {
     let fixture = ConsumerFixture::new().await;

@@ -1,4 +1,7 @@
-//! Appends in the caller's own transaction: both commit, or neither does.
+//! An event is appended in the caller's own transaction, so it commits together with the business
+//! row or not at all.
+//!
+//! `append` takes the transaction, the aggregate's id, the aggregate's version and the event.
 
 use crate::database::with_outbox;
 use countersign::{Error, Event, Outbox};
@@ -34,6 +37,8 @@ async fn orders_and_events(pool: &PgPool) -> (Vec<String>, i64) {
 fn a_batch_is_stored_as_single_appends_are() {
     with_outbox("batch", |pool| async move {
         let stored = "SELECT (to_jsonb(e) - 'position' - 'created_at')::text FROM countersign.outbox_event e ORDER BY position";
+        // The time has nanoseconds and an aggregate id needs escaping, because the two paths encode
+        // their arguments differently. The event ids descend, to show that the order is kept.
         let instant = std::time::UNIX_EPOCH + std::time::Duration::from_nanos(1_999_999_999);
         let outbox = Outbox::new().occurred_at(instant).tenant_id("acme");
         let (first, second) = (outbox.event_id("e-2").index(3), outbox.event_id("e-1"));
@@ -62,6 +67,7 @@ fn a_batch_is_stored_as_single_appends_are() {
 fn a_rejected_batch_names_the_event_and_commits_nothing() {
     with_outbox("rejected_batch", |pool| async move {
         let outbox = Outbox::new();
+        // The client rejects the payload, and the database rejects the id's leading space.
         for (id, payload, field) in [("b", &BAD, "total"), (" b", &GOOD, "aggregate_id")] {
             let mut tx = pool.begin().await.expect("begun");
             insert_order(&mut tx, "a").await;
@@ -114,7 +120,8 @@ fn a_row_and_its_event_commit_together() {
         outbox.append(&mut own, 7, None, &GOOD).await.expect("appended");
         own.execute("COMMIT").await.expect("committed");
         own.close().await.expect("closed");
-        assert_eq!(orders_and_events(&pool).await.1, 4);
+        let (_, events) = orders_and_events(&pool).await;
+        assert_eq!(events, 4);
     });
 }
 
@@ -135,7 +142,8 @@ fn ignoring_a_rejected_append_commits_nothing() {
         let _ignored = tx.commit().await;
         assert_eq!(orders_and_events(&pool).await, (vec![], 0));
 
-        // The database rejects this one, and lists every invalid field.
+        // The database rejects this one, and lists all three invalid fields without their values:
+        // a reserved tenant, an aggregate id with a leading space, and a negative version.
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "a").await;
 
@@ -179,7 +187,8 @@ fn a_rejected_append_rolls_back_its_savepoint() {
         assert!(outbox.append(&mut tx, "released", 1, &BAD).await.is_err());
 
         let _ignored = tx.commit().await;
-        assert_eq!(orders_and_events(&pool).await.0.len(), 2);
+        let (orders, _) = orders_and_events(&pool).await;
+        assert_eq!(orders.len(), 2, "only `before` and `after` are committed");
     });
 }
 
@@ -187,16 +196,18 @@ fn a_rejected_append_rolls_back_its_savepoint() {
 fn a_lock_timeout_names_its_cause() {
     with_outbox("lock", |pool| async move {
         let outbox = Outbox::new();
-        let mut outer = pool.begin().await.expect("begun");
-        outbox.append(&mut outer, "a", 1, &GOOD).await.expect("appended");
+        // An append locks its aggregate until the transaction ends.
+        let mut holder = pool.begin().await.expect("begun");
+        outbox.append(&mut holder, "a", 1, &GOOD).await.expect("appended");
 
-        let mut inner = pool.begin().await.expect("begun");
-        sqlx::query("SET LOCAL lock_timeout = '50ms'").execute(&mut *inner).await.expect("set");
-        let result = outbox.append(&mut inner, "a", 2, &GOOD).await;
+        let mut waiter = pool.begin().await.expect("begun");
+        sqlx::query("SET LOCAL lock_timeout = '50ms'").execute(&mut *waiter).await.expect("set");
+        let result = outbox.append(&mut waiter, "a", 2, &GOOD).await;
 
         let Err(Error::Database(sqlx::Error::Database(error))) = result else {
             panic!("{result:?}");
         };
+        // lock_not_available
         assert_eq!(error.code().as_deref(), Some("55P03"));
         assert!(error.message().contains("has appended an event for this aggregate"), "{error}");
     });
@@ -211,14 +222,16 @@ fn a_freeze_and_a_duplicate_have_different_errors() {
         let id = outbox.append(&mut tx, "a", 1, &GOOD).await.expect("appended");
         tx.commit().await.expect("committed");
 
-        let again = outbox.event_id(id).append(&mut begin().await, "a", 2, &GOOD).await;
-        assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
+        let same_id = outbox.event_id(id).append(&mut begin().await, "a", 2, &GOOD).await;
+        assert!(matches!(same_id, Err(Error::Exists(_))), "{same_id:?}");
 
-        let again = outbox.append(&mut begin().await, "a", 1, &GOOD).await;
-        assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
-        let frozen =
+        let same_version = outbox.append(&mut begin().await, "a", 1, &GOOD).await;
+        assert!(matches!(same_version, Err(Error::Exists(_))), "{same_version:?}");
+
+        // An operator's freeze makes every append fail.
+        let freeze =
             sqlx::query("UPDATE countersign.outbox_gate SET admission = 'FROZEN'").execute(&pool);
-        frozen.await.expect("frozen");
+        freeze.await.expect("frozen");
         let frozen = outbox.append(&mut begin().await, "a", 2, &GOOD).await;
         assert!(matches!(frozen, Err(Error::Frozen)), "{frozen:?}");
     });
@@ -227,6 +240,7 @@ fn a_freeze_and_a_duplicate_have_different_errors() {
 #[test]
 fn a_cancelled_append_leaves_the_pool_clean() {
     with_outbox("interrupted", |owner| async move {
+        // Runs the transaction repeatedly, and cancels it at a later protocol message each time.
         let cancelled = at_each_message(&owner.connect_options(), async |pool, attempt| {
             let id = format!("order-{attempt}");
             let mut tx = pool.begin().await.expect("begun");
@@ -235,6 +249,7 @@ fn a_cancelled_append_leaves_the_pool_clean() {
             tx.commit().await.expect("committed");
         })
         .await;
+        // Guards against a helper that cancels nothing.
         assert!(cancelled >= 12, "{cancelled}");
 
         let (orders, events) = orders_and_events(&owner).await;

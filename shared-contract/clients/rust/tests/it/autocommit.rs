@@ -20,13 +20,18 @@ impl Event for VisitEnded {
     }
 }
 
+/// Stores the contract of `VisitEnded`, so that the outbox accepts its events.
+async fn publish_contract(pool: &sqlx::PgPool) {
+    let publish = "SELECT countersign.publish_contract('shop.visit.ended', 1, 'shop-events', 'visit', true, \
+                   '7 days', 'internal', $1)";
+    sqlx::query(publish).bind(SCHEMA).execute(pool).await.expect("published");
+}
+
+/// sqlx rolls the whole transaction back if a nested `begin()` is cancelled.
 #[test]
 fn refuses_a_transaction_that_a_cancelled_begin_has_rolled_back() {
     with_outbox("cancelled", |pool| async move {
-        let publish = "SELECT countersign.publish_contract('shop.visit.ended', 1, 'shop-events', 'visit', true, \
-                       '7 days', 'internal', $1)";
-        let publish = sqlx::query(publish).bind(SCHEMA).execute(&pool);
-        publish.await.expect("published");
+        publish_contract(&pool).await;
         let (outbox, event) = (Outbox::new(), VisitEnded { pages: 1 });
         let mut tx = pool.begin().await.expect("begun");
         testkit::misbehaviour::cancel_begin(&mut tx).await.expect("cancelled");
@@ -58,19 +63,17 @@ fn refuses_a_transaction_that_a_cancelled_begin_has_rolled_back() {
 #[test]
 fn refuses_a_connection_without_a_transaction() {
     with_outbox("autocommit", |pool| async move {
-        let publish = "SELECT countersign.publish_contract('shop.visit.ended', 1, 'shop-events', 'visit', true, \
-                       '7 days', 'internal', $1)";
-        let publish = sqlx::query(publish).bind(SCHEMA).execute(&pool);
-        publish.await.expect("published");
+        publish_contract(&pool).await;
         let (outbox, event) = (Outbox::new(), VisitEnded { pages: 1 });
         let mut connection = pool.acquire().await.expect("a connection");
 
+        // Two appends succeed: in sqlx's transaction, and after a BEGIN that sqlx does not track.
         let mut tx = connection.begin().await.expect("begun");
         let appended = outbox.append(&mut *tx, "a", None, &event).await;
         appended.expect("appended");
         tx.commit().await.expect("committed");
-        connection.execute("BEGIN").await.expect("begun");
 
+        connection.execute("BEGIN").await.expect("begun");
         let appended = outbox.append(&mut connection, "b", None, &event).await;
         appended.expect("appended");
         connection.execute("COMMIT").await.expect("committed");

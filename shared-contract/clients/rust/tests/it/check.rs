@@ -7,6 +7,7 @@ use countersign::{CheckError, Contract, Error, Event, Outbox};
 use serde::Serialize;
 use sqlx::{Executor as _, PgPool};
 
+/// An event of version 9. The database has only versions 1 and 2.
 #[derive(Serialize)]
 struct Unpublished {
     customer: Option<String>,
@@ -26,6 +27,7 @@ static FIRST: Contract = Contract::new(
     include_str!("../../../../messaging/contracts/shop.order.placed.v1.schema.json"),
 );
 static SECOND: Contract = Contract::new("shop.order.placed", 2, SECOND_SCHEMA);
+/// Version 1 with another schema than the published one.
 static EDITED: Contract = Contract::new("shop.order.placed", 1, SECOND_SCHEMA);
 const SECOND_SCHEMA: &str =
     include_str!("../../../../messaging/contracts/shop.order.placed.v2.schema.json");
@@ -73,6 +75,7 @@ fn reports_unpublished_edited_and_retired_versions() {
 #[test]
 fn an_unpublished_version_does_not_blame_the_request_ids() {
     with_outbox("unpublished", async |pool| {
+        // These ids need normalization, which depends on the contract's destination.
         let outbox = Outbox::new().correlation_id("Root=1").causation_id("a/b");
         let mut tx = pool.begin().await.expect("begun");
         match outbox.append(&mut tx, "a", 1, &Unpublished { customer: None, total: 1.0 }).await {

@@ -1,4 +1,5 @@
-//! One database for each test, with the outbox and the golden contracts in it.
+//! One database for each test, with the outbox and the golden contracts in it. The golden files in
+//! `shared-contract/golden` hold the inputs and results that all client libraries are tested with.
 
 use serde_json::Value;
 use sqlx::postgres::{PgConnectOptions, PgPoolOptions};
@@ -30,8 +31,8 @@ pub(crate) fn with_outbox<F: Future<Output = ()>>(test: &str, run: impl FnOnce(P
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let mut admin = PgConnection::connect_with(&server).await.expect("a server");
-        let drop = format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)");
-        execute(&mut admin, drop.clone()).await;
+        let drop_database = format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)");
+        execute(&mut admin, drop_database.clone()).await;
         let create = format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8'");
         execute(&mut admin, create).await;
 
@@ -42,7 +43,7 @@ pub(crate) fn with_outbox<F: Future<Output = ()>>(test: &str, run: impl FnOnce(P
         publish(&pool).await;
         run(pool.clone()).await;
         pool.close().await;
-        execute(&mut admin, drop).await;
+        execute(&mut admin, drop_database).await;
     });
 }
 
@@ -53,7 +54,7 @@ async fn execute(connection: &mut PgConnection, sql: String) {
 
 async fn migrate(pool: &PgPool) {
     let files = std::fs::read_dir(MIGRATIONS).expect("migrations");
-    let mut files: Vec<_> = files.map(|one| one.expect("a file").path()).collect();
+    let mut files: Vec<_> = files.map(|entry| entry.expect("a file").path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "sql"));
     files.sort();
     for file in files {
@@ -63,9 +64,11 @@ async fn migrate(pool: &PgPool) {
     }
 }
 
+/// Stores the destinations and contracts of `valid.json`, and creates the table `orders`.
 async fn publish(pool: &PgPool) {
     let golden = golden("valid.json");
     for (destination, partitions) in golden["destinations"].as_object().expect("destinations") {
+        // The topic has the destination's name, and an envelope may have 1,000,000 bytes.
         let sql = "SELECT countersign.publish_destination($1, $1, $2::int, 1000000)";
         let query = sqlx::query(sql).bind(destination).bind(partitions.as_i64());
         query.execute(pool).await.expect("published");

@@ -132,7 +132,8 @@ enum Either {
     Text(String),
 }
 
-/// Values that between them write every form.
+/// Four values that between them contain every enum variant, and every optional field both with and
+/// without a value.
 pub(crate) fn samples() -> [Everything; 4] {
     let place = Place {
         street_name: "High Street".to_owned(),
@@ -148,45 +149,45 @@ pub(crate) fn samples() -> [Everything; 4] {
         Payment::Split(1, 2),
     ];
 
-    let mut number = 0;
+    let mut sample_number = 0;
     payments.map(|payment| {
-        number += 1;
-        let some = number % 2 == 0;
+        sample_number += 1;
+        let has_optionals = sample_number % 2 == 0;
 
         Everything {
             some_id: Uuid::nil(),
             total: Decimal::new(-4250, 2),
             rate: Decimal::new(5, 1),
             created_at: OffsetDateTime::UNIX_EPOCH,
-            paid_at: some.then_some(OffsetDateTime::UNIX_EPOCH),
+            paid_at: has_optionals.then_some(OffsetDateTime::UNIX_EPOCH),
             seen_at: OffsetDateTime::UNIX_EPOCH,
             small: 255,
             large: -1,
             ratio: 1.0,
-            shouted: some,
+            shouted: has_optionals,
             r#type: Cow::Borrowed("a"),
-            nothing_or_text: some.then(String::new),
-            text_or_absent: some.then(String::new),
-            lines: if some { vec![line.clone()] } else { Vec::new() },
-            more_lines: some.then(|| vec![None, Some(line.clone())]),
-            one_line: some.then(|| Box::new(line.clone())),
+            nothing_or_text: has_optionals.then(String::new),
+            text_or_absent: has_optionals.then(String::new),
+            lines: if has_optionals { vec![line.clone()] } else { Vec::new() },
+            more_lines: has_optionals.then(|| vec![None, Some(line.clone())]),
+            one_line: has_optionals.then(|| Box::new(line.clone())),
             tags: BTreeMap::from([("a".to_owned(), BTreeSet::from([1, 2]))]),
             pair: (1, "b".to_owned()),
             bytes: [1, 2],
-            level: if some { Level::High } else { Level::VeryLow },
-            maybe_level: some.then_some(Level::VeryLow),
+            level: if has_optionals { Level::High } else { Level::VeryLow },
+            maybe_level: has_optionals.then_some(Level::VeryLow),
             payment,
-            shape: match number {
+            shape: match sample_number {
                 1 => Shape::Missing,
                 2 => Shape::RoundTable { radius: 1.5 },
                 _ => Shape::Placed(place.clone()),
             },
-            change: match number {
+            change: match sample_number {
                 1 => Change::Cleared,
                 2 => Change::Set(1),
                 _ => Change::Moved { new_place: place.clone() },
             },
-            either: if some { Either::Number(1) } else { Either::Text("c".to_owned()) },
+            either: if has_optionals { Either::Number(1) } else { Either::Text("c".to_owned()) },
             price: Price { cents: 1 },
             code: Code { text: "d".to_owned() },
             anything: serde_json::json!([1, null]),

@@ -1,5 +1,6 @@
 //! The Rust client stores exactly the bytes of the golden vectors, and rejects the invalid ones.
 //! The vectors are the inputs and expected results in `shared-contract/golden`.
+//! The assertions on their number guard against a file that has lost its cases.
 
 use crate::database::{golden, with_outbox};
 use countersign::{Append, Contract, Error, Event, Outbox, Writer};
@@ -10,8 +11,18 @@ use std::time::SystemTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Appends a vector, returns the stored event and rolls back.
-async fn append(pool: &PgPool, given: &Value) -> Result<(String, String, String, i32), Error> {
+/// An event as the outbox has stored it.
+#[derive(Debug)]
+struct StoredEvent {
+    envelope: String,
+    envelope_sha256: String,
+    key: String,
+    partition: i32,
+}
+
+/// Appends a vector, returns the stored event and rolls back. It calls the `Writer` directly, so
+/// only the database validates the event, and the contract needs no schema.
+async fn append(pool: &PgPool, given: &Value) -> Result<StoredEvent, Error> {
     let text = |name: &str| given[name].as_str();
     let number =
         |name: &str| given[name].as_i64().map(|number| i32::try_from(number).expect("32 bits"));
@@ -38,10 +49,13 @@ async fn append(pool: &PgPool, given: &Value) -> Result<(String, String, String,
 
     let mut tx = pool.begin().await.expect("begun");
     tx.append(&event).await?;
+    // A destination's partitions have consecutive lane numbers.
     let stored = "SELECT convert_from(envelope_bytes, 'UTF8'), encode(envelope_sha256, 'hex'), partition_key_text, \
                   lane - first_lane FROM countersign.outbox_event NATURAL JOIN countersign.outbox_contract \
                   NATURAL JOIN countersign.outbox_destination";
-    Ok(sqlx::query_as(stored).fetch_one(&mut *tx).await.expect("one event"))
+    let (envelope, envelope_sha256, key, partition): (String, String, String, i32) =
+        sqlx::query_as(stored).fetch_one(&mut *tx).await.expect("one event");
+    Ok(StoredEvent { envelope, envelope_sha256, key, partition })
 }
 
 #[test]
@@ -52,10 +66,10 @@ fn valid_appends_store_the_golden_bytes() {
         for vector in vectors {
             let name = &vector["name"];
             let stored = append(&pool, &vector["append"]).await;
-            let (envelope, hash, key, partition) =
+            let StoredEvent { envelope, envelope_sha256, key, partition } =
                 stored.unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!(envelope, vector["envelope"], "{name}");
-            assert_eq!(hash, vector["envelope_sha256"], "{name}");
+            assert_eq!(envelope_sha256, vector["envelope_sha256"], "{name}");
             assert_eq!(key, vector["key"], "{name}");
             assert_eq!(partition, vector["partition"], "{name}");
         }
@@ -144,6 +158,7 @@ fn rejects_a_schema_violation_on_the_client() {
             };
             let refusal = refused.expect_err("refused").to_string();
             let text = |key: &str| case[key].as_str().expect("a text");
+            // The message names the invalid field, but not its value.
             assert!(refusal.contains(text("field")), "{name}: {refusal}");
             assert!(!refusal.contains(text("value")), "{name}: {refusal}");
         }

@@ -1,5 +1,5 @@
-//! The hints that all the libraries share. A Rust finding already states the cause, so the hint for
-//! a payload is only the remedy.
+//! The Rust client gives the same hints after common mistakes as the other client libraries.
+//! `golden/hints.json` lists the mistakes, each as a *vector* with its expected hint.
 
 use crate::database::{golden, with_outbox};
 use countersign::{Contract, Event, Outbox};
@@ -25,6 +25,7 @@ impl Event for Shipped {
     }
 }
 
+/// Begins a transaction, and runs the vector's statements that set up its mistake.
 async fn prepared(pool: &PgPool, vector: &Value) -> PgTransaction<'static> {
     let mut tx = pool.begin().await.expect("begun");
     for statement in vector["prepare"].as_array().expect("statements") {
@@ -38,6 +39,7 @@ async fn prepared(pool: &PgPool, vector: &Value) -> PgTransaction<'static> {
 fn explains_a_rejected_event() {
     with_outbox("hints_events", async |pool| {
         for vector in golden("hints.json")["events"].as_array().expect("events") {
+            // Rust's types or the derive macro rule these mistakes out.
             if matches!(vector["in_rust"].as_str(), Some("at compile time" | "impossible")) {
                 continue;
             }
@@ -48,9 +50,12 @@ fn explains_a_rejected_event() {
             let error = Outbox::new().append(&mut tx, "a", 1, &event).await.expect_err("refused");
             tx.rollback().await.expect("rolled back");
 
+            // A shared hint may have the form `CAUSE; REMEDY`. A Rust error already states the
+            // cause, so its hint is only the remedy.
             let hint = vector["hint"].as_str().or(vector["only_printed"].as_str());
             let first_line = hint.and_then(|hint| hint.lines().next());
-            let remedy = first_line.map(|line| line.split_once("; ").map_or(line, |parts| parts.1));
+            let remedy =
+                first_line.map(|line| line.split_once("; ").map_or(line, |(_, remedy)| remedy));
             assert_eq!(error.hint(), remedy, "{error}");
             assert_eq!(error.source().map(ToString::to_string).as_deref(), remedy);
             assert!(format!("{error:?}").contains(remedy.unwrap_or_default()));

@@ -44,6 +44,8 @@ fn trace_context_defaults_to_the_active_span() {
 
         let traced =
             Outbox::new().trace_context(|headers| TraceContextPropagator::new().inject(headers));
+        // Inside the request's span: the span is used, an explicit context replaces it, even an
+        // empty one, and an outbox without a propagator ignores it.
         for (outbox, expected) in [
             (traced.tenant_id("acme"), &*format!("{ACTIVE} a=1")),
             (traced.trace(EXPLICIT, ""), EXPLICIT),
@@ -52,6 +54,8 @@ fn trace_context_defaults_to_the_active_span() {
         ] {
             assert_stored(&pool, &outbox, TRACE, expected).with_context(request.clone()).await;
         }
+
+        // Outside any span, no context is stored.
         assert_stored(&pool, &traced, TRACE, "").await;
     });
 }

@@ -16,11 +16,14 @@ struct OrderPlaced {
 
 const EVENT: OrderPlaced = OrderPlaced { customer: None, total: 1.0 };
 
+/// Unix seconds in the year 2128, so that no event becomes due during the test.
+const FAR_FUTURE: u64 = 5_000_000_000;
+
 /// The pending event ids, by tenant and key.
 #[derive(Default)]
-struct Double(BTreeMap<(Option<String>, String), String>);
+struct InMemoryWriter(BTreeMap<(Option<String>, String), String>);
 
-impl Writer for Double {
+impl Writer for InMemoryWriter {
     async fn append(&mut self, _: &Append<'_>) -> Result<(), Error> {
         Ok(())
     }
@@ -28,7 +31,7 @@ impl Writer for Double {
     async fn refuse(&mut self, _: &str) {}
 }
 
-impl ScheduleWriter for Double {
+impl ScheduleWriter for InMemoryWriter {
     async fn schedule_by_key(
         &mut self,
         key: &str,
@@ -46,12 +49,13 @@ impl ScheduleWriter for Double {
     }
 }
 
-/// Returns the id of the one event that it leaves pending.
+/// Schedules three events under one key: one for the tenant `acme`, which is then cancelled, and
+/// two without a tenant, of which the second replaces the first. Returns the id of the last one.
 async fn replace_and_cancel(writer: &mut impl ScheduleWriter) -> String {
     let (outbox, acme) = (Outbox::new(), Outbox::new().tenant_id("acme"));
     let mut ids = Vec::new();
     for (outbox, seconds) in [(&acme, 0), (&outbox, 1), (&outbox, 2)] {
-        let due = SystemTime::UNIX_EPOCH + Duration::from_secs(5_000_000_000 + seconds);
+        let due = SystemTime::UNIX_EPOCH + Duration::from_secs(FAR_FUTURE + seconds);
         let id = outbox.schedule_by_key(writer, "k", due, "a", &EVENT).await;
         ids.push(id.expect("scheduled"));
     }
@@ -65,7 +69,7 @@ async fn replace_and_cancel(writer: &mut impl ScheduleWriter) -> String {
 #[test]
 fn replaces_and_cancels_by_key_with_and_without_a_database() {
     with_outbox("keys", |pool| async move {
-        let mut double = Double::default();
+        let mut double = InMemoryWriter::default();
         let id = replace_and_cancel(&mut double).await;
         assert_eq!(double.0.into_values().collect::<Vec<_>>(), [id]);
 
@@ -73,6 +77,7 @@ fn replaces_and_cancels_by_key_with_and_without_a_database() {
         let id = replace_and_cancel(&mut tx).await;
         tx.commit().await.expect("committed");
 
+        // An explicit event id and an empty key are both rejected.
         for (outbox, key, field) in
             [(Outbox::new().event_id("e"), "k", "event_id"), (Outbox::new(), "", "key")]
         {
@@ -93,6 +98,6 @@ fn replaces_and_cancels_by_key_with_and_without_a_database() {
             "SELECT event_id, extract(epoch FROM due_at)::bigint FROM countersign.outbox_scheduled",
         );
         let pending: Vec<(String, i64)> = pending.fetch_all(&pool).await.expect("rows");
-        assert_eq!(pending, [(id, 5_000_000_002)]);
+        assert_eq!(pending, [(id, FAR_FUTURE.cast_signed() + 2)]);
     });
 }

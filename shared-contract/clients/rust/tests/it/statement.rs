@@ -24,7 +24,9 @@ fn a_statement_stores_what_append_does_and_a_rejected_one_aborts() {
             .tenant_id("acme")
             .trace("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "a=b");
 
+        // Every metadata field is set, and the texts need escaping in JSON and in SQL.
         let event = Placed(json!({"customer": "Zoë \"'\\\n", "total": 1.5}));
+        // `vouched` records that the client validated the payload.
         let read = "SELECT concat_ws(' ', envelope_bytes, traceparent, tracestate, vouched) FROM countersign.outbox_event";
         let mut tx = pool.begin().await.expect("begun");
         outbox.append(&mut tx, "o'1", 7, &event).await.expect("appended");
@@ -53,10 +55,11 @@ fn a_statement_stores_what_append_does_and_a_rejected_one_aborts() {
             tx.commit().await.expect("an aborted transaction rolls back silently");
         }
 
-        let all = async |sql: &'static str| {
+        // Only the valid event and its order were committed.
+        let query_strings = async |sql: &'static str| {
             sqlx::query_scalar::<_, String>(sql).fetch_all(&pool).await.expect("rows")
         };
-        assert_eq!(all(read).await, [expected]);
-        assert_eq!(all("SELECT id FROM orders").await, ["o'1"]);
+        assert_eq!(query_strings(read).await, [expected]);
+        assert_eq!(query_strings("SELECT id FROM orders").await, ["o'1"]);
     });
 }

@@ -1,5 +1,7 @@
-//! Measures commands whose handler inserts one row. Each caller waits for an outcome before it
-//! sends its next command. The subjects take turns on one PostgreSQL server.
+//! Measures the throughput and latency of the durable command service, with a handler that inserts
+//! one row. Each caller has its own session, and waits for an outcome before it sends its next
+//! command. The *subjects*, the implementations that are compared, take turns on one PostgreSQL
+//! server.
 //!
 //! DBOS Transact needs Go, and `--quick` leaves it out. No figure can fail the benchmark.
 #![forbid(unsafe_code)]
@@ -17,7 +19,9 @@ use std::time::{Duration, Instant};
 use subjects::{Servers, Subject};
 use tokio::task::JoinSet;
 
+/// The numbers of concurrent callers.
 const SESSIONS: [usize; 2] = [1, 64];
+/// How often each subject is measured.
 const TURNS: usize = 3;
 
 struct Turn {

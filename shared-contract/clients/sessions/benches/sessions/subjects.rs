@@ -22,10 +22,13 @@ type Socket = WebSocketStream<TcpStream>;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Subject {
+    /// The service, through its WebSocket protocol.
     WebSocket,
+    /// The service, through this crate's HTTP client.
     RustClient,
     /// The least that a durable admission and a durable effect can cost.
     TwoCommits,
+    /// DBOS Transact, a durable workflow library, in a Go process.
     Dbos,
 }
 
@@ -38,6 +41,7 @@ pub(crate) struct Servers {
     dbos: Option<(Child, String)>,
 }
 
+/// One sequential sender of commands to a subject.
 pub(crate) enum Caller {
     WebSocket { socket: Box<Socket>, session: String },
     RustClient(Box<Session>),
@@ -149,6 +153,7 @@ impl Caller {
     }
 }
 
+/// Sends a request of the session protocol, DASP, as a CloudEvent.
 async fn send(socket: &mut Socket, kind: &str, data: Value) {
     let request = json!({
         "specversion": "1.0", "id": "1", "requestid": "1", "source": "urn:benchmark",

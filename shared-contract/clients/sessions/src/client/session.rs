@@ -1,4 +1,8 @@
-//! Commands and updates of one session, with retries and replay.
+//! The client of one session: it submits commands and reads updates, and retries both.
+//!
+//! A session lives on a *host*, the service that runs its commands. Its history is a sequence of
+//! numbered *updates*, and a *cursor* marks the last one that the client has applied. The host's
+//! *source* identifies its database, and changes when that is replaced.
 //!
 //! Invariant: every request names the expected source. Because a host may ignore that, the session
 //! is also reopened after any failure but a rate limit, before a command is retried.
@@ -17,7 +21,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The first pause between reads of an outcome, if the host does not wait. It grows to [`POLL_INTERVAL`].
+/// The first pause between reads of an outcome, if the host does not wait (long-poll).
+/// It grows to [`POLL_INTERVAL`].
 const FIRST_OUTCOME_POLL: Duration = Duration::from_millis(4);
 /// The pause between reads of updates doubles from [`POLL_INTERVAL`] up to this.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -167,14 +172,16 @@ impl Session {
                 return Ok(update);
             }
 
+            // If the session has later updates, the host has left out the next one.
             if head == applied {
                 self.gap_since = None;
             } else if self.gap_since.get_or_insert_with(Instant::now).elapsed() >= GAP_LIMIT {
                 return Err(Violation::MissingUpdate(applied + 1).into());
             }
 
-            // The answer is only a signal, because it lacks the last applied update. The shortest
-            // pause remains, so that a busy session does not use up the rate limit.
+            // A long poll only signals that there is a new update. The next iteration reads it
+            // together with the last applied one. The shortest pause remains, so that a busy
+            // session does not use up the rate limit.
             let started = Instant::now();
             if can_wait && head == applied && self.await_update(applied).await? {
                 pause = POLL_INTERVAL.saturating_sub(started.elapsed());
@@ -228,6 +235,8 @@ impl Session {
         Ok(page)
     }
 
+    /// Reads up to `limit` updates after the sequence number `after`. Fails if the session no
+    /// longer reaches `applied`.
     async fn read_page(
         &mut self,
         after: u64,
@@ -246,6 +255,7 @@ impl Session {
         }
     }
 
+    /// Sends a request, and retries temporary failures with backoff, without limit.
     async fn request(
         &mut self,
         exchange: Exchange,
@@ -275,6 +285,7 @@ impl Session {
         }
     }
 
+    /// Sends a request once, after opening the session if necessary.
     async fn attempt(&mut self, exchange: Exchange, data: &Value) -> Result<Answer, RequestError> {
         // The flag stays false if this attempt fails or is dropped.
         if !std::mem::take(&mut self.is_open) {
@@ -285,7 +296,10 @@ impl Session {
         }
 
         let reply = self.client.request(exchange, data).await;
-        self.is_open = reply.as_ref().err().is_none_or(RequestError::is_rate_limit);
+        self.is_open = match &reply {
+            Ok(_) => true,
+            Err(error) => error.is_rate_limit(),
+        };
         reply
     }
 }

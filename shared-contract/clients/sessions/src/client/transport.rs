@@ -1,4 +1,8 @@
-//! Sends one request over HTTP, and checks that the reply answers it.
+//! Sends one request of the session protocol, DASP, over HTTP, and validates the reply.
+//!
+//! Requests and replies are CloudEvents. The *host* is the service that runs commands. It answers a
+//! command with a *receipt*, and later with an *outcome*. The header `Prefer: wait=N` asks it to
+//! hold a request open for up to N seconds until there is a result.
 
 use super::message::{decode, validate};
 use super::{ClientError, HostError, Violation};
@@ -143,19 +147,23 @@ impl Client {
             Value::Array(batch) if exchange.preference.is_some() => batch.into_iter(),
             reply => vec![reply].into_iter(),
         };
-        let data = self.check(&request, replies.next().unwrap_or_default(), exchange.reply)?;
+        let data =
+            self.validate_reply(&request, replies.next().unwrap_or_default(), exchange.reply)?;
 
-        // The command is admitted whatever follows its receipt. Reading the outcome reports a failure.
-        let outcome = replies.next().and_then(|reply| self.check(&request, reply, "outcome").ok());
+        // The command is admitted whatever follows its receipt, so an invalid outcome is ignored.
+        // The caller then reads the outcome separately, which reports any failure.
+        let outcome =
+            replies.next().and_then(|reply| self.validate_reply(&request, reply, "outcome").ok());
 
         let applied = response.headers().get("preference-applied");
-        let can_wait =
-            applied.and_then(|it| it.to_str().ok()).is_some_and(|it| it.contains("wait="));
+        let can_wait = applied
+            .and_then(|value| value.to_str().ok())
+            .is_some_and(|value| value.contains("wait="));
         Ok(Answer { data, outcome, can_wait })
     }
 
     /// Returns the data of a reply, which must have the type `reply_kind` and answer the request.
-    fn check(
+    fn validate_reply(
         &self,
         request: &Value,
         mut reply: Value,
@@ -188,12 +196,12 @@ impl Client {
             None => {}
         }
 
-        let data = &request["data"];
-        let repeated = ["session_id", "command_id", "actor_id", "profile", "after"].into_iter();
-        let mut repeated = repeated.filter(|field| !data[field].is_null());
-        if reply["type"] != format!("dasp.v1.{reply_kind}")
-            || repeated.any(|field| answer[field] != data[field])
-        {
+        // A reply repeats each of these fields that the request has.
+        let requested = &request["data"];
+        let has_other_value = ["session_id", "command_id", "actor_id", "profile", "after"]
+            .into_iter()
+            .any(|field| !requested[field].is_null() && answer[field] != requested[field]);
+        if reply["type"] != format!("dasp.v1.{reply_kind}") || has_other_value {
             return Err(Violation::Malformed.into());
         }
 

@@ -1,6 +1,9 @@
 //! A session is an ordered history of idempotent commands. Only its creator may use it, unless the
 //! service has an authorizer; others get `not_found`. The service's database role has no operator
 //! privileges.
+//!
+//! `Shop` is the service under test. `client.start(id, name, fault)` opens the session `id`, and
+//! submits a command with the same id. The empty fault means that the handler succeeds.
 
 use crate::client::{Client, open_request, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -9,6 +12,8 @@ use countersign_sessions::Actor;
 use serde_json::json;
 use sqlx::Executor as _;
 
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+
 #[tokio::test]
 async fn only_the_creator_has_access_by_default() {
     let database = SessionDatabase::create().await;
@@ -16,6 +21,8 @@ async fn only_the_creator_has_access_by_default() {
     let mut ada = Client::connect(shop.server.address()).await;
     ada.start("c1", "place", "").await;
 
+    // A request names the session, its actor (its kind) and that actor's version. The service has
+    // only version 1 of `orders`, and the session `operators` is reserved.
     for (opening, code) in [
         (open_request("c1", "orders", "2"), "conflict"),
         (open_request("c1", "carts", "1"), "conflict"),
@@ -27,6 +34,7 @@ async fn only_the_creator_has_access_by_default() {
     }
     assert_eq!(database.count("countersign.command_session WHERE session = 'new'").await, 0);
 
+    // Another user cannot even tell that the session exists.
     let server = listen(&shop.service, "grace").await;
     let mut grace = Client::connect(server.address()).await;
     for (kind, data) in [
@@ -77,6 +85,8 @@ async fn a_connection_follows_a_bounded_number_of_sessions() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
+
+    // The limit is 256 sessions. Exceeding it leaves the open ones usable.
     for number in 0..256 {
         assert_eq!(client.open(&format!("s{number}")).await["cursor"], 0);
     }
@@ -104,7 +114,7 @@ async fn the_session_role_has_no_operator_privileges() {
     ] {
         let error = user.execute(statement).await.expect_err(statement);
         let error = error.into_database_error().unwrap();
-        assert_eq!(error.code().as_deref(), Some("42501"), "{statement}");
+        assert_eq!(error.code().as_deref(), Some(INSUFFICIENT_PRIVILEGE), "{statement}");
     }
     database.remove().await;
 }

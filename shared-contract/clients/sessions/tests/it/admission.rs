@@ -1,6 +1,9 @@
-//! An admission leases its command to the local worker, and trusts what it remembers of a session
-//! only until its transaction has compared it. `ship` has an external effect and no hook, so a
-//! stranded lease would make it `uncertain`.
+//! *Admission* is the transaction that saves a new command. It leases the command directly to the
+//! worker in the same process, and it checks what that process has cached about the session.
+//!
+//! No failure may leave such a lease without a worker. The tests use the command `ship`, whose
+//! effect is a row in the table `external`. It has no recovery hook, so an expired lease would make
+//! its outcome `uncertain`. `order(1, "")` is an input of one cent without a simulated fault.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -17,12 +20,13 @@ use std::time::Duration;
 use testkit::tcp_proxy::TcpProxy;
 use tokio::sync::oneshot;
 
-/// Makes the commit of an admission that leases its command wait for a lock.
+/// Makes the commit of an admission that leases its command wait for advisory lock 7.
 const SLOW_COMMIT: &str = "
     CREATE FUNCTION wait_for_test() RETURNS trigger LANGUAGE plpgsql
         AS 'BEGIN PERFORM pg_advisory_xact_lock(7); RETURN NULL; END';
     CREATE CONSTRAINT TRIGGER slow_commit AFTER INSERT ON countersign.command_pending INITIALLY DEFERRED
        FOR EACH ROW WHEN (NEW.owner IS NOT NULL) EXECUTE FUNCTION wait_for_test()";
+/// The backends that are waiting for a lock.
 const BLOCKED: &str =
     "pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
 
@@ -34,6 +38,7 @@ struct Committing {
 }
 
 impl Committing {
+    /// Submits commands until the commit of one is blocked.
     async fn start(database: &SessionDatabase, shop: &Shop) -> Self {
         database.execute(SLOW_COMMIT).await;
         let mut lock = database.owner.begin().await.unwrap();
@@ -54,6 +59,7 @@ impl Committing {
         panic!("no command was leased during its admission");
     }
 
+    /// Lets the admission commit. Returns its session and its command's id.
     async fn commit(self) -> (Session, String) {
         self.lock.commit().await.unwrap();
         (self.session, self.command)
@@ -170,15 +176,18 @@ async fn revoked_access_ends_admissions_waits_and_streams() {
 
     is_revoked.store(true, SeqCst);
     let shop = shop.with_worker();
-    let is_denied = |error| matches!(error, ClientError::Rejected(it) if it.code == "not_found");
+    let is_denied =
+        |error| matches!(error, ClientError::Rejected(reply) if reply.code == "not_found");
     assert!(is_denied(waiting.await.unwrap().unwrap_err()));
     assert!(is_denied(ada.submit("second", "place", order(1, "")).await.unwrap_err()));
 
+    // Grace still has access, and the rejected command's id is still free.
     let server = listen(&shop.service, "grace").await;
     let mut grace = Client::connect(server.address()).await;
     grace.open("s").await;
     assert_eq!(grace.submit("s", "second", "place", order(1, "")).await, "accepted");
 
+    // Ada's stream ends without anything that happened after the revocation.
     while let Some(line) = stream.next_line().await.unwrap() {
         assert!(!line.contains("command.outcome") && !line.contains("second"), "{line}");
     }
@@ -194,12 +203,14 @@ async fn a_replaced_database_is_not_answered_from_memory() {
         before.open(session).await;
     }
 
-    let owners = "UPDATE countersign.command_session SET creator = 'grace' WHERE session IN";
-    database.execute(&format!("{owners} ('given')")).await;
+    // Ada has opened three sessions, so the service has cached them. The database then gets a new
+    // identity, in which she has lost `taken`, and regained `given`, which she was last denied.
+    let give_to_grace = "UPDATE countersign.command_session SET creator = 'grace' WHERE session IN";
+    database.execute(&format!("{give_to_grace} ('given')")).await;
     assert_eq!(before.view("given").await["error"]["code"], "not_found");
     database
         .execute(&format!(
-            "{owners} ('taken'); UPDATE countersign.command_host SET id = DEFAULT;
+            "{give_to_grace} ('taken'); UPDATE countersign.command_host SET id = DEFAULT;
              UPDATE countersign.command_session SET creator = 'ada' WHERE session = 'given'"
         ))
         .await;
@@ -210,7 +221,8 @@ async fn a_replaced_database_is_not_answered_from_memory() {
         assert_eq!(after.submit(session, session, "place", order(1, "")).await, result);
     }
 
-    // Another host's source need not have the form of ours.
+    // A request that expects another service is refused, even if that service's identity (its
+    // source) has another form than ours. Only the two accepted commands are saved.
     let foreign = json!({
         "session_id": "kept", "command_id": "foreign", "name": "place", "input": order(1, ""),
     });

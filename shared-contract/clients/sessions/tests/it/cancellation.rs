@@ -7,7 +7,8 @@ use crate::database::SessionDatabase;
 use crate::shop::Shop;
 use serde_json::{Value, json};
 
-/// Returns the cancellation's result.
+/// Submits the command `id`, which cancels `target`, and then repeats it as a duplicate. Returns
+/// the cancellation's result.
 async fn cancel(client: &mut Client, session: &str, id: &str, target: &str) -> Value {
     for disposition in ["accepted", "duplicate"] {
         let input = json!({ "command_id": target });
@@ -21,11 +22,14 @@ async fn cancels_queued_and_running_commands_without_effect() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
+
+    // Session `s` has a hanging command, whose id is also `s`, and two more behind it.
     client.start("s", "place", "hang").await;
     client.submit("s", "queued", "charge", order(1, "")).await;
     client.submit("s", "last", "place", order(7, "")).await;
     database.wait_for("external WHERE kind = 'hanging'").await;
 
+    // Another session cannot cancel them.
     client.open("other").await;
     let foreign = client.submit("other", "x0", "cancel", json!({ "command_id": "queued" }));
     assert_eq!(foreign.await, "not_found");
@@ -35,6 +39,8 @@ async fn cancels_queued_and_running_commands_without_effect() {
     for id in ["queued", "s"] {
         assert_eq!(client.outcome(id).await["status"], "cancelled");
     }
+
+    // The session's total has only the last order's 7 cents.
     assert_eq!(client.outcome("last").await["output"]["total"], 7);
     assert_eq!(cancel(&mut client, "s", "x3", "last").await, "already_settled");
     assert_eq!(database.orders_and_events().await, (1, 1));
@@ -86,6 +92,8 @@ async fn an_external_handler_decides_whether_it_can_stop() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
+
+    // Both handlers charge and then wait for the cancellation. One refunds, and one finishes.
     for (fault, status) in [("refund", "cancelled"), ("too_late", "completed")] {
         client.start(fault, "charge", fault).await;
         database.wait_for(&format!("external WHERE command = '{fault}'")).await;

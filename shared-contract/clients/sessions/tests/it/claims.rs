@@ -1,4 +1,6 @@
-//! A service claims its own commands, from any host, and does not read those of others.
+//! Several services can share one queue of commands. Each *claims* (leases) only those that it has
+//! handlers for, whichever process saved them, and does not read the others. It finds them by their
+//! *route*, which stands for the actor (the kind of session), its version and the command's name.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -11,7 +13,7 @@ const MIGRATION: &str = include_str!(
     "../../../../../adapters/outbound/persistence-postgres/migrations/0068_command_routes.sql"
 );
 
-/// Queues one command in each of `count` new sessions, with the columns that 0.1.8 writes.
+/// Queues one command in each of `count` new sessions, without a route, as release 0.1.8 does.
 async fn queue_as_0_1_8(database: &SessionDatabase, actor: &str, count: u32) {
     let numbers =
         format!("(SELECT '{actor}-' || n AS id FROM generate_series(1, {count}) AS n) ids");
@@ -32,17 +34,19 @@ async fn queue_as_0_1_8(database: &SessionDatabase, actor: &str, count: u32) {
 #[tokio::test]
 async fn a_claim_reads_no_commands_of_other_services() {
     let database = SessionDatabase::create().await;
+    // Claims up to 8 `place` commands of the actor `orders`, with a lease of 20 seconds.
     let claim = format!(
         "SELECT * FROM countersign.claim_commands('{{orders}}', '{{place}}', '{{{PROFILE}#1}}', 'worker', 20, 8)"
     );
     queue_as_0_1_8(&database, "carts", 10_000).await;
 
-    // With statistics, the planner believes that every command has the same route.
+    // With statistics, the planner believes that every command has the same route. The bare
+    // SELECT does nothing, so the first pass has no statistics.
     for statistics in ["SELECT", "ANALYZE"] {
         database.execute(statistics).await;
         let mut connection = database.owner.acquire().await.unwrap();
-        let touched = buffers(&mut connection, &claim).await;
-        assert!(touched <= 10, "{statistics}: {touched}");
+        let pages_read = buffers(&mut connection, &claim).await;
+        assert!(pages_read <= 10, "{statistics}: {pages_read}");
     }
 
     queue_as_0_1_8(&database, "orders", 1).await;

@@ -1,5 +1,8 @@
-//! A strict WebSocket client.
-//! It checks the schema and `source` of every message, and that pushes are contiguous.
+//! A strict WebSocket client of the session service.
+//!
+//! It checks the schema of every message, and that all have the same `source`, the service's
+//! identity. The service pushes each *update* (history entry) of an open session, and the client
+//! checks that their sequence numbers have no gaps.
 
 use crate::database::DEADLINE;
 use crate::shop::{PROFILE, TOKEN};
@@ -22,9 +25,11 @@ static REPLY: LazyLock<Schema> =
 pub(crate) struct Client {
     socket: WebSocketStream<TcpStream>,
     requests: u32,
+    /// The sequence number of each open session's last update.
     cursors: BTreeMap<String, u64>,
-    /// The host's, from its first message.
+    /// The service's identity, from its first message.
     pub(crate) source: Option<Value>,
+    /// Every update that the service has pushed.
     pub(crate) pushed: Vec<Value>,
 }
 
@@ -66,7 +71,7 @@ impl Client {
         self.ask("session.open", open_request(session, "orders", "1")).await
     }
 
-    /// Returns the receipt's disposition, or the error's code.
+    /// Returns the receipt's disposition (`accepted` or `duplicate`), or the error's code.
     pub(crate) async fn submit(
         &mut self,
         session: &str,
@@ -141,6 +146,7 @@ pub(crate) fn open_request(session: &str, actor: &str, version: &str) -> Value {
     json!({ "session_id": session, "actor_id": actor, "profile": { "id": PROFILE, "version": version } })
 }
 
+/// A command's input. `fault` names the failure that its handler simulates, or is empty.
 pub(crate) fn order(cents: i64, fault: &str) -> Value {
     json!({ "cents": cents, "fault": fault })
 }

@@ -1,6 +1,9 @@
 //! A session runs its commands in order, once for each command id. A transactional command's
 //! writes, events and outcome commit together, and a failed one leaves only its outcome. A cursor
 //! counts the session's updates: each admission, application update and outcome.
+//!
+//! `order(cents, fault)` is a command's input, whose fault selects a failure in `shop.rs`.
+//! `client.start(id, name, fault)` opens the session `id` and submits a command with the same id.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -64,6 +67,7 @@ async fn a_failed_command_leaves_only_its_outcome() {
             (&outcome["status"], &outcome["error"]["code"]),
             (&json!("failed"), &json!(code))
         );
+        // The session has only the admission and the outcome, and its state is unchanged.
         let view = client.view(fault).await;
         assert_eq!((&view["cursor"], &view["state"]), (&json!(2), &json!({})), "{fault}");
     }
@@ -79,6 +83,7 @@ async fn waits_out_unavailable_dependencies_and_frozen_appends() {
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     client.start("c1", "place", "later").await;
+    // The command is retried, but its attempts do not count as failures.
     database.wait_for("countersign.command_pending WHERE attempts > 1 AND failures = 0").await;
     database.execute("UPDATE countersign.outbox_gate SET admission = DEFAULT").await;
     assert_eq!(client.outcome("c1").await["status"], "completed");
@@ -114,11 +119,13 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
             views.push(client.view(&session).await);
         }
 
+        // In order, the running total after each command is 1 + 2 + … + cents.
         for cents in 1..=10 {
             let outcome = client.outcome(&format!("{session}.{cents}")).await;
             assert_eq!(outcome["output"]["total"], cents * (cents + 1) / 2);
         }
 
+        // Each view's state is the sum of exactly the updates up to its cursor.
         for view in views {
             let included = client.pushed.iter().take(view["cursor"].as_u64().unwrap() as usize);
             let added =
@@ -146,6 +153,7 @@ async fn rejected_commands_keep_their_id_free() {
     assert_eq!(client.submit("s", "c1", "place", order(1, "")).await, "not_found");
 
     client.open("s").await;
+    // Every attempt uses the id `c1`, and the last one is accepted.
     for (name, input, answer) in [
         ("steal", order(1, ""), "unsupported_command"),
         ("place", json!({ "cents": "one" }), "invalid_message"),
@@ -181,6 +189,7 @@ async fn reports_every_configuration_error() {
     let twice = || Actor::new("carts", PROFILE, "1");
     let error = builder.actor(twice()).actor(twice()).build().err().unwrap().to_string();
 
+    // One part of the message for each mistake above.
     for part in [
         "concurrency",
         "absolute URI",

@@ -1,4 +1,5 @@
-//! A command takes few transactions, and waits for no poll in the process that admitted it.
+//! The cost of the session service: a command takes two transactions, a session's state is fetched
+//! only on request, a commit wakes event streams without a poll, and requests are rate-limited.
 
 use crate::client::{Client, order};
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -125,7 +126,8 @@ async fn only_a_view_fetches_the_state() {
     database.remove().await;
 }
 
-/// With a poll for each command, this would take twice the deadline.
+/// If the stream found each outcome only by polling once a second, this would take twice the
+/// deadline.
 #[tokio::test]
 async fn a_commit_wakes_an_event_stream() {
     let database = SessionDatabase::create().await;
@@ -150,6 +152,7 @@ async fn one_setting_limits_principals_and_websockets() {
     let builder = Service::with_pool(&service_pool(&database.name)).actor(echo());
     let shop = Shop::of(builder.requests_per_second(1).build().unwrap()).await;
 
+    // A WebSocket's messages are delayed.
     let started = Instant::now();
     let mut client = Client::connect(shop.server.address()).await;
     for _ in 0..3 {
@@ -157,6 +160,7 @@ async fn one_setting_limits_principals_and_websockets() {
     }
     assert!(started.elapsed().as_secs() >= 1);
 
+    // HTTP requests are refused, once they exceed the allowed burst.
     let http = library_http::Client::from_environment().unwrap();
     let burst = (0..40).map(|_| {
         let request =

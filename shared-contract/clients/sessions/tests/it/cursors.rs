@@ -1,4 +1,5 @@
-//! A client's cursor applies each update of a session once and in order, and stops at a damaged
+//! A session's history is a sequence of numbered *updates*, and a client's *cursor* marks the last
+//! one that it applied. The cursor accepts each update once and in order, and stops at a damaged
 //! one. A seeded channel loses, repeats, reorders and changes the updates of a real service.
 
 use crate::client::{Client, order};
@@ -27,24 +28,62 @@ async fn history() -> Vec<Value> {
     client.pushed
 }
 
-/// Damages an update in one of eight ways.
-/// Returns the violation, or `None` if this way does not apply to the update.
-fn damage(event: &mut Value, way: usize, applied: u64) -> Option<Violation> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Damage {
+    DuplicateWithOtherData,
+    DuplicateWithOtherId,
+    UnknownName,
+    MismatchedSubject,
+    UnknownKind,
+    InvalidPayload,
+    OtherSession,
+    OtherHost,
+}
+
+const DAMAGES: [Damage; 8] = [
+    Damage::DuplicateWithOtherData,
+    Damage::DuplicateWithOtherId,
+    Damage::UnknownName,
+    Damage::MismatchedSubject,
+    Damage::UnknownKind,
+    Damage::InvalidPayload,
+    Damage::OtherSession,
+    Damage::OtherHost,
+];
+
+/// What the cursor found when it checked an update.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Situation {
+    Damaged(Damage),
+    /// A duplicate that is too old to compare.
+    Forgotten,
+    Repeated,
+    Gap,
+    Applied,
+}
+
+/// Damages an update for a cursor that has applied `applied` updates.
+/// Returns the expected violation, or `None` if this kind of damage does not apply to the update.
+fn damage(event: &mut Value, kind: Damage, applied: u64) -> Option<Violation> {
     let sequence = event["data"]["sequence"].as_u64().unwrap();
     let is_remembered = sequence <= applied && applied - sequence < REMEMBERED as u64;
 
     let is_next_application = sequence == applied + 1 && event["data"]["kind"] == "application";
-    let (pointers, violation): (&[&str], _) = match way {
-        0 if is_remembered => (&["/data/command_id"], Violation::ChangedDuplicate(sequence)),
-        1 if is_remembered => (&["/id"], Violation::ChangedDuplicate(sequence)),
-        2 if is_next_application => {
+    let (pointers, violation): (&[&str], _) = match kind {
+        Damage::DuplicateWithOtherData if is_remembered => {
+            (&["/data/command_id"], Violation::ChangedDuplicate(sequence))
+        }
+        Damage::DuplicateWithOtherId if is_remembered => {
+            (&["/id"], Violation::ChangedDuplicate(sequence))
+        }
+        Damage::UnknownName if is_next_application => {
             (&["/data/payload/name"], Violation::UnknownUpdate(sequence, "other".into()))
         }
-        3 => (&["/subject"], Violation::Malformed),
-        4 => (&["/data/kind"], Violation::Malformed),
-        5 => (&["/data/payload"], Violation::Malformed),
-        6 => (&["/subject", "/data/session_id"], Violation::OtherSession),
-        7 => {
+        Damage::MismatchedSubject => (&["/subject"], Violation::Malformed),
+        Damage::UnknownKind => (&["/data/kind"], Violation::Malformed),
+        Damage::InvalidPayload => (&["/data/payload"], Violation::Malformed),
+        Damage::OtherSession => (&["/subject", "/data/session_id"], Violation::OtherSession),
+        Damage::OtherHost => {
             event["source"] = json!("urn:other");
             (&[], Violation::OtherHost)
         }
@@ -62,7 +101,7 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
     let commands =
         Vec::from_iter(history.iter().map(|event| event["data"]["command_id"].as_str().unwrap()));
 
-    let mut met = BTreeSet::new();
+    let mut situations = BTreeSet::new();
     for seed in 0..60 {
         let mut state = DefaultHasher::new();
         let mut random = |bound: usize| {
@@ -70,44 +109,51 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
             state.finish() as usize % bound
         };
         let mut cursor = Cursor::start(history[0]["source"].as_str().unwrap(), "s");
-        let (mut applied, mut sent) = (Vec::new(), 0);
+        let (mut applied, mut next_index) = (Vec::new(), 0);
 
         while applied.len() < history.len() {
+            // The channel delivers any update, skips one, or delivers the next.
             let index = match random(6) {
                 0 => random(history.len()),
-                1 => sent + 1,
-                _ => sent,
+                1 => next_index + 1,
+                _ => next_index,
             }
             .min(history.len() - 1);
 
-            let (mut event, way) = (history[index].clone(), random(32));
-            let damaged = damage(&mut event, way, cursor.sequence());
+            // One delivery in four is chosen for damage.
+            let mut event = history[index].clone();
+            let damaged = DAMAGES.get(random(4 * DAMAGES.len())).and_then(|&kind| {
+                damage(&mut event, kind, cursor.sequence()).map(|violation| (kind, violation))
+            });
 
             let is_forgotten = index + REMEMBERED < applied.len();
             let situation = match (cursor.check(&profile, &event), damaged) {
-                (Err(found), Some(expected)) if found == expected => way.to_string(),
+                (Err(found), Some((kind, expected))) if found == expected => {
+                    Situation::Damaged(kind)
+                }
                 (Err(Violation::UnverifiableDuplicate(_)), None) if is_forgotten => {
-                    "forgotten".into()
+                    Situation::Forgotten
                 }
                 (Ok(Verdict::Duplicate), None) if index < applied.len() && !is_forgotten => {
-                    "repeated".into()
+                    Situation::Repeated
                 }
-                (Ok(Verdict::Gap), None) if index > applied.len() => "gap".into(),
+                (Ok(Verdict::Gap), None) if index > applied.len() => Situation::Gap,
                 (Ok(Verdict::Apply(update)), None) if index == applied.len() => {
                     applied.push(update.command_id);
+                    // The cursor must survive being saved and loaded.
                     cursor = serde_json::from_str(&json!(update.cursor).to_string()).unwrap();
-                    "applied".into()
+                    Situation::Applied
                 }
                 wrong => panic!("seed {seed}, update {}: {wrong:?}", index + 1),
             };
 
             // The channel continues from this update, unless the client asks for a replay.
-            sent = if situation == "repeated" { index + 1 } else { applied.len() };
-            met.insert(situation);
+            next_index = if situation == Situation::Repeated { index + 1 } else { applied.len() };
+            situations.insert(situation);
         }
         assert_eq!(applied, commands, "seed {seed}");
     }
 
     // The eight kinds of damage, and the four other situations.
-    assert_eq!(met.len(), 12, "{met:?}");
+    assert_eq!(situations.len(), 12, "{situations:?}");
 }

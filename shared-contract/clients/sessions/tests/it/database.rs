@@ -50,6 +50,7 @@ impl SessionDatabase {
         count.fetch_one(&self.owner).await.unwrap()
     }
 
+    /// Waits until `FROM rows` has a row.
     pub(crate) async fn wait_for(&self, rows: &str) {
         let found = async {
             let mut poll = interval(Duration::from_millis(50));

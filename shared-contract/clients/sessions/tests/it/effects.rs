@@ -16,7 +16,8 @@ use testkit::wait::{eventually, pass};
 /// A payment provider with a blocking client. Its calls do not return until the test lets them.
 #[derive(Default)]
 struct Provider {
-    is_released: (Mutex<bool>, Condvar),
+    is_released: Mutex<bool>,
+    release_signal: Condvar,
     calls: AtomicU32,
     payments: AtomicU32,
     lookups: AtomicU32,
@@ -25,14 +26,17 @@ struct Provider {
 impl Provider {
     fn pay(&self) {
         self.calls.fetch_add(1, SeqCst);
-        let (is_released, changed) = &self.is_released;
-        drop(changed.wait_timeout_while(is_released.lock().unwrap(), DEADLINE, |yes| !*yes));
+        let is_released = self.is_released.lock().unwrap();
+        drop(
+            self.release_signal
+                .wait_timeout_while(is_released, DEADLINE, |is_released| !*is_released),
+        );
         self.payments.fetch_add(1, SeqCst);
     }
 
     fn release(&self) {
-        *self.is_released.0.lock().unwrap() = true;
-        self.is_released.1.notify_all();
+        *self.is_released.lock().unwrap() = true;
+        self.release_signal.notify_all();
     }
 
     async fn await_call(&self) {
@@ -44,7 +48,7 @@ impl Provider {
     }
 }
 
-/// Admits the command `c1`, which pays. No worker runs yet.
+/// Starts a service (`Shop`) without a worker, and submits the command `c1`, which pays.
 async fn admit(
     configure: fn(Builder) -> Builder,
 ) -> (SessionDatabase, Arc<Provider>, Shop, Client) {
@@ -80,6 +84,7 @@ async fn a_payment_that_lands_after_its_timeout_is_not_reported_as_cancelled() {
     let _shop = shop.with_worker();
     provider.await_call().await;
     client.submit("c1", "stop", "cancel", json!({ "command_id": "c1" })).await;
+    // The payment completes well after the handler's timeout of two seconds.
     pass(Duration::from_secs(4)).await;
     provider.release();
     assert_eq!(client.outcome("c1").await["status"], "completed");
@@ -102,6 +107,8 @@ async fn a_process_that_claims_its_own_expired_lease_waits_for_the_first_call() 
     let (database, provider, shop, mut client) = admit(|service| service).await;
     let _shop = shop.with_worker();
     provider.await_call().await;
+
+    // The lease expires while the first call is blocked, and the same process claims it again.
     database
         .execute("UPDATE countersign.command_pending SET owner = 'lost', owned_until = now()")
         .await;
@@ -133,6 +140,8 @@ async fn no_effect_counts_only_if_the_hooks_transaction_is_intact() {
         Err::<Value, Error>("the response was lost".into())
     };
 
+    // The hook first runs the input's statement, ignores its result, and reports no effect. If that
+    // were believed, the payment would be repeated. When asked again, it finds the payment.
     let check = async |tx: &mut Transaction, command: Command<Value>| {
         if command.attempt() > 2 {
             return Ok(Effect::Completed(json!({})));

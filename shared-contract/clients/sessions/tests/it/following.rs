@@ -21,9 +21,10 @@ use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use tokio::time::timeout;
 
 /// Turns a test into the host or the client.
-/// It has the role, the database, the host's address and its source.
+/// Its value is `ROLE DATABASE HOST_ADDRESS SOURCE`.
 const ROLE: &str = "COUNTERSIGN_TEST_SESSION_ROLE";
 const COMMANDS: i64 = 12;
+const UPDATES_PER_COMMAND: i64 = 3;
 
 pub(crate) fn profile() -> Profile {
     Profile::new("orders", PROFILE, "1").update("order.added")
@@ -33,6 +34,7 @@ pub(crate) fn client(address: SocketAddr, source: &str) -> Client {
     Client::new(&format!("http://{address}"), source, || TOKEN.to_owned()).unwrap()
 }
 
+/// Reads the session's updates from its start through `sequence`, and returns the last cursor.
 async fn read_to(session: &mut Session, sequence: u64) -> Cursor {
     let mut cursor = session.start();
     for expected in 1..=sequence {
@@ -42,6 +44,7 @@ async fn read_to(session: &mut Session, sequence: u64) -> Cursor {
     cursor
 }
 
+/// Expects the client to refuse the update after `cursor`, and returns the reason.
 async fn violation(session: &mut Session, cursor: &Cursor) -> Violation {
     match timeout(DEADLINE, session.next(cursor)).await.unwrap() {
         Err(ClientError::Violation(violation)) => violation,
@@ -59,7 +62,9 @@ async fn run_client(mut session: Session, database: &str) {
     let saved = sqlx::query_scalar("SELECT cursor FROM applied ORDER BY number DESC LIMIT 1");
     let saved: Option<String> = saved.fetch_optional(&mut *connection).await.unwrap();
     let mut cursor = saved.map_or(session.start(), |text| serde_json::from_str(&text).unwrap());
-    while let number @ ..=COMMANDS = cursor.sequence().cast_signed() / 3 + 1 {
+    while cursor.sequence().cast_signed() < COMMANDS * UPDATES_PER_COMMAND {
+        // The command is submitted again before each of its updates, which has no effect.
+        let number = cursor.sequence().cast_signed() / UPDATES_PER_COMMAND + 1;
         session.submit(&format!("c{number}"), "place", order(number, "")).await.unwrap();
         let update = session.next(&cursor).await.unwrap();
         let cents = match update.change {
@@ -73,18 +78,24 @@ async fn run_client(mut session: Session, database: &str) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn survives_kills_of_both_sides() {
-    if let Ok(role) = std::env::var(ROLE) {
-        let [role, database, address, source] = Vec::from_iter(role.split(' ')).try_into().unwrap();
-        let address = address.parse().unwrap();
-        if role == "client" {
-            let session = client(address, source).session("s", profile());
-            return timeout(DEADLINE, run_client(session, database)).await.unwrap();
-        }
+/// The part of a child process, whose [`ROLE`] has this value.
+async fn run_child(settings: &str) {
+    let [role, database, address, source] = Vec::from_iter(settings.split(' ')).try_into().unwrap();
+    let address = address.parse().unwrap();
+    if role == "client" {
+        let session = client(address, source).session("s", profile());
+        timeout(DEADLINE, run_client(session, database)).await.unwrap();
+    } else {
         let shop = Shop::idle(database, |actor| actor).await.with_worker();
         let _server = shop.service.listen(address, authenticator("ada")).await.unwrap();
-        return testkit::wait::pass(DEADLINE).await;
+        testkit::wait::pass(DEADLINE).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn survives_kills_of_both_sides() {
+    if let Ok(settings) = std::env::var(ROLE) {
+        return run_child(&settings).await;
     }
 
     let (database, [port]) = (SessionDatabase::create().await, testkit::ports::reserve());
@@ -99,6 +110,7 @@ async fn survives_kills_of_both_sides() {
     };
 
     let (mut host, mut follower) = (start("host"), start("client"));
+    // Three times during the 36 updates, kill the host, and five updates later the client.
     for number in [1, 10, 19] {
         database.wait_for(&format!("applied WHERE number >= {number}")).await;
         drop(host);
@@ -111,7 +123,7 @@ async fn survives_kills_of_both_sides() {
 
     database.wait_for(&format!("applied WHERE number = 3 * {COMMANDS}")).await;
     let matching = "applied a JOIN countersign.command_update u ON (u.sequence, u.command_id) = (a.number, a.command_id)";
-    assert_eq!(database.count(matching).await, 3 * COMMANDS);
+    assert_eq!(database.count(matching).await, UPDATES_PER_COMMAND * COMMANDS);
     assert_eq!(database.count("applied JOIN orders USING (cents)").await, COMMANDS);
     assert_eq!(database.orders_and_events().await, (COMMANDS, COMMANDS));
     drop((host, follower));
@@ -122,18 +134,19 @@ async fn survives_kills_of_both_sides() {
 async fn retries_a_lost_receipt_and_replays_a_gap() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
-    let faults = Arc::new(AtomicU32::new(0));
-    let injected = faults.clone();
+    let page_counter = Arc::new(AtomicU32::new(0));
+    let pages_read = page_counter.clone();
 
+    // The proxy loses the receipt of a new command, and removes update 2 from the first page.
     let proxy = axum::middleware::map_response(move |response: Response| {
-        let faults = faults.clone();
+        let page_counter = page_counter.clone();
         async move {
             let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
             let mut reply: Value = serde_json::from_slice(&body).unwrap();
             if reply["data"]["disposition"] == "accepted" {
                 return StatusCode::BAD_GATEWAY.into_response();
             }
-            if reply["type"] == "dasp.v1.updates" && faults.fetch_add(1, SeqCst) == 0 {
+            if reply["type"] == "dasp.v1.updates" && page_counter.fetch_add(1, SeqCst) == 0 {
                 reply["data"]["events"].as_array_mut().unwrap().remove(1);
             }
             Response::new(Body::from(reply.to_string()))
@@ -149,7 +162,7 @@ async fn retries_a_lost_receipt_and_replays_a_gap() {
     assert_eq!(session.outcome("c1").await.unwrap().status, Status::Completed);
 
     read_to(&mut session, 3).await;
-    assert_eq!(injected.load(SeqCst), 2);
+    assert_eq!(pages_read.load(SeqCst), 2);
     // An application that failed to save an update gets it again.
     assert_eq!(read_to(&mut session, 1).await, read_to(&mut session, 1).await);
     assert_eq!(database.orders_and_events().await, (1, 1));
@@ -189,6 +202,7 @@ async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
     );
 
     let last = read_to(&mut session, 3).await;
+    // The client has applied update 3. Each change imitates a restore that alters the history.
     for (change, expected) in [
         (
             "UPDATE command_update SET data = '{}' WHERE sequence = 3",
@@ -204,6 +218,7 @@ async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
         ),
         ("UPDATE command_host SET id = DEFAULT", Violation::OtherHost),
     ] {
+        // The replica role disables the tables' triggers.
         let as_restore =
             "SET LOCAL session_replication_role = replica; SET LOCAL search_path = countersign";
         database.execute(&format!("{as_restore}; {change}")).await;

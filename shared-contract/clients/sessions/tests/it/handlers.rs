@@ -23,6 +23,8 @@ async fn start(builder: Builder, actor: Actor) -> (Shop, Client) {
     (shop, client)
 }
 
+/// Returns the error that the input's `fault` selects. `frozen` lasts for five attempts, after
+/// which an ordinary error would have failed the command.
 fn fail(command: &Command<Value>) -> anyhow::Result<()> {
     match (command.input["fault"].as_str().unwrap(), command.attempt()) {
         ("later", 1) => Err(Later("the ledger is unavailable".to_owned()))?,
@@ -108,8 +110,8 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
     let output = client.outcome("slow").await["output"].take();
     assert_eq!(output, json!({ "isolation": "serializable", "attempt": 1 }));
 
-    // An admission changes the session under a running command.
-    // Its attempt is repeated, and does not count as failed.
+    // A second command changes the session while the first is running, which is a serialization
+    // failure. The attempt is repeated, and does not count as failed.
     let mut lock = database.owner.begin().await.unwrap();
     lock.execute("SELECT pg_advisory_xact_lock(1)").await.unwrap();
     client.start("first", "place", "").await;
@@ -117,6 +119,7 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
     let waiting = "pg_locks JOIN pg_database ON oid = database WHERE locktype = 'advisory' AND NOT granted AND datname = current_database()";
     database.wait_for(waiting).await;
     client.submit("first", "second", "place", order(1, "")).await;
+    // A fifth failure would end the command.
     database.execute("UPDATE countersign.command_pending SET failures = 4").await;
     lock.rollback().await.unwrap();
     assert_eq!(client.outcome("first").await["output"]["attempt"], 2);
@@ -131,13 +134,18 @@ async fn the_lease_is_renewed_while_a_handler_blocks_its_thread() {
     let barrier = Arc::new(Barrier::new(2));
     let blocked = Arc::clone(&barrier);
     let actor = actor().handle("place", async move |_, command: Command<Value>| {
-        tokio::task::block_in_place(|| [blocked.wait(), blocked.wait()]);
+        tokio::task::block_in_place(|| {
+            // The first wait tells the test that the handler runs, and the second blocks it.
+            blocked.wait();
+            blocked.wait();
+        });
         Ok(json!({ "attempt": command.attempt() }))
     });
     let (shop, mut client) = start(Service::with_pool(&service_pool(&database.name)), actor).await;
     client.start("a", "place", "").await;
     barrier.wait();
 
+    // Only a renewal can move the lease's end beyond these 15 seconds.
     let shorten =
         "UPDATE countersign.command_pending SET owned_until = now() + interval '15 seconds'";
     database.execute(shorten).await;
@@ -157,6 +165,7 @@ async fn the_lease_is_renewed_while_a_handler_blocks_its_thread() {
 async fn a_handler_that_blocks_for_longer_than_its_lease_completes() {
     let database = SessionDatabase::create().await;
     let actor = actor().handle("place", async |_, command: Command<Value>| {
+        // A lease lasts 20 seconds.
         tokio::task::block_in_place(|| std::thread::sleep(Duration::from_secs(25)));
         Ok(json!({ "attempt": command.attempt() }))
     });

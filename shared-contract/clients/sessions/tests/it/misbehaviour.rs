@@ -11,9 +11,12 @@ use sqlx::PgPool;
 use std::time::Duration;
 use testkit::misbehaviour::Misbehaviour;
 
-/// Each is a command. The handlers of the last two fail, so that their hooks run.
-const PLACES: [&str; 5] = ["on", "handle", "on_external", "handle_external", "check_effect"];
+/// The ways to register code with an actor, each also the name of the command that tests it. The
+/// `on` handlers own their transaction, and the others borrow it. The handler of the command
+/// `check_effect` always fails, so that its recovery hook runs and misbehaves.
+const REGISTRATIONS: [&str; 5] = ["on", "handle", "on_external", "handle_external", "check_effect"];
 
+/// Misbehaves as the command's id says, around one effect: a row in the table `external`.
 async fn perform(
     tx: &mut Transaction,
     command: Command<Value>,
@@ -31,13 +34,15 @@ async fn perform(
 }
 
 fn actor(pool: PgPool) -> Actor {
-    let [a, b] = [(); 2].map(|()| pool.clone());
+    let owning_pool = pool.clone();
+    let borrowing_pool = pool.clone();
     let owning = move |mut tx, command| {
-        let pool = a.clone();
+        let pool = owning_pool.clone();
         async move { perform(&mut tx, command, &pool).await.map(|output| (tx, output)) }
     };
 
-    let borrowing = async move |tx: &mut Transaction, command| perform(tx, command, &b).await;
+    let borrowing =
+        async move |tx: &mut Transaction, command| perform(tx, command, &borrowing_pool).await;
     let interrupted =
         async |_: &mut Transaction, _: Command<Value>| Err::<Value, Error>("interrupted".into());
 
@@ -52,15 +57,17 @@ fn actor(pool: PgPool) -> Actor {
         })
 }
 
-fn expected(place: &str, misbehaviour: Misbehaviour) -> &'static str {
+fn expected_status(registration: &str, misbehaviour: Misbehaviour) -> &'static str {
     use Misbehaviour::{
         BlocksThread, CommitsAndFails, Hangs, Nothing, Panics, SwallowsError, UsesSavepoint,
     };
-    let owns = matches!(place, "on" | "on_external");
+    let owns = matches!(registration, "on" | "on_external");
     match misbehaviour {
         Nothing | UsesSavepoint | BlocksThread => "completed",
-        Hangs if !place.ends_with("external") => "completed",
-        SwallowsError | Panics if matches!(place, "on" | "handle") => "failed",
+        // After a timeout, only an external handler is not run again.
+        Hangs if !registration.ends_with("external") => "completed",
+        SwallowsError | Panics if matches!(registration, "on" | "handle") => "failed",
+        // A handler that owns its transaction may commit it.
         _ if owns && misbehaviour.commits() && misbehaviour != CommitsAndFails => "completed",
         _ => "uncertain",
     }
@@ -76,25 +83,29 @@ async fn every_outcome_is_true() {
 
     let mut wrong = Vec::new();
     let mut clients = Vec::new();
-    for place in PLACES {
+    for registration in REGISTRATIONS {
         let mut client = Client::connect(shop.server.address()).await;
         for misbehaviour in Misbehaviour::ALL {
-            client.start(&format!("{place}-{}", misbehaviour.name()), place, "").await;
+            client
+                .start(&format!("{registration}-{}", misbehaviour.name()), registration, "")
+                .await;
         }
         clients.push(client);
     }
 
-    for (place, mut client) in PLACES.into_iter().zip(clients) {
+    for (registration, mut client) in REGISTRATIONS.into_iter().zip(clients) {
         for misbehaviour in Misbehaviour::ALL {
-            let id = format!("{place}-{}", misbehaviour.name());
+            let id = format!("{registration}-{}", misbehaviour.name());
             let outcome = client.outcome(&id).await;
             let effects = database.count(&format!("external WHERE command = '{id}'")).await;
-            let possible = match expected(place, misbehaviour) {
+            let possible_effects = match expected_status(registration, misbehaviour) {
                 "completed" => 1..=1,
                 "failed" => 0..=0,
                 _ => 0..=1,
             };
-            if outcome["status"] != expected(place, misbehaviour) || !possible.contains(&effects) {
+            if outcome["status"] != expected_status(registration, misbehaviour)
+                || !possible_effects.contains(&effects)
+            {
                 wrong.push(format!("{id}: {effects} effects, {outcome}"));
             }
         }

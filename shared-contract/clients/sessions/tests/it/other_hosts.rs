@@ -1,5 +1,6 @@
-//! The client works with any host that follows the protocol, and behind a proxy. A mock host gives
-//! the answers that ours does not.
+//! The session client works with any *host* (server) that follows the protocol, and behind a proxy.
+//! A mock host gives the answers that ours does not. The client reads a session's numbered
+//! *updates* in pages, and its first request opens the session.
 
 use crate::database::DEADLINE;
 use crate::following::{client, profile};
@@ -13,7 +14,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
+/// The mock host's identity.
 const SOURCE: &str = "urn:test:host";
+/// A page size that fits every history here.
+const LARGE_PAGE: usize = 100;
 
 struct MockHost {
     server: Server,
@@ -41,6 +45,7 @@ impl MockHost {
         client(self.server.address(), SOURCE).session("s", profile())
     }
 
+    /// Reads the updates 1 to `sequence` with a new client.
     async fn read_to(&self, sequence: u64) -> Result<(), ClientError> {
         let mut session = self.session();
         let mut cursor = session.start();
@@ -57,9 +62,12 @@ impl MockHost {
         requests.iter().filter_map(|(_, request)| request.pointer(pointer).cloned()).collect()
     }
 
+    /// The time between request `number` and the next one.
     fn pause_after(&self, number: usize) -> Duration {
         let requests = self.requests.lock().unwrap();
-        requests[number + 1].0 - requests[number].0
+        let (earlier, _) = requests[number];
+        let (later, _) = requests[number + 1];
+        later - earlier
     }
 }
 
@@ -107,7 +115,7 @@ async fn accepts_an_opaque_id_and_no_subject() {
         let mut history = [1, 2].map(update);
         history[0]["id"] = json!("4f1c");
         history[1].as_object_mut().unwrap().remove("subject");
-        reply(request, &history, 100)
+        reply(request, &history, LARGE_PAGE)
     });
     host.await.read_to(2).await.unwrap();
 }
@@ -116,12 +124,13 @@ async fn accepts_an_opaque_id_and_no_subject() {
 async fn advances_through_pages_of_one_and_rereads_the_last_applied_update() {
     let host = MockHost::start(|_, request| reply(request, &[1, 2, 3].map(update), 1)).await;
     host.read_to(3).await.unwrap();
+    // After the first update, each takes two reads: one of its predecessor, and one of itself.
     assert_eq!(host.requested("/data/after"), [0, 0, 1, 1, 2]);
 }
 
 #[tokio::test]
 async fn fails_at_a_permanent_gap() {
-    let host = MockHost::start(|_, request| reply(request, &[1, 3].map(update), 100)).await;
+    let host = MockHost::start(|_, request| reply(request, &[1, 3].map(update), LARGE_PAGE)).await;
     let started = Instant::now();
 
     let error = host.read_to(2).await.unwrap_err();
@@ -132,12 +141,13 @@ async fn fails_at_a_permanent_gap() {
 #[tokio::test]
 async fn an_idle_session_backs_off_to_two_seconds() {
     let host = MockHost::start(|number, request| match number {
-        ..5 => reply(request, &[], 100),
-        _ => reply(request, &[update(1)], 100),
+        ..5 => reply(request, &[], LARGE_PAGE),
+        _ => reply(request, &[update(1)], LARGE_PAGE),
     })
     .await;
 
     host.read_to(1).await.unwrap();
+    // Requests 1 to 4 find no update, and the pause doubles from 250 ms.
     assert!(host.pause_after(4) >= Duration::from_secs(2));
 }
 
@@ -145,7 +155,7 @@ async fn an_idle_session_backs_off_to_two_seconds() {
 async fn waits_as_a_429_asks_and_keeps_the_session_open() {
     let host = MockHost::start(|number, request| match number {
         1 => (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "2")]).into_response(),
-        _ => reply(request, &[update(1)], 100),
+        _ => reply(request, &[update(1)], LARGE_PAGE),
     })
     .await;
 
@@ -158,10 +168,11 @@ async fn waits_as_a_429_asks_and_keeps_the_session_open() {
 async fn retries_a_reply_that_is_not_json_only_after_a_valid_one() {
     let host = MockHost::start(|number, request| match number {
         0 | 2 => "<h1>Back soon</h1>".into_response(),
-        _ => reply(request, &[update(1)], 100),
+        _ => reply(request, &[update(1)], LARGE_PAGE),
     })
     .await;
 
+    // The first client gets HTML at once. The second gets it after it has opened the session.
     let wrong_url = host.read_to(1).await;
     assert!(matches!(wrong_url, Err(ClientError::Violation(Violation::Malformed))));
     host.read_to(1).await.unwrap();

@@ -2,6 +2,10 @@
 //! command (`place`) runs again; an external one (`charge`, `ship`) is `uncertain` unless a hook
 //! finds out whether its effect happened. The host is the service in `shop.rs`, and its `source`
 //! identifies its database.
+//!
+//! `client.start(id, name, fault)` opens the session `id`, and submits a command of 100 cents with
+//! the same id. The fault selects a failure in `shop.rs`, whose handlers note their progress in the
+//! table `external`. The fault `wait` blocks on advisory lock 1.
 
 use crate::client::{Client, order};
 use crate::database::{DEADLINE, SessionDatabase};
@@ -36,10 +40,15 @@ impl Drop for Process {
     }
 }
 
+/// Starts the host in a child process, and reads its address from its output.
 fn start_host(database: &SessionDatabase) -> (Process, SocketAddr) {
     let mut host = Process::start("recovery::run_restart", HOST, &database.name);
     let mut lines = BufReader::new(host.0.stdout.as_mut().unwrap()).lines();
-    let address = lines.find_map(|line| line.unwrap().split_once("listening on ")?.1.parse().ok());
+    let address = lines.find_map(|line| {
+        let line = line.unwrap();
+        let (_, address) = line.split_once("listening on ")?;
+        address.parse().ok()
+    });
     (host, address.unwrap())
 }
 
@@ -88,6 +97,7 @@ async fn run_restart() {
         Case { id: "no-hook", name: "ship", fault: "hang", status: "uncertain", charges: 1 },
     ];
 
+    // Leave each case's handler hanging, one command queued, and one cancellation pending.
     for Case { id, name, fault, .. } in cases {
         before.start(id, name, fault).await;
         database.wait_for(&format!("external WHERE kind = 'hanging' AND command = '{id}'")).await;
@@ -100,10 +110,12 @@ async fn run_restart() {
         .submit("cancelled-late", "stop", "cancel", json!({ "command_id": "cancelled-late" }))
         .await;
 
+    // Kill the host. Only `done` has committed.
     let saved = before.updates("done", 0).await;
     drop(host);
     assert_eq!(database.orders_and_events().await, (1, 1));
 
+    // The new host has the same source, the three updates of `done`, and every admitted command.
     let (host, address) = start_host(&database);
     let mut after = Client::connect(address).await;
     after.source = before.source;
@@ -115,6 +127,7 @@ async fn run_restart() {
         assert_eq!(after.submit(id, id, name, order(100, fault)).await, "duplicate");
     }
 
+    // It recovers the interrupted commands once the dead host's leases expire.
     after.open("cancelled-late").await;
     database.expire_leases().await;
     for Case { id, status, charges, .. } in cases {
@@ -122,10 +135,14 @@ async fn run_restart() {
         let charged = format!("external WHERE kind = 'charged' AND command = '{id}'");
         assert_eq!(database.count(&charged).await, charges, "{id}");
     }
+
+    // The queued order's 5 cents follow the 100 of `rolled-back`.
     assert_eq!(after.outcome("queued").await["output"]["total"], 105);
 
     // Its charge went through, so it must not be reported as cancelled.
     assert_eq!(after.outcome("cancelled-late").await["status"], "completed");
+
+    // `done`, `queued`, `cancelled-late` and the three completed cases.
     assert_eq!(database.orders_and_events().await, (6, 6));
     drop(host);
     database.remove().await;
@@ -152,6 +169,8 @@ async fn run_uncertain() {
         client.start(id, name, fault).await;
         assert_eq!(client.outcome(id).await["status"], status, "{id}");
     }
+
+    // Each command charged once, and only the two completed ones have an order.
     assert_eq!(database.count("external WHERE kind = 'charged'").await, 3);
     assert_eq!(database.orders_and_events().await, (2, 2));
 

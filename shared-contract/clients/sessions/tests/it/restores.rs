@@ -1,4 +1,5 @@
-//! A restored host has a new source, and admits no command that was meant for the old one.
+//! A session service (the *host*) is identified by its *source*, which changes when its database is
+//! restored. It then admits no command that a client meant for the old source.
 
 use crate::client::order;
 use crate::database::SessionDatabase;
@@ -35,8 +36,8 @@ async fn a_host_with_another_source_admits_no_command_and_creates_no_session() {
 #[tokio::test]
 async fn the_admitting_transaction_checks_the_source() {
     let database = SessionDatabase::create().await;
-    let restores = Arc::new(AtomicBool::new(false));
-    let (owner, is_due) = (database.owner.clone(), Arc::clone(&restores));
+    let restore_requested = Arc::new(AtomicBool::new(false));
+    let (owner, is_due) = (database.owner.clone(), Arc::clone(&restore_requested));
     let authorizer = move |_| {
         let (owner, is_due) = (owner.clone(), is_due.swap(false, SeqCst));
         async move {
@@ -53,7 +54,7 @@ async fn the_admitting_transaction_checks_the_source() {
         let mut session = client(shop.server.address(), &source).session("s", profile());
         session.submit("first", "place", order(5, "")).await.unwrap();
 
-        restores.store(true, SeqCst);
+        restore_requested.store(true, SeqCst);
         let result = session.submit("second", name, input).await;
         assert!(matches!(result, Err(ClientError::Violation(Violation::OtherHost))), "{result:?}");
         assert_eq!(database.count("countersign.command_update WHERE session = 's'").await, 1);

@@ -12,6 +12,7 @@ async fn a_cancelled_command_leaves_the_pool_clean() {
     let database = SessionDatabase::create().await;
     let admitting = Shop::idle(&database.name, |actor| actor).await;
 
+    // Runs a command repeatedly, and drops its service at a later database message each time.
     let cancelled = at_each_message(&database.owner.connect_options(), async |pool, attempt| {
         // Recovering the earlier attempts would add messages to this one.
         database.execute("DELETE FROM countersign.command_pending").await;
@@ -26,6 +27,7 @@ async fn a_cancelled_command_leaves_the_pool_clean() {
         }
     })
     .await;
+    // Guards against a helper that cancels nothing.
     assert!(cancelled >= 12, "{cancelled}");
 
     let outcomes = database.count("countersign.command_update WHERE kind = 'COMPLETED'").await;

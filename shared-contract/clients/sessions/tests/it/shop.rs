@@ -1,4 +1,7 @@
 //! The service under test. A command's input selects the fault that its handler simulates.
+//!
+//! The table `external` stands for another system, such as a payment provider. Handlers write to it
+//! outside their transaction, so tests can also see there how far a handler has got.
 
 use crate::database::{SessionDatabase, service_pool};
 use countersign::{Contract, Event, Outbox};
@@ -14,6 +17,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 pub(crate) const TOKEN: &str = "token";
+/// The URI that names the service's set of commands.
 pub(crate) const PROFILE: &str = "https://example.org/orders";
 
 #[derive(Serialize)]
@@ -35,6 +39,7 @@ pub(crate) struct Order {
     fault: String,
 }
 
+/// A session's state: the sum of its orders.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Total {
@@ -44,15 +49,16 @@ struct Total {
 /// `place` is transactional. `charge` and `ship` have external effects, and only `charge` can be
 /// reconciled.
 pub(crate) fn orders(pool: &PgPool) -> Actor {
-    let [a, b, c, d] = [(); 4].map(|()| pool.clone());
+    let [place_pool, charge_pool, ship_pool, hook_pool] = [(); 4].map(|()| pool.clone());
     Actor::new("orders", PROFILE, "1")
-        .on("place", move |tx, command| place(tx, command, a.clone()))
-        .on_external("charge", move |tx, command| charge(tx, command, b.clone()))
-        .on_external("ship", move |tx, command| charge(tx, command, c.clone()))
-        .check_effect("charge", async move |tx, command| find_charge(tx, command, d).await)
+        .on("place", move |tx, command| place(tx, command, place_pool.clone()))
+        .on_external("charge", move |tx, command| charge(tx, command, charge_pool.clone()))
+        .on_external("ship", move |tx, command| charge(tx, command, ship_pool.clone()))
+        .check_effect("charge", async move |tx, command| find_charge(tx, command, hook_pool).await)
 }
 
-async fn record(tx: &mut Transaction, command: &Command<Order>) -> Result<Value, Error> {
+/// Inserts the order, appends its event, and adds it to the session's total.
+async fn record_order(tx: &mut Transaction, command: &Command<Order>) -> Result<Value, Error> {
     let cents = command.input.cents;
     sqlx::query("INSERT INTO orders VALUES ($1, $2, $3, $4)")
         .bind(command.id())
@@ -75,17 +81,20 @@ async fn place(
     command: Command<Order>,
     pool: PgPool,
 ) -> Result<(Transaction, Value), Error> {
-    let output = record(&mut tx, &command).await?;
+    let output = record_order(&mut tx, &command).await?;
     match (command.input.fault.as_str(), command.attempt()) {
         ("decline", _) => return Err(Failure::new("out_of_stock", "none left").into()),
+        // The protocol cannot carry fractional numbers.
         ("fraction", _) => return Ok((tx, json!({ "price": 1.5 }))),
         ("fraction_update", _) => command.emit("priced", json!({ "price": 1.5 }))?,
         ("panic", _) => panic!("simulated"),
         ("ignore_error", _) => drop(sqlx::query("SELECT 1 / 0").execute(&mut *tx).await),
+        // More often than the five attempts that an ordinary error gets.
         ("later", ..=6) => return Err(Later("simulated".to_owned()).into()),
         ("hang", 1) => hang(&pool, &command).await,
+        // The test holds the lock, and so decides when the handler continues.
         ("wait", 1) => {
-            note(&pool, "waiting", &command).await;
+            write_external(&pool, "waiting", &command).await;
             sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *tx).await?;
         }
         _ => {}
@@ -103,14 +112,14 @@ async fn charge(
         hang(&pool, &command).await;
     }
 
-    note(&pool, "charged", &command).await;
-    let output = record(&mut tx, &command).await?;
+    write_external(&pool, "charged", &command).await;
+    let output = record_order(&mut tx, &command).await?;
     match fault {
         ("hang" | "unknown", 1) => hang(&pool, &command).await,
         ("error" | "provider_down", 1) => return Err("the response was lost".into()),
         ("refund", _) => {
             command.cancelled().await;
-            note(&pool, "refunded", &command).await;
+            write_external(&pool, "refunded", &command).await;
             return Err(Cancelled.into());
         }
         ("too_late", _) => command.cancelled().await,
@@ -119,6 +128,7 @@ async fn charge(
     Ok((tx, output))
 }
 
+/// The recovery hook of `charge`: it looks for the charge, and if it is there, records the order.
 async fn find_charge(
     tx: &mut Transaction,
     command: Command<Order>,
@@ -135,17 +145,17 @@ async fn find_charge(
         return Ok(Effect::None);
     }
 
-    let output = record(tx, &command).await?;
+    let output = record_order(tx, &command).await?;
     Ok(Effect::Completed(output))
 }
 
-async fn note(pool: &PgPool, kind: &str, command: &Command<Order>) {
-    let note = sqlx::query("INSERT INTO external VALUES ($1, $2)");
-    note.bind(kind).bind(command.id()).execute(pool).await.unwrap();
+async fn write_external(pool: &PgPool, kind: &str, command: &Command<Order>) {
+    let insert = sqlx::query("INSERT INTO external VALUES ($1, $2)");
+    insert.bind(kind).bind(command.id()).execute(pool).await.unwrap();
 }
 
 async fn hang(pool: &PgPool, command: &Command<Order>) {
-    note(pool, "hanging", command).await;
+    write_external(pool, "hanging", command).await;
     pending().await
 }
 
@@ -157,6 +167,7 @@ pub(crate) struct Shop {
 }
 
 impl Shop {
+    /// Admits and runs commands.
     pub(crate) async fn start(database: &SessionDatabase) -> Self {
         Self::idle(&database.name, |actor| actor).await.with_worker()
     }

@@ -1,4 +1,6 @@
-//! `Prefer: wait` gets an outcome or an update with one request, and followers are limited.
+//! With `Prefer: wait`, the session service holds an HTTP request open until a command's outcome or
+//! the session's next *update* (history entry) is there. The number of waiting requests is limited,
+//! and so is that of *followers*, the clients with an open event stream.
 
 use crate::client::{Client, open_request, order};
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -17,6 +19,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 
 const WAIT: (&str, &str) = ("prefer", "wait=60");
+/// Allows one response to hold both a command's receipt and its outcome.
 const BATCH: (&str, &str) = ("accept", "application/cloudevents-batch+json");
 
 /// Shared, because creating one reads the system's CAs and would stall the host in this process.
@@ -102,10 +105,12 @@ async fn a_command_returns_its_receipt_and_its_outcome() {
 
     for disposition in ["accepted", "duplicate"] {
         let (batch, applied) = post(&shop, &place("c1"), &[WAIT, BATCH]).await;
+        // The service waits for at most 25 seconds.
         assert_eq!(applied.as_deref(), Some("wait=25"));
         assert_eq!(batch[0]["data"]["disposition"], disposition);
         assert_eq!(batch[1]["data"]["outcome"]["output"], json!({ "total": 5 }));
-        assert_eq!(batch[1]["data"], post(&shop, &outcome_of("c1"), &[]).await.0["data"]);
+        let (outcome, _) = post(&shop, &outcome_of("c1"), &[]).await;
+        assert_eq!(batch[1]["data"], outcome["data"]);
     }
 
     let mut conflicting = place("c1");
@@ -114,6 +119,7 @@ async fn a_command_returns_its_receipt_and_its_outcome() {
     assert_eq!(batch.as_array().unwrap().len(), 1);
     assert_eq!(batch[0]["data"]["error"]["code"], "conflict");
 
+    // With only one of the two headers, a command does not wait.
     for (id, header) in [("c2", WAIT), ("c3", BATCH)] {
         let (receipt, applied) = post(&shop, &place(id), &[header]).await;
         assert_eq!((&receipt["data"]["disposition"], applied), (&json!("accepted"), None));
@@ -151,6 +157,7 @@ async fn requests_beyond_half_of_the_slots_do_not_wait() {
     let shop = opened(&database, |builder| builder).await;
     post(&shop, &place("c1"), &[]).await;
 
+    // Of the server's 256 request slots, 128 may wait, so two of 130 requests return at once.
     let outcome = outcome_of("c1");
     let mut requests =
         FuturesUnordered::from_iter((0..130).map(|_| post(&shop, &outcome, &[WAIT])));
@@ -168,6 +175,7 @@ async fn requests_beyond_half_of_the_slots_do_not_wait() {
     database.remove().await;
 }
 
+/// A process pushes its own commands' updates from memory, without reading them back.
 #[tokio::test]
 async fn a_handed_over_update_equals_the_stored_one() {
     let database = SessionDatabase::create().await;
@@ -207,7 +215,7 @@ async fn the_rust_client_calls_with_one_request_and_follows_a_view() {
     let view = session.view().await.unwrap();
     assert_eq!((&view.state, view.cursor.sequence()), (&json!({ "cents": 5 }), 3));
 
-    // Polling would make four requests in this time: one at once, and then after 250, 750 and 1,750 ms.
+    // Polling would make four requests in two seconds: at once, and after 250, 750 and 1,750 ms.
     let mut submitter = session.clone();
     requests.store(0, SeqCst);
     let submit = async {
@@ -225,6 +233,7 @@ async fn limits_followers_in_total_and_for_each_principal() {
     type Configure = fn(Builder) -> Builder;
 
     let database = SessionDatabase::create().await;
+    // Each configuration with its limit, and part of the refusal's message.
     let cases: [(Configure, _, _); 3] = [
         (|builder| builder, 64, "64 session streams was"),
         (|builder| builder.followers(300), 300, "300 session streams was"),

@@ -1,4 +1,5 @@
-//! Lets the receiver's script answer as a worker, so that one scenario tests both kinds of delivery.
+//! Lets the webhook receiver's script answer as a *worker*, which claims its events through SQL
+//! instead of receiving them over HTTP. One scenario can then test both kinds of delivery.
 
 use super::Billing;
 use crate::service::app::TestApp;
@@ -7,7 +8,7 @@ use serde_json::{Map, Value};
 use sqlx::{Connection as _, PgConnection};
 use std::time::Duration;
 
-const SLOTS: usize = 4;
+const CONCURRENT_WORKERS: usize = 4;
 const WEBHOOK_KEYS: [&str; 2] = ["secret = ", "allow-http = "];
 /// Serves every subscription, because a scenario may rename one.
 const CLAIM: &str = "SELECT token::text, headers, body \
@@ -27,7 +28,7 @@ impl Billing {
         let table = Vec::from_iter(kept).join("\n");
         std::fs::write(path, format!("{before}[subscriptions.billing]{table}\n")).unwrap();
 
-        for _ in 0..SLOTS {
+        for _ in 0..CONCURRENT_WORKERS {
             let (billing, url) = (self.clone(), app.url.clone());
             tokio::spawn(async move {
                 while billing.work(&url).await.is_err() {
@@ -48,8 +49,10 @@ impl Billing {
             };
 
             let status = self.handle(serde_json::from_slice(&body).unwrap(), &metadata(&headers));
-            drop(self.1.subscribe().wait_for(|stalled| !stalled).await);
+            let Self(_, is_withholding) = self;
+            drop(is_withholding.subscribe().wait_for(|stalled| !stalled).await);
 
+            // As for a webhook, a 4xx status is a permanent failure, and any other is retried.
             let outcome = match status {
                 200 => {
                     "SELECT countersign.start_request($1::uuid), countersign.finish_request($1::uuid)"

@@ -30,11 +30,14 @@ WITH sent AS MATERIALIZED (
                                                  AND NOT countersign.are_twins(twin_hash, given.twin)) END
 ), deleted AS (
     DELETE FROM countersign.inbox_hold WHERE ctid = ANY (ARRAY(
-        -- A subquery per event, so that a plan made while the table was empty still probes the index.
+        -- A subquery per event, so that a plan made while the table was empty still probes an index. The
+        -- range and the order make that the primary key, and not the index by ordering key, which it would read whole.
         SELECT (SELECT ctid FROM countersign.inbox_hold h
                  WHERE consumer_id = $1 AND effect_generation = $2 AND h.topic = given.topic
                    AND h.partition = given.partition
-                   AND h.record_offset = given.record_offset AND h.envelope_sha256 = given.sha256)
+                   AND h.record_offset BETWEEN given.record_offset AND given.record_offset
+                   AND h.envelope_sha256 = given.sha256
+                 ORDER BY h.record_offset LIMIT 1)
           FROM given WHERE place NOT IN (SELECT place FROM contested)))
 )
 SELECT place, false AS outdated FROM contested UNION ALL SELECT place, true FROM sent WHERE outdated

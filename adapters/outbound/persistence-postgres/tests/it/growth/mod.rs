@@ -3,6 +3,7 @@
 //! and a measured step that returns true.
 
 mod blocked;
+mod stored_records;
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{OperatorStore as _, Retention};

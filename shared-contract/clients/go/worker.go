@@ -73,7 +73,7 @@ func (w worker[Tx]) run(ctx context.Context, options RunOptions) error {
 
 		select {
 		case <-ctx.Done():
-		case <-time.After(cmp.Or(backoff, min(max(time.Since(lastActivity)/4, 2*time.Millisecond), 100*time.Millisecond))):
+		case <-time.After(cmp.Or(backoff, min(max(time.Since(lastActivity)/4, time.Millisecond), 100*time.Millisecond))):
 		case <-freed:
 			for busy, lastActivity = busy-1, time.Now(); len(freed) > 0; busy-- {
 				<-freed

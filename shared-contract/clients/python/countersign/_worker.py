@@ -30,7 +30,7 @@ _CLAIM = "SELECT token::text, seconds, body FROM countersign.claim_requests(%s::
 _FAIL = "SELECT countersign.fail_request(%s::text::uuid, %s::boolean, %s::text)::text"
 _WITHDRAWN = "CS022"
 _MAX_ERROR_CHARACTERS = 512
-_SHORTEST_SLEEP, _LONGEST_SLEEP, _LONGEST_BACKOFF = 0.002, 0.1, 2.0
+_SHORTEST_SLEEP, _LONGEST_SLEEP, _LONGEST_BACKOFF = 0.001, 0.1, 2.0
 
 _log = logging.getLogger("countersign")
 

@@ -38,7 +38,7 @@ const CLAIM = `(SELECT coalesce(json_agg(json_build_array(token, seconds, encode
 const FAIL = "(countersign.fail_request($1::text::uuid, $2::text::boolean, $3::text) IS NULL)";
 const WITHDRAWN = "CS022";
 const MAX_ERROR_CHARACTERS = 512;
-const [SHORTEST_SLEEP_MILLIS, LONGEST_SLEEP_MILLIS, LONGEST_BACKOFF_MILLIS] = [2, 100, 2000];
+const [SHORTEST_SLEEP_MILLIS, LONGEST_SLEEP_MILLIS, LONGEST_BACKOFF_MILLIS] = [1, 100, 2000];
 /** ROLLBACK should precede the server's timeout, because a write to a closing socket can keep postgres.js 3 from reconnecting. */
 const DEADLINE_MARGIN_MILLIS = 100;
 /** `setTimeout` fires at once for a longer delay. */

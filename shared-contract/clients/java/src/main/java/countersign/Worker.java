@@ -91,7 +91,7 @@ final class Worker {
             claimed.forEach(this::start);
 
             long idleMillis = claimed.isEmpty() ? (System.nanoTime() - lastActivity) / 1_000_000 : 0;
-            if (wakeUp.tryAcquire(Math.max(2, Math.min(idleMillis / 4, 100)), MILLISECONDS) || !claimed.isEmpty()) {
+            if (wakeUp.tryAcquire(Math.max(1, Math.min(idleMillis / 4, 100)), MILLISECONDS) || !claimed.isEmpty()) {
                 lastActivity = System.nanoTime();
             }
             wakeUp.drainPermits();

@@ -16,7 +16,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use domain_core::instant::OccurredAt;
 use domain_core::journal::Sequence;
 use outbound_journal::facts::{self, AssetOwnerRegistered, AssetOwnerType, Occurrence};
-use outbound_journal::subscription::{ConsumerError, Filter};
+use outbound_journal::subscription::{ConsumerError, Filter, SubscriptionState};
 use outbound_journal::{AppendOutcome, Consumer, Event, Journal, Limits, SubscribeOptions};
 use uuid::Uuid;
 
@@ -59,8 +59,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let subscription = journal.subscribe(owners.clone(), options)?;
 
-    // The replay runs on its own thread. An owner whose record is committed before the replay ends
-    // counts as part of it, and is listed but not welcomed.
+    // The replay runs on its own thread. An owner that is registered before it ends would count as
+    // part of it, and would not be welcomed.
+    while subscription.state() == SubscriptionState::CatchingUp {
+        #[expect(clippy::disallowed_methods, reason = "this program has no async runtime")]
+        std::thread::sleep(Duration::from_millis(1));
+    }
+
     for name in arguments {
         let outcome = journal.append_event(&registered(name)?).wait();
         if !matches!(outcome, AppendOutcome::Committed { .. }) {

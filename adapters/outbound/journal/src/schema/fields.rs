@@ -144,7 +144,7 @@ impl<'a> Fields<'a> {
 
     fn next(&mut self, name: &'static str) -> Result<Value<'a>, Error> {
         if self.reader.is_at_end() {
-            return Err(field(name, "there"));
+            return Err(field(name, "present"));
         }
         self.taken += 1;
         self.reader.value().map_err(Error::Encoding)

@@ -8,21 +8,28 @@ use tempfile::tempdir;
 
 use crate::appender::example_path;
 
-fn last_line(journal: &Path, names: &[&str]) -> String {
+/// Runs the example, and returns its output.
+fn register(journal: &Path, names: &[&str]) -> String {
     let output =
         Command::new(example_path("owners")).arg(journal).args(names).output().expect("it runs");
     assert!(output.status.success(), "{output:?}");
-    let text = String::from_utf8(output.stdout).expect("text");
-    text.lines().last().expect("a line").to_owned()
+    String::from_utf8(output.stdout).expect("text")
 }
 
 #[test]
 fn the_register_of_owners_is_rebuilt_by_every_process() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("owners.journal");
-    let first = last_line(&path, &["Ada Lovelace", "Acme Ltd"]);
-    assert_eq!(first, "2 owners: Ada Lovelace, Acme Ltd");
-    let second = last_line(&path, &["Emmy Noether"]);
-    assert_eq!(second, "3 owners: Ada Lovelace, Acme Ltd, Emmy Noether");
-    assert_eq!(last_line(&path, &[]), second);
+    assert_eq!(
+        register(&path, &["Ada Lovelace", "Acme Ltd"]),
+        "record 0: welcome, Ada Lovelace\nrecord 1: welcome, Acme Ltd\n2 owners: Ada Lovelace, Acme Ltd\n"
+    );
+
+    // A replay welcomes nobody again.
+    let all = "3 owners: Ada Lovelace, Acme Ltd, Emmy Noether\n";
+    assert_eq!(
+        register(&path, &["Emmy Noether"]),
+        format!("record 2: welcome, Emmy Noether\n{all}")
+    );
+    assert_eq!(register(&path, &[]), all);
 }

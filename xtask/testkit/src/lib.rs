@@ -8,8 +8,8 @@
 
 pub mod authority;
 pub mod cancellation;
-#[cfg(feature = "product")]
 pub mod cpu;
+#[cfg(feature = "product")]
 pub mod debezium;
 pub mod http;
 #[cfg(feature = "kafka")]

@@ -52,7 +52,7 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
         found.push((
             code::CDC_WAL_RETAINED,
             format!(
-                "its slot retains {retained} bytes of code::CDC_WAL_RETAINED; cdc.maximum-retained-wal is {limit}"
+                "its slot retains {retained} bytes of WAL; cdc.maximum-retained-wal is {limit}"
             ),
         ));
     }

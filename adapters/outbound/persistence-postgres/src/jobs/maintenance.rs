@@ -80,5 +80,3 @@ impl MaintenanceStore for PostgresStore {
         })?)
     }
 }
-
-impl PostgresStore {}

@@ -409,8 +409,8 @@ fn a_fetch_finds_the_same_events_among_many_idle_lanes() {
             reads.expect("a fetch").lanes.into_iter().map(summary).collect::<BTreeSet<_>>()
         };
 
-        // The queue grows to 60 events, and then to 360.
-        for events in [60, 300] {
+        // `read_lanes` counts a queue as long from 1,000 events on.
+        for events in [60, 1_000] {
             append(test_db, events).await;
             let expected = fetch(0).await;
             assert!(expected.iter().any(|(.., positions)| positions.len() == 3));

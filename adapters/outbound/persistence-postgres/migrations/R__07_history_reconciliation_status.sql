@@ -12,7 +12,7 @@
 --   if `consumer_id` is empty. Events below its watermark, `checked_below`, have been examined. Those of them that may
 --   still arrive are listed in `in_transit`.
 -- - A discrepancy is a missing event, or an UNEXPLAINED record, whose event is not in the outbox. It is open until the
---   event arrives or an operator acknowledges it. The sum of `outbox_discrepancy_count.change` counts them.
+--   event arrives or an operator acknowledges it.
 -- - A verification (`outbox_verification`) reads a topic itself and compares it with the outbox's events from the time
 --   `since` (null for all) up to `last_position`. Its result is a report. `requested_tick` orders verifications.
 SET LOCAL search_path = countersign, pg_temp;
@@ -51,15 +51,19 @@ AS $$
         SELECT reader.destination, consumer_id
           FROM inbox_subscription LEFT JOIN outbox_subscriber reader USING (consumer_id)
     ), discrepancy_count AS (
-        SELECT kind, destination, consumer_id, open, 0 AS acknowledged FROM discrepancy_groups()
+        -- `discrepancy_groups` returns the number of open discrepancies (`open`) for each kind and account.
+        SELECT kind, destination, consumer_id, open AS open_count, 0 AS acknowledged_count FROM discrepancy_groups()
          UNION ALL
-        SELECT kind, destination, consumer_id, 0 AS open, change AS acknowledged FROM outbox_discrepancy_count
-         WHERE acknowledged
+        -- Triggers log each change in the number of discrepancies as a row with a positive or negative `change`. The
+        -- rows whose flag `acknowledged` is set add up to the number of acknowledged ones.
+        SELECT kind, destination, consumer_id, 0 AS open_count, delta.change AS acknowledged_count
+          FROM outbox_discrepancy_count delta WHERE delta.acknowledged
     ), discrepancy_total AS MATERIALIZED (
         SELECT destination, consumer_id,
-               sum(open) FILTER (WHERE kind <> 'UNEXPLAINED')::bigint AS missing,
-               sum(open) FILTER (WHERE kind = 'UNEXPLAINED')::bigint AS unexplained,
-               greatest(sum(acknowledged), 0)::bigint AS acknowledged
+               sum(open_count) FILTER (WHERE kind <> 'UNEXPLAINED')::bigint AS missing,
+               sum(open_count) FILTER (WHERE kind = 'UNEXPLAINED')::bigint AS unexplained,
+               -- The sum can be negative if the log has lost rows, as in a partial restore.
+               greatest(sum(acknowledged_count), 0)::bigint AS acknowledged_count
           FROM discrepancy_count GROUP BY destination, consumer_id
     ), unjudged AS MATERIALIZED (
         -- The events that a report could not judge, until a later report covers its range. Reports can overlap, so
@@ -77,7 +81,8 @@ AS $$
         SELECT destination, consumer_id, saved.checked_below, saved.in_transit, saved.undecidable, saved.expired,
                saved.advanced_at, saved.topic_checked_at, saved.report_id AS awaited_report,
                consumer_id = '' AS is_publication,
-               -- Retention can open a publication's account too, but only the job sets `server`.
+               -- Retention can create a publication's account too, so its row does not prove that the job has run.
+               -- `server` does: the job records there which run of the PostgreSQL server it last saw.
                saved.destination IS NULL OR consumer_id = '' AND saved.server IS NULL AS is_unprocessed,
                (SELECT created_at FROM outbox_event WHERE position >= saved.checked_below ORDER BY position LIMIT 1)
                    AS next_event_at,
@@ -87,12 +92,16 @@ AS $$
         -- The facts from which `not_checked` and `stall` follow.
         SELECT account.*,
                EXISTS (SELECT FROM inbox_filter WHERE consumer_id = account.consumer_id) AS has_filter,
-               -- An operator's pause explains a backlog while it lasts, for ten minutes more, and while the account is
-               -- advancing through the events of the pause and of an equally long time after it.
+               -- A subscription that an operator has paused falls behind on purpose, and needs time to catch up
+               -- afterwards. Neither should be reported as a stall.
                EXISTS (SELECT FROM inbox_pause pause
                         WHERE pause.consumer_id = account.consumer_id
+                          -- Either the pause still lasts, or ended less than ten minutes ago.
                           AND (coalesce(pause.resumed_at, 'infinity') > stall_cutoff
+                               -- Or it is catching up: the watermark has moved in the last ten minutes,
                                OR advanced_at > stall_cutoff
+                                  -- and has not passed the events of the pause and of an equally long time after it.
+                                  -- That limit keeps an old pause from excusing a subscription that is always slow.
                                   AND next_event_at < pause.resumed_at + (pause.resumed_at - pause.paused_at)))
                    AS is_excused_by_pause,
                EXISTS (SELECT FROM outbox_destination bound
@@ -119,7 +128,7 @@ AS $$
            coalesce(cardinality(account.in_transit), 0)::bigint AS in_transit,
            coalesce(total.missing, 0) AS missing,
            coalesce(total.unexplained, 0) AS unexplained,
-           coalesce(total.acknowledged, 0) AS acknowledged,
+           coalesce(total.acknowledged_count, 0) AS acknowledged,
            coalesce(account.undecidable, 0)
                + coalesce((SELECT events FROM unjudged WHERE destination = account.destination AND is_publication), 0)
                AS undecidable,

@@ -1,17 +1,22 @@
--- Runs a republish, which sends delivered events again: each ordering key (`partition_key_text`, or "scope") from a
--- given event through its latest, so that an old event never becomes its key's last record. `resend` queues the events.
--- They are identified by their position, or number in the outbox.
+-- Runs a republish, which sends delivered events again: each ordering key from a given event through its latest, so
+-- that an old event never becomes its key's last record. `resend` queues the events. They are identified by their
+-- position, or number in the outbox.
 --
 -- Start at `republish_batch`, which takes one step: it first collects the events, and then processes them key by key.
 -- A repair of missing events and a CDC backfill, which resend single events, start one with `republish_successors`.
 --
+-- A key has a text (`partition_key_text`) and, within a republish, a key number: the position of the key's event from
+-- which the republish begins. Keys are processed in the order of their numbers.
+--
 -- A republish is a bulk operator action, and `bulk` is its id in four tables:
 -- - `outbox_bulk` has its `state`, such as PREVIEWED, RUNNING, PAUSED, CANCELLED or DONE, and counts the events that it
---   expects (`matched`) and has queued (`applied`). The keys up to `done_to` have been started.
--- - `outbox_republish` has the progress of collecting the events.
--- - `outbox_republish_key` has the unfinished keys. They are identified and ordered by `first_position`, and have
---   events to send from `next_position` on.
--- - `outbox_republish_item` has the collected events that are not processed yet.
+--   expects (`matched`) and has queued (`applied`). Despite its name, `done_to` is the highest key number that has been
+--   started. Such a key may be unfinished.
+-- - `outbox_republish` has the progress of collecting the events. Its `first_position` is where that scan begins.
+-- - `outbox_republish_key` has the unfinished keys, which have events to send from `next_position` on. A row is deleted
+--   when its key is finished.
+-- - `outbox_republish_item` has the collected events. A row is deleted when its event is processed.
+-- In the last two tables, the column `first_position` is the key number.
 --
 -- The relay sends each lane, the queue of one topic partition, in batches. `outbox_window` has a row from when a batch
 -- was OPENED, and one from when it was SETTLED with the broker's answer. In between, its events are in flight.
@@ -113,27 +118,29 @@ AS $$
     SELECT position FROM pending
 $$;
 
--- Processes the next `most` items of a republish, key by key, and starts no key after `last_key`.
+-- Processes the next `most` items of a republish, key by key, up to the key number `last_key`.
 -- - `handed`: the positions that it passed to `resend`.
 -- - `queued`: how many of them `resend` queued.
 -- - `processed`: the number of items that it removed.
--- - `reached`: the last key of the page; null if no item was left.
+-- - `reached`: the last key number of the page; null if no item was left.
 --
--- While a key is partly resent, its last resent event, the `barrier`, stays parked outside the queue, so that new
--- events of the key wait behind it. `release_scope` returns a key's parked events to the queue.
+-- New events of a partly resent key must wait until the rest has been resent. This function therefore records the key's
+-- last resent event as its `barrier` before it calls `resend`. For a key with a barrier, `resend` parks the events,
+-- which keeps them outside the queue, and then queues only those before the barrier. New events wait behind the parked
+-- one. Once the key's row is deleted, `release_scope` moves its parked events to the queue.
 CREATE OR REPLACE FUNCTION republish_keys(
     bulk text, most bigint, last_key bigint, OUT handed bigint[], OUT queued bigint, OUT processed bigint,
     OUT reached bigint
 ) LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    -- Parallel arrays: each item's key (its `first_position`), and the position of the item's event.
-    item_keys       bigint[];
-    items           bigint[];
-    in_flight_items bigint[];
-    keys_to_release text[];
+    -- Parallel arrays: each item's key number, and the position of the item's event.
+    key_numbers          bigint[];
+    items                bigint[];
+    in_flight_items      bigint[];
+    key_texts_to_release text[];
 BEGIN
-    SELECT array_agg(first_position), array_agg(position), max(first_position) INTO item_keys, items, reached
+    SELECT array_agg(first_position), array_agg(position), max(first_position) INTO key_numbers, items, reached
       FROM (SELECT * FROM outbox_republish_item i WHERE i.bulk_id = bulk AND i.first_position <= last_key
              ORDER BY i.bulk_id, i.first_position, i.position LIMIT most) AS page;
 
@@ -142,16 +149,17 @@ BEGIN
     in_flight_items := ARRAY(
         SELECT e.position FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
          WHERE e.position = ANY (ARRAY(SELECT in_flight(items))) AND c.ordered);
-    SELECT array_agg(key), array_agg(position), count(*) INTO item_keys, items, processed
-      FROM (SELECT *, bool_or(position = ANY (in_flight_items)) OVER (PARTITION BY key ORDER BY position) AS is_stopped
-              FROM unnest(item_keys, items) AS item (key, position)) AS item
+    SELECT array_agg(key_number), array_agg(position), count(*) INTO key_numbers, items, processed
+      FROM (SELECT *, bool_or(position = ANY (in_flight_items)) OVER (PARTITION BY key_number ORDER BY position)
+                          AS is_stopped
+              FROM unnest(key_numbers, items) AS item (key_number, position)) AS item
      WHERE NOT is_stopped;
 
     -- Remove the processed items. Each is found by its whole primary key.
     DELETE FROM outbox_republish_item WHERE ctid = ANY (ARRAY(
         SELECT (SELECT ctid FROM outbox_republish_item i
-                 WHERE (i.bulk_id, i.first_position, i.position) = (bulk, item.key, item.position))
-          FROM unnest(item_keys, items) AS item (key, position)));
+                 WHERE (i.bulk_id, i.first_position, i.position) = (bulk, item.key_number, item.position))
+          FROM unnest(key_numbers, items) AS item (key_number, position)));
 
     -- An event that is queued will be sent anyway.
     handed := ARRAY(SELECT e.position FROM outbox_event_lane e
@@ -171,7 +179,7 @@ BEGIN
              ORDER BY k.bulk_id, k.first_position LIMIT most + 10000))
         RETURNING partition_key_text, barrier
     )
-    SELECT array_agg(partition_key_text) FILTER (WHERE barrier IS NOT NULL) INTO keys_to_release FROM finished_key;
+    SELECT array_agg(partition_key_text) FILTER (WHERE barrier IS NOT NULL) INTO key_texts_to_release FROM finished_key;
 
     -- Advance the unfinished keys. The last event that will be resent becomes the key's barrier.
     UPDATE outbox_republish_key k
@@ -181,13 +189,13 @@ BEGIN
                  WHERE s.position = ANY (ARRAY(SELECT unnest(key_items.positions) INTERSECT SELECT unnest(handed)))
                    AND c.ordered AND is_resendable(s.state)),
                k.barrier)
-      FROM (SELECT key, array_agg(position ORDER BY position) AS positions
-              FROM unnest(item_keys, items) AS item (key, position) GROUP BY key) AS key_items
-     WHERE k.bulk_id = bulk AND k.first_position = key_items.key;
+      FROM (SELECT key_number, array_agg(position ORDER BY position) AS positions
+              FROM unnest(key_numbers, items) AS item (key_number, position) GROUP BY key_number) AS key_items
+     WHERE k.bulk_id = bulk AND k.first_position = key_items.key_number;
 
     -- Resend the events, and release those that waited behind the barriers of the finished keys.
     queued := resend(handed);
-    PERFORM release_scope(key) FROM unnest(keys_to_release) AS key;
+    PERFORM release_scope(key_text) FROM unnest(key_texts_to_release) AS key_text;
 END $$;
 
 -- Takes one step of a republish, of at most `most` events. The caller has locked its `outbox_bulk` row, saves the
@@ -195,8 +203,9 @@ END $$;
 -- - `queued`: the events that this step queued.
 -- - `dropped`: at the end, the previewed events that were not sent.
 -- - `work`: the items that it processed, or 1 for a step that only collects or cleans up. It is 0 if it has to wait.
--- - `first_position` and `last_position`: the range of the events that it passed to `resend`, or null.
--- - `started_to`: the new `done_to`.
+-- - `first_position` and `last_position`: for the audit row, the range of the events that it passed to `resend`, or
+--   null. They are unrelated to the tables' columns of those names.
+-- - `started_to`: the highest key number that has been started, which the caller saves as `done_to`.
 -- - `finished`: whether no key is left.
 CREATE OR REPLACE FUNCTION republish_batch(
     bulk text, most bigint, OUT queued bigint, OUT dropped bigint, OUT work bigint, OUT first_position bigint,
@@ -220,8 +229,10 @@ BEGIN
     work := 1;
     started_to := action.done_to;
 
-    -- A republish that has ended still finishes its started keys, unless the epoch has changed. Then its rows are
-    -- deleted, 20,000 in each step.
+    -- Clean up an ended republish: delete its items and then its keys, 20,000 rows in each step. While it has started
+    -- keys, it first finishes those in the other branch, because a partly resent key would end with an old event. It
+    -- cannot do so once the epoch has changed. Normally only a CANCELLED republish has rows left here, because the
+    -- caller sets DONE when no key is left. One that was marked DONE in another way is treated the same.
     IF action.state IN ('CANCELLED', 'DONE') AND NOT (is_same_epoch AND EXISTS (
         SELECT FROM outbox_republish_key k WHERE k.bulk_id = bulk AND k.first_position <= action.done_to
     )) THEN
@@ -263,7 +274,8 @@ DECLARE
     job        outbox_republish;
     successors bigint[];
 BEGIN
-    -- Create the republish at the first call. Each key continues after its latest resent event.
+    -- Create the republish at the first call. Each key continues after its latest resent event, whose position is its
+    -- key number.
     IF positions <> '{}' THEN
         INSERT INTO outbox_bulk (bulk_id, disposition, filter, matched, scopes, waiting, canary, rate, operator)
         -- The counts start at 0. A `canary` and `rate` of 0 mean no pause for review and no rate limit.

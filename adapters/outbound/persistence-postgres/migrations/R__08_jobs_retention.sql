@@ -5,13 +5,16 @@
 -- Entry points, and their callers:
 -- - `declare_retention`, `retention_step` and `forget_selections`: the relay's retention job, in that order. Start at
 --   `retention_step`.
--- - `remove_old`: `OperatorStore::remove_old` in Rust, which takes several steps with one period for all destinations.
+-- - `remove_old`: direct SQL calls only. It takes several steps with one period for all destinations.
 -- - `publish_retention`: `countersign contracts publish`.
 --
--- An event's period is that of its contract (event type), or else that of its destination. Each period has a cursor
--- (`outbox_retention_cursor`), which moves through the events by position, their number in the outbox. The default
--- period (`default_retention`) has the cursor whose `period` is 0. A step reads a page before it filters, so its cost
--- does not depend on how many events must be kept.
+-- An event's period is that of its contract (event type), or else that of its destination, or else the default period,
+-- which is normally the longest of the destinations' periods (`default_retention`).
+--
+-- Each period has a cursor (`outbox_retention_cursor`), which moves through the events by position, their number in the
+-- outbox. A cursor's key is its `period`. The default period's cursor has the key 0 instead, so that it keeps its place
+-- when the default changes: "period 0" below means the default, and never a period of no length. A step reads a page
+-- before it filters, so its cost does not depend on how many events must be kept.
 --
 -- `OFFSET 0` keeps a subquery from being flattened, so that it runs as one index lookup for each outer row.
 SET LOCAL search_path = countersign, pg_temp;
@@ -192,12 +195,19 @@ BEGIN
     RETURN positions;
 END $$;
 
--- Deletes up to `most` expired events of one period. It examines a `page` of the events that the cursor had to keep, in
--- rotation, and a page of those that it has not reached. `periods` is the result of `contract_periods`. Returns the
--- number `removed`, whether `more` work is ready, and the advanced cursor `progress`, which the caller saves:
--- - `next_position`: the events below it have been examined. Those that had to be kept are in `outbox_retention_due`.
--- - `rechecked_to`: how far the current pass over those kept events has come, or 0 at its start.
--- - `started_at`: when the cursor last started from position 0 for its daily pass.
+-- Deletes up to `most` expired events of one period, from two sources:
+-- 1. A `page` of the kept events. The cursor passed these when they could not be deleted yet, as under a legal hold,
+--    and listed them in `outbox_retention_due`. Successive calls go round that list.
+-- 2. A `page` of the events that the cursor has not reached.
+--
+-- A long transaction or an import can commit an event below the cursor, where neither source has it. The cursor
+-- therefore restarts from position 0: in every call while few events lie below it, and otherwise once a day.
+--
+-- `periods` is the result of `contract_periods`. Returns the number `removed`, whether either source has `more` work
+-- ready, and the advanced cursor `progress`, which the caller saves:
+-- - `next_position`: the events below it have been examined.
+-- - `rechecked_to`: how far the current round of the kept events has come, or 0 at its start.
+-- - `started_at`: the time of the last daily restart.
 CREATE OR REPLACE FUNCTION expire_period(
     INOUT progress outbox_retention_cursor, periods jsonb, cutoff timestamptz, most bigint, page bigint,
     OUT removed bigint, OUT more boolean
@@ -212,13 +222,16 @@ DECLARE
     kept           bigint[] := ARRAY(SELECT position FROM outbox_retention_due
                                       WHERE period = progress.period AND position > progress.rechecked_to
                                       ORDER BY position LIMIT page);
+    -- Whether the list of kept events may continue after this page, and whether it began before it.
+    has_later_kept   boolean := cardinality(kept) = page;
+    has_earlier_kept boolean := progress.rechecked_to > 0;
     -- A cursor up to this position is cheap to restart.
     restart_limit  bigint;
     -- This period's events in the next page that the cursor has not reached.
     new_candidates bigint[];
     deleted        bigint[];
 BEGIN
-    -- First recheck a page of the kept events.
+    -- Source 1: recheck a page of the kept events.
     deleted := expire_events(ARRAY(SELECT event FROM unnest(kept) AS event WHERE event < bound), cutoff, most);
     removed := cardinality(deleted);
 
@@ -227,28 +240,28 @@ BEGIN
      WHERE due.period = progress.period AND due.position BETWEEN kept[1] AND kept[cardinality(kept)]
        AND NOT EXISTS (SELECT FROM outbox_event WHERE position = due.position OFFSET 0);
 
-    -- If that deleted any rows, and the list has pages after or before this one, those may have expired events too.
-    more := FOUND AND (cardinality(kept) = page OR progress.rechecked_to > 0);
+    -- If this page had events that are now gone (FOUND), the list's other pages probably have some too. If it had none,
+    -- the list is no reason to call again at once, or events that stay kept would keep the job busy forever.
+    more := FOUND AND (has_later_kept OR has_earlier_kept);
     IF removed >= most THEN
         RETURN;
     END IF;
 
-    progress.rechecked_to := CASE WHEN cardinality(kept) = page THEN kept[page] ELSE 0 END;
+    progress.rechecked_to := CASE WHEN has_later_kept THEN kept[page] ELSE 0 END;
 
-    -- A long transaction or an import can commit events below the cursor, so it must sometimes start over. It does so
-    -- here if that is cheap, because at most a tenth of a page lies below it.
+    -- The cheap restart: at most a tenth of a page of events lies below the cursor, so read them again.
     restart_limit := (SELECT position FROM outbox_event ORDER BY position OFFSET page / 10 LIMIT 1);
     IF restart_limit IS NULL OR scan_from <= restart_limit THEN
         scan_from := 0;
     END IF;
 
-    -- Then read the next page of events, and select those that have this period.
+    -- Source 2: read the next page of events, and select those that have this period.
     WITH next_page AS (
         SELECT position, contract_id, payload_version FROM outbox_event WHERE position >= scan_from AND position < bound
          ORDER BY position LIMIT page
     )
     SELECT CASE WHEN count(*) = page THEN max(position) + 1 ELSE greatest(scan_from, bound) END,
-           -- A contract version that is not in `periods` has the period 0.
+           -- A contract version that is not in `periods` has the default period, whose key is 0.
            array_agg(position ORDER BY position) FILTER (
                WHERE coalesce((periods -> (contract_id || '/' || payload_version))::numeric, 0)
                    = extract(epoch FROM progress.period))
@@ -266,11 +279,13 @@ BEGIN
     SELECT progress.period, event FROM unnest(positions_except(new_candidates, deleted)) AS event
      WHERE event < progress.next_position ON CONFLICT DO NOTHING;
 
-    -- With more events below it, the cursor starts over once a day, after it has reached the bound.
+    -- The daily restart. It waits until the cursor has reached the bound, so that every pass is completed.
     IF progress.next_position >= bound AND progress.started_at < clock_timestamp() - interval '1 day' THEN
         progress.started_at := clock_timestamp();
         progress.next_position := 0;
     END IF;
+
+    -- Source 2 has more work until the cursor reaches the bound.
     more := more OR progress.next_position < bound;
 END $$;
 
@@ -377,9 +392,9 @@ BEGIN
         ON CONFLICT DO NOTHING;
     removed := 0;
 
-    -- Delete a page of retired subscriptions' inbox rows, and a page of the superseded records of contracts' last uses.
-    -- A full page means that more are left.
+    -- Two cleanups delete up to a page of rows each. A full page means that more are left.
     more := (trim_retired_inboxes(clock_timestamp() - older_than, page) = page);
+    -- `outbox_contract_use` logs when each contract version was used. Only a version's latest row is needed.
     more := (trim_contract_uses(page) = page) OR more;
 
     -- Advance the cursors, shortest period first. The default cursor also deletes old history.
@@ -428,17 +443,18 @@ BEGIN
     END LOOP;
 END $$;
 
--- Cleans up the operators' requests that are older than `older_than`, and deletes up to `most` items from each table.
--- A bulk action applies one decision to many events or records, its items. A verification compares a topic with the
--- outbox, and its items are the missing and different events.
+-- Cleans up three independent kinds of operator request, once they are older than `older_than`. It deletes up to `most`
+-- rows from each table of items, so a large request takes several calls.
 CREATE OR REPLACE FUNCTION forget_selections(older_than interval, most bigint) RETURNS void
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
-    -- Cancel the erasures that were never applied, after 30 days at the earliest. An aggregate id may be personal data.
+    -- 1. Erasures, which delete an aggregate's events on request. Cancel those that were never applied, after 30 days
+    -- at the earliest, and clear their aggregate id, which may be personal data.
     UPDATE outbox_erasure SET state = 'CANCELLED', aggregate_id = NULL
      WHERE state IN ('PREVIEWED', 'APPROVED') AND requested_at < clock_timestamp() - greatest(older_than, '30 days');
 
-    -- Cancel the bulk actions that were never started, and delete the items of those that have ended.
+    -- 2. Bulk actions, which apply one decision to a selection of events or consumers' records, their items. Cancel
+    -- those that were never started, and delete the items of those that have ended.
     UPDATE outbox_bulk SET state = 'CANCELLED'
      WHERE state = 'PREVIEWED' AND selected_at < clock_timestamp() - older_than;
     DELETE FROM inbox_bulk_item WHERE (bulk_id, position) IN (
@@ -448,7 +464,8 @@ AS $$
         SELECT i.bulk_id, i.position FROM outbox_bulk b JOIN outbox_bulk_item i USING (bulk_id)
          WHERE b.state IN ('DONE', 'CANCELLED') AND b.selected_at < clock_timestamp() - older_than LIMIT most);
 
-    -- Delete the items of the verifications that are not running, and then the verifications themselves.
+    -- 3. Verifications, which compare a topic with the outbox and report the missing and different events as items.
+    -- Delete the items of those that are not running (their lease has ended), and then the emptied verifications.
     DELETE FROM outbox_verification_item WHERE (report_id, position) IN (
         SELECT i.report_id, i.position FROM outbox_verification v JOIN outbox_verification_item i USING (report_id)
          WHERE v.lease_until < clock_timestamp() AND v.requested_at < clock_timestamp() - older_than LIMIT most);

@@ -2,6 +2,14 @@
 //! or after any database commit, or loses the commit's reply. The pipeline `approveSite` runs
 //! `inspect`, which asks three peers, and then publishes a notice. A proxy in front of PostgreSQL
 //! injects the fault. The *executor* is the process that runs the pipeline.
+//!
+//! The pipeline and `inspect` are each an *operation*: a database row whose `revision` starts at 1
+//! and rises with every commit. A name and a revision therefore identify one commit.
+//!
+//! These tests are slow, so by default each uses one single-node NATS server. One takes the oldest
+//! version and the others the newest, to cover both; no fault depends on the version. With
+//! `COUNTERSIGN_NATS_CLUSTER` set, each runs on a cluster of every version, and meets a second
+//! fault: halfway through, the NATS node that leads the stream is killed.
 
 use super::harness::{INPUT, PEERS, PlantHarness, Process, on_version};
 use super::proxy::{contains, proxy};
@@ -14,6 +22,9 @@ use std::sync::{Arc, Mutex};
 const OLDEST_SERVER: (&str, &str) = VERSIONS[0];
 /// The version and the checksums of the newest tested NATS server.
 const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
+
+/// Every operation commits at least twice: when it is admitted, and when its result is decided.
+const MIN_COMMITS: u32 = 2;
 
 /// PostgreSQL's `ReadyForQuery` message with the status `I`: no transaction is open.
 const READY_OUTSIDE_TRANSACTION: &str = "Z\0\0\0\x05I";
@@ -87,12 +98,12 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     harness.write_profile("proxied", &harness.nats.urls(), Some(proxied.as_str()));
     harness.start_workers();
 
-    // Every commit raises an operation's revision. The first revision that is never written ends
-    // the inner loop.
+    // Aim the fault at each revision in turn. The first that is never written ends the inner loop.
     let mut keys = Vec::new();
     for name in ["inspect", "approveSite"] {
-        for revision in 1.. {
+        for revision in 1_u32.. {
             let key = format!("{name}-{revision}");
+            // The pipelines of earlier rounds must not trigger this round's fault.
             harness.execute(&url, "INSERT INTO public.earlier SELECT operation_id FROM countersign.interaction_operation").unwrap();
             let mut armed = trap.lock().unwrap();
             let process = harness.spawn(
@@ -113,12 +124,16 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
                 trap.lock().unwrap().take_if(|trap| trap.process.0.try_wait().unwrap().is_some())
             });
             if !finished.has_fired {
-                println!("{fault:?}: {name} has {} commits", revision - 1);
-                assert!(revision > 2, "{name} has at least an admission and a decision");
+                // The lower bound keeps the test from passing with a trap that never fires.
+                let commits = revision - 1;
+                println!("{fault:?}: {name} has {commits} commits");
+                assert!(commits >= MIN_COMMITS, "{name} has at least an admission and a decision");
                 break;
             }
         }
 
+        // The second fault: on a cluster, the pipelines that were interrupted so far must also
+        // survive the loss of the stream's leader. On a single server this does nothing.
         if name == "inspect" {
             harness.lose_leader();
         }
@@ -131,6 +146,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
         assert_eq!(harness.wait_for_success(id)["steps"][1]["state"], json!("SUCCEEDED"));
     }
 
+    // Each pipeline asks every peer once, and publishes one notice.
     let count = ids.len() as u64;
     assert_eq!(
         (harness.stored_count("ask"), harness.stored_count("notice")),

@@ -1,6 +1,10 @@
 //! Applies a partition's records in batches, and holds or dead-letters those that cannot be
 //! applied. A *held* record is stored in the database, with the later records of its key (`scope`),
-//! until an operator *releases* it for another attempt.
+//! until an operator *releases* it for another attempt. A record is *finished* once it needs no
+//! more work here: it was applied, found to be a duplicate, dead-lettered or held.
+//!
+//! A [`Source`] is the caller's side of a partition. It is told which offset may be committed
+//! (`passed`), supplies further fetched records, and says when to stop.
 //!
 //! If a handler reports an outage, an event of another key is tried as a probe. The failure counts
 //! against the first event only if the probe succeeds, so a real outage uses up no attempts.
@@ -11,7 +15,7 @@ use super::ports::{
 };
 use super::state::{Action, State};
 use crate::clock::Timer;
-use crate::inbox::ports::{ApplyError, Decisions, HoldOutcome, Inbox, Record};
+use crate::inbox::ports::{ApplyError, Decisions, HoldOutcome, Inbox, Later, Received, Record};
 use crate::store::StoreError;
 use domain_core::inbox::{Answer, Tries, Trouble, TroubleClass};
 use std::collections::HashSet;
@@ -26,6 +30,38 @@ const DEAD_LETTER_TRIES: u32 = 5;
 
 /// The backlog size up to which more records are fetched in search of a probe.
 const MAX_LOOKAHEAD: usize = 100;
+
+/// A source with no partition behind it. It discards offsets, and by the trait's defaults has no
+/// further records, admits every stored record and never stops.
+struct DetachedSource;
+
+impl Source for DetachedSource {
+    fn passed(&self, _next: i64) {}
+}
+
+/// What has gone wrong since the backlog last advanced.
+#[derive(Default)]
+struct Setbacks {
+    /// The failed attempts that count against the first event.
+    failures: u32,
+    /// The waits for an unavailable store or dependency.
+    backoffs: u32,
+}
+
+/// What becomes of an event after a failed attempt.
+enum Verdict {
+    TryAgain,
+    GiveUp(Trouble),
+}
+
+/// The size limit of the next batch, after `finished` of a batch's `offered` events were applied.
+///
+/// The store writes inbox rows for the whole batch, even if a slow handler finishes only part of
+/// it. To waste fewer writes, the limit then drops to twice that part. Each complete batch doubles
+/// it.
+fn next_size_limit(limit: usize, offered: usize, finished: usize) -> usize {
+    if finished < offered { 2 * finished } else { limit.saturating_mul(2) }
+}
 
 /// Processes one consumer's records: partitions concurrently, and each partition in order.
 pub struct Consume {
@@ -86,15 +122,17 @@ impl Consume {
         Ok(decisions)
     }
 
-    /// Retries the stored records that an operator released. Returns whether any was finished.
+    /// Runs [`Self::retry_released`] for a caller that has no [`Source`]. This applies records and
+    /// writes to the store, unlike the query [`Inbox::released`].
     ///
     /// # Errors
     /// As [`Self::take`].
     pub async fn released(&self, topic: &str, partition: i32) -> Result<bool, StoreError> {
-        self.retry_released(topic, partition, &|_| ()).await
+        self.retry_released(topic, partition, &DetachedSource).await
     }
 
-    /// Like [`Self::released`], for those records that `source` admits.
+    /// Retries the stored records that an operator released and that `source` admits. Returns
+    /// whether any was finished, which includes one that failed and is now held again.
     ///
     /// # Errors
     /// As [`Self::take`].
@@ -133,7 +171,8 @@ impl Consume {
         Box::pin(self.retry_released(&record.topic, record.partition, source)).await.map(|_| ())
     }
 
-    /// Retries a released record and returns whether it is finished. One that fails is held again.
+    /// Retries a released record. Returns `true` if that used up its release: it was applied, or
+    /// failed and is held again. Returns `false` if it stays released for a later poll.
     async fn retry(&self, record: Record, source: &dyn Source) -> Result<bool, StoreError> {
         match (self.reader)(record) {
             Reading::NotSubscribed(record) => {
@@ -159,16 +198,11 @@ impl Consume {
         let dead_letters = self.dead_letters.as_deref().filter(|_| state != State::Released);
         // A released record is not part of the fetched range, so it must not move the offset.
         let offset_sink: &dyn Source = match state {
-            State::Released => &|_| (),
+            State::Released => &DetachedSource,
             _ => source,
         };
-
-        // The front event's failed attempts, and the waits since the last progress.
-        let mut failures = 0;
-        let mut backoffs = 0;
-        // The store writes an inbox row for the whole batch, even if a slow handler finishes only
-        // part of it. The next batch is then limited to twice that part.
-        let mut limit = usize::MAX;
+        let mut setbacks = Setbacks::default();
+        let mut size_limit = usize::MAX;
 
         while let Some(first) = backlog.front().filter(|_| !source.is_stopping()) {
             let first = match first {
@@ -186,70 +220,108 @@ impl Consume {
             };
             let partition = first.record.partition;
 
-            let batch = backlog.batch(state.batch_limit().min(limit));
+            let batch = backlog.batch(state.batch_limit().min(size_limit));
             let action;
             (state, action) = state.next(batch.len(), self.inbox.apply(&batch).await);
-            if matches!(action, Action::Retry(_) | Action::Probe(_)) {
-                self.observer.attempt_failed();
-                if let Some(topic) = dead_letters {
-                    topic.failing(&first.record);
-                }
-            }
 
-            let finished = match action {
+            let verdict = match action {
                 Action::Advance(answers) => {
                     self.observer.observe(Observation::Applied(partition, &answers));
-                    limit = if answers.len() < batch.len() {
-                        2 * answers.len()
-                    } else {
-                        limit.saturating_mul(2)
-                    };
-                    answers.len()
+                    size_limit = next_size_limit(size_limit, batch.len(), answers.len());
+                    setbacks = Setbacks::default();
+                    backlog.advance(answers.len(), offset_sink);
+                    continue;
                 }
+                // One of several events failed. The new state applies them singly, to find it.
                 Action::Split => continue,
                 Action::Retry(failure) => {
-                    failures += 1;
-                    if let Some(delay) = self.tries.wait_after(failures, &failure) {
-                        self.observer.retried(&first.record, &failure);
-                        self.timer.sleep(delay).await;
-                        continue;
-                    }
-                    self.give_up(&first.record, &failure, dead_letters, source).await?;
-                    1
+                    self.note_failed_attempt(&first.record, dead_letters);
+                    self.after_failure(&first.record, failure, &mut setbacks).await
                 }
-                Action::Probe(later) => {
-                    let other_event_succeeded = self.probe(backlog, source).await?;
-                    if other_event_succeeded {
-                        failures += 1;
+                Action::Probe(outage) => {
+                    self.note_failed_attempt(&first.record, dead_letters);
+                    if self.probe(backlog, source).await? {
+                        setbacks.failures += 1;
                     }
-                    if failures < self.tries.most {
-                        let reason = format!("event {}: {later}", first.event_id);
-                        self.wait(partition, &reason, &mut backoffs).await;
-                        continue;
-                    }
-                    let failure = Trouble::new(TroubleClass::HandlerFailed, later.to_string());
-                    self.give_up(&first.record, &failure, dead_letters, source).await?;
-                    1
+                    self.after_outage(&first, &outage, &mut setbacks).await
                 }
+                Action::BackOff(error) => {
+                    self.wait_for_store(&first.record, &error, &mut setbacks, source).await?;
+                    Verdict::TryAgain
+                }
+                // A released record cannot be applied yet, and a later poll tries it again.
                 Action::LeaveStored => {
                     // Clears the stall that earlier attempts reported.
-                    if failures > 0 || backoffs > 0 {
+                    if setbacks.failures > 0 || setbacks.backoffs > 0 {
                         self.observer.observe(Observation::Applied(partition, &[]));
                     }
                     break;
                 }
-                Action::BackOff(error) => {
-                    self.wait(partition, &chain(&error), &mut backoffs).await;
-                    if matches!(error, ApplyError::Full) {
-                        self.free_storage(&first.record, source).await?;
-                    }
-                    continue;
-                }
                 Action::Abort(error) => return Err(error),
             };
 
-            (failures, backoffs) = (0, 0);
-            backlog.advance(finished, offset_sink);
+            if let Verdict::GiveUp(failure) = verdict {
+                self.give_up(&first.record, &failure, dead_letters, source).await?;
+                setbacks = Setbacks::default();
+                backlog.advance(1, offset_sink);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a failed attempt. The dead-letter topic is told as well, so that it can state when
+    /// the record first failed if it is sent there later.
+    fn note_failed_attempt(&self, record: &Record, dead_letters: Option<&dyn DeadLetters>) {
+        self.observer.attempt_failed();
+        if let Some(topic) = dead_letters {
+            topic.failing(record);
+        }
+    }
+
+    /// Counts a handler's failure, and sleeps until the next attempt if the retry policy allows it.
+    async fn after_failure(
+        &self,
+        record: &Record,
+        failure: Trouble,
+        setbacks: &mut Setbacks,
+    ) -> Verdict {
+        setbacks.failures += 1;
+        let Some(delay) = self.tries.wait_after(setbacks.failures, &failure) else {
+            return Verdict::GiveUp(failure);
+        };
+        self.observer.retried(record, &failure);
+        self.timer.sleep(delay).await;
+        Verdict::TryAgain
+    }
+
+    /// Backs off after a handler reported `outage`, a request to be tried later. Gives up instead
+    /// if the event has no attempts left, because probes showed that other events succeed.
+    async fn after_outage(
+        &self,
+        event: &Received,
+        outage: &Later,
+        setbacks: &mut Setbacks,
+    ) -> Verdict {
+        if setbacks.failures >= self.tries.most {
+            return Verdict::GiveUp(Trouble::new(TroubleClass::HandlerFailed, outage.to_string()));
+        }
+        let reason = format!("event {}: {outage}", event.event_id);
+        self.wait(event.record.partition, &reason, &mut setbacks.backoffs).await;
+        Verdict::TryAgain
+    }
+
+    /// Backs off from a store that is unavailable or has no room for more stored records. In the
+    /// second case it also tries to make room.
+    async fn wait_for_store(
+        &self,
+        record: &Record,
+        error: &ApplyError,
+        setbacks: &mut Setbacks,
+        source: &dyn Source,
+    ) -> Result<(), StoreError> {
+        self.wait(record.partition, &chain(error), &mut setbacks.backoffs).await;
+        if matches!(error, ApplyError::Full) {
+            self.free_storage(record, source).await?;
         }
         Ok(())
     }

@@ -1,6 +1,9 @@
-//! Runs a *step* of application code on its own thread: a command's handler, or the hook that
-//! checks whether an interrupted command took effect outside the database. `Evidence` is its
-//! result, and a `Guard` detects whether the step ended the transaction that it was given.
+//! Runs a *step* of application code on its own thread. A step is a command's handler, or its
+//! *effect check*, which finds out whether an interrupted command took effect outside the database.
+//!
+//! The executor gives each step a transaction, and an `Execution`, which holds the state of the
+//! command's current attempt. The step's result is `Evidence`: the command has completed, had no
+//! effect, or has an unknown one. A `Guard` detects whether the step ended the transaction.
 //!
 //! Invariant: a step's result counts only if its transaction is still open, or was committed by a
 //! step that owns it.
@@ -37,13 +40,14 @@ pub enum Effect<Output = serde_json::Value> {
 pub(crate) type Evidence<Output = serde_json::Value> =
     application_core::sessions::Evidence<Transaction, Output>;
 
-type Call = dyn Fn(Transaction, Arc<Execution>) -> BoxFuture<'static, Result<Evidence, Error>>
+/// The application's function, with its input and output types erased.
+type StepFunction = dyn Fn(Transaction, Arc<Execution>) -> BoxFuture<'static, Result<Evidence, Error>>
     + Send
     + Sync;
 
-/// An application's handler or hook.
+/// An application's handler or effect check.
 pub(crate) struct UserStep {
-    call: Box<Call>,
+    function: Box<StepFunction>,
     /// Whether it owns the transaction, and so is allowed to commit it.
     may_commit: bool,
     commit_warning: Once,
@@ -58,7 +62,7 @@ impl UserStep {
         F: Fn(Transaction, Command<I>) -> R + Send + Sync + 'static,
         R: Future<Output = Result<Evidence<O>, Error>> + Send + 'static,
     {
-        let call: Box<Call> = Box::new(move |tx, execution| {
+        let erased: Box<StepFunction> = Box::new(move |tx, execution| {
             let input = crate::actor::parse(&execution.command.input);
             let started = input.map(|input| function(tx, Command { input, execution }));
             Box::pin(async move {
@@ -73,7 +77,7 @@ impl UserStep {
                 })
             })
         });
-        Self { call, may_commit: true, commit_warning: Once::new() }
+        Self { function: erased, may_commit: true, commit_warning: Once::new() }
     }
 
     /// Adapts a function that borrows the transaction. `effect` interprets the function's result.
@@ -102,7 +106,9 @@ impl UserStep {
                     return Err(guard::explain_failure(&mut tx, error).await);
                 }
 
-                // A hook that ignored a failed lookup has established nothing.
+                // "No effect" lets the handler run again, so it must not come from an effect check
+                // that mistook a failed query for an empty result. A failed query aborts the
+                // transaction, which makes `release` return an error.
                 Guard::BORROWED.release(&mut tx).await?;
                 Ok(Evidence::NoEffect)
             }
@@ -111,7 +117,10 @@ impl UserStep {
     }
 
     /// Wraps the step for the executor.
-    /// With external effects, `calls` keeps two calls for a command from overlapping.
+    ///
+    /// `calls` is given for commands with effects outside the database. It lists the commands that
+    /// have a *call*, one run of a step, in progress. A call that blocks its thread outlives its
+    /// timeout, and the next call for the same command must not overlap with it.
     pub(crate) fn into_step(
         self,
         store: &PostgresStore,
@@ -120,22 +129,25 @@ impl UserStep {
         let step_and_store = Arc::new((self, store.clone()));
         let calls = calls.cloned();
         Arc::new(move |tx, execution| {
-            let call = calls.as_ref().map(|calls| {
+            let registration = calls.as_ref().map(|calls| {
                 let command = &execution.command.id;
+                // Give the executor a future that completes when this command has no running call.
+                // It keeps the command's lease while it waits for that, up to a time limit.
                 execution.watch_calls(Box::pin(calls.clone().ended(command.clone())));
                 let reason = "an earlier call is still running";
                 calls.begin(command).ok_or_else(|| HandlerError::Transient(reason.to_owned()))
             });
             let step_and_store = Arc::clone(&step_and_store);
             Box::pin(on_own_thread(async move {
-                let _running = call.transpose()?;
+                // The call counts as running until the step's thread drops this value.
+                let _running = registration.transpose()?;
                 let (step, store) = &*step_and_store;
                 step.run(store, tx, execution).await
             }))
         })
     }
 
-    /// Calls the function under a guard. If it has ended the transaction without being allowed to,
+    /// Runs the function under a guard. If it has ended the transaction without being allowed to,
     /// the command's effect is unknown.
     async fn run(
         &self,
@@ -146,6 +158,8 @@ impl UserStep {
         let guard = Guard::arm(&mut tx, self.may_commit)
             .await
             .map_err(|error| HandlerError::Later(error.to_string()))?;
+        // A step that may commit could do so and then fail. Give the executor the means to look up
+        // whether this transaction committed, so that it does not retry and repeat those writes.
         if let Some(transaction) = guard.owned_transaction(store) {
             execution.watch(transaction);
         }
@@ -153,7 +167,7 @@ impl UserStep {
         let name = execution.command.name.as_str();
         let command = execution.command.id.as_str();
         let checked = async {
-            let mut evidence = (self.call)(tx, Arc::clone(&execution)).await?;
+            let mut evidence = (self.function)(tx, Arc::clone(&execution)).await?;
             if let Evidence::Completed(tx, _) = &mut evidence
                 && guard.release(tx).await?.committed
             {
@@ -185,7 +199,8 @@ impl UserStep {
     }
 }
 
-/// Runs a step where it cannot block the renewal of its lease.
+/// Runs a step on a blocking thread, where it cannot delay the renewal of the lease under which
+/// this process holds the command.
 /// Dropping the future cancels the step at its next `await`.
 async fn on_own_thread(
     step: impl Future<Output = Result<Evidence, HandlerError>> + Send + 'static,

@@ -142,10 +142,12 @@ proptest! {
         let path = dir.path().join("j");
         let open = || hooked::open_with(&path, registry(), hooks(syncs)).expect("it opens");
         let (mut journal, mut vector, mut followers) = (open(), Vec::new(), Vec::new());
+        let mut sync_failed = false;
         for operation in operations {
             match operation {
                 Operation::Append(appends) => {
                     if !append(&journal, &mut vector, &appends) {
+                        sync_failed = true;
                         break;
                     }
                 }
@@ -169,7 +171,11 @@ proptest! {
         let copy = dir.path().join("copy");
         std::fs::copy(&path, &copy).expect("copied");
         let stored: Vec<i64> = contents(&copy).into_iter().map(|(_, number)| number).collect();
-        // After a failed sync, the file may also hold unacknowledged records of that batch.
-        prop_assert!(stored.starts_with(&vector));
+        if sync_failed {
+            // The file may also hold unacknowledged records of the batch whose sync failed.
+            prop_assert!(stored.starts_with(&vector));
+        } else {
+            prop_assert_eq!(stored, vector);
+        }
     }
 }

@@ -6,8 +6,12 @@
 //! *Followers* are the clients that stream a session's updates. An `identity` is this store's
 //! random id, by which a client notices that the store was replaced.
 //!
-//! Invariant: a transaction that locks both locks the session before the pending command. No row is
-//! locked while a handler runs, so its session keeps admitting commands, cancellations included.
+//! A command may have an *effect check*: a second application function, which finds out whether an
+//! interrupted attempt took effect outside the database. One attempt can run it and the handler.
+//!
+//! Invariant: a transaction that locks both a session and a pending command locks the session
+//! first. No row is locked while a handler runs, so its session keeps admitting commands,
+//! cancellations included.
 
 use crate::columns::{Columns, Rows};
 use crate::connection::Pool;
@@ -38,7 +42,8 @@ use tokio::time::timeout;
 const SESSION: &str = "SELECT session, actor, profile, capacity, creator, head, state \
                          FROM countersign.command_session WHERE session = $1";
 
-/// The columns of `read_session`, with an empty state in place of one that can have 60 KiB.
+/// The columns of `read_session`, for callers that do not need the session's application state. It
+/// can have 60 KiB, so an empty string takes its place and the row still decodes.
 const WITHOUT_STATE: &str = "id, session, actor, profile, capacity, creator, head, '' AS state, \
                              sequence, command_id, kind, name, data, written_at";
 
@@ -55,7 +60,7 @@ pub struct PostgresSessions {
     claimable: Arc<Notify>,
     followers: Followers,
     worker: Option<Arc<dyn LocalWorker>>,
-    /// The longest that the handler and the hook of one attempt can take together.
+    /// The longest that the handler and the effect check of one attempt can take together.
     longest_attempt: Duration,
     /// Caches the result of [`Self::leases_whole_attempts`].
     snapshot_isolation: OnceCell<bool>,
@@ -80,7 +85,7 @@ impl PostgresSessions {
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         let acquire = self.handlers.borrowed().map(|pool| pool.options().get_acquire_timeout());
-        // The handler and its hook each wait for a connection, and each has the time limit.
+        // The handler and the effect check each wait for a connection, and each has the time limit.
         self.longest_attempt = 2 * (timeout + acquire.unwrap_or_default());
         self
     }
@@ -148,6 +153,9 @@ impl PostgresSessions {
             written_at,
         });
 
+        // `id` is the store's identity, a single row of `command_host`, so it is null only if that
+        // row is missing. Updates cannot be passed on without it. The followers are then only
+        // woken, and read the session from the database themselves.
         match row.get("id")? {
             Some(identity) => {
                 self.followers.publish(identity, stored, updates.collect(), waits_for)
@@ -175,7 +183,8 @@ impl PostgresSessions {
     async fn commit(&self, mut tx: HandlerTx, settle: Statement<'_>) -> Result<Rows, StoreError> {
         let deadline = self.store.deadline;
         let failure = |error, classify: fn(sqlx::Error) -> Fault| {
-            if Fault::is_again(&error) {
+            let is_serialization_failure_or_deadlock = Fault::is_again(&error);
+            if is_serialization_failure_or_deadlock {
                 StoreError::Unavailable(Box::<SerializationFailure>::default())
             } else {
                 self.store_error(classify(error))
@@ -224,6 +233,11 @@ impl SessionStore for PostgresSessions {
         self.followers.subscribe(id)
     }
 
+    /// The fast path of `submit`, which can also lease the command to this process's worker.
+    ///
+    /// Returns `None`, and changes nothing, unless the command is new and its session has room and
+    /// still matches `authorized`, the copy that the caller checked permissions against. `submit`
+    /// handles those other cases.
     async fn admit_new(
         &self,
         identity: Option<&str>,
@@ -231,7 +245,8 @@ impl SessionStore for PostgresSessions {
         command: &Command,
         submitter: &str,
     ) -> Result<Option<NewAdmission>, StoreError> {
-        // The worker's first claim finds out how long a lease must be.
+        // The lease's length depends on `leases_whole_attempts`, which the worker's first claim
+        // caches. Until then, commands are queued without a lease.
         let covers_attempt = self.snapshot_isolation.get().copied();
         let worker = self.worker.as_ref().filter(|_| covers_attempt.is_some());
 
@@ -270,6 +285,7 @@ impl SessionStore for PostgresSessions {
         self.store.run(create).await
     }
 
+    /// Admits and queues a command, or returns a receipt that says why it was not admitted.
     async fn submit(
         &self,
         identity: Option<&str>,
@@ -279,7 +295,8 @@ impl SessionStore for PostgresSessions {
         let submit = async |mut tx: Tx| {
             require_identity(&mut tx, identity).await?;
 
-            // Most commands are new, so look for an obstacle only after meeting one.
+            // Most commands are new, so try the append first. Only if it adds nothing does `admit`
+            // run the queries that tell a used command id from a missing or full session.
             let receipt = match append_admission(&mut tx, command).await? {
                 Some(sequence) => Receipt::Accepted(sequence),
                 None => admit(&mut tx, command).await?,
@@ -288,7 +305,8 @@ impl SessionStore for PostgresSessions {
                 return tx.rollback().await.map(|()| receipt);
             };
 
-            // A command with a predecessor becomes due in `dequeue_command`.
+            // A command behind another of its session is due at 'infinity', so no worker claims it.
+            // `dequeue_command` makes it due when its predecessor leaves the queue.
             let queue = "INSERT INTO countersign.command_pending (session, sequence, command_id, submitter, due_at) \
                          VALUES ($1, $2, $3, $4, CASE WHEN EXISTS (SELECT FROM countersign.command_pending WHERE session = $1) \
                                                       THEN 'infinity' ELSE now() END)";
@@ -424,8 +442,8 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
     }
 
     async fn begin(&self, limit: Duration) -> Result<HandlerTx, StoreError> {
-        // The executor enforces the limit first.
-        // These free the locks of a process that has stopped responding.
+        // The executor cancels a handler at `limit`. PostgreSQL's timeouts are a second longer, and
+        // are the fallback that frees the transaction's locks if this process stops responding.
         let millis = limit.saturating_add(Duration::from_secs(1)).as_millis();
         let millis = i32::try_from(millis).unwrap_or(i32::MAX);
         let settings = format!(
@@ -434,7 +452,8 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
 
         let begun = async {
             let tx = self.handlers.begin(self.store.deadline, &settings).await?;
-            // The conversion needs a statement, and "SELECT" does nothing.
+            // Handlers take sqlx's transaction type, which sqlx creates only by running a statement
+            // in place of BEGIN. The transaction is already open, so it gets an empty SELECT.
             Ok(tx.into_transaction("SELECT").await?)
         };
         begun.await.map_err(|fault| self.store_error(fault))
@@ -474,6 +493,8 @@ fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> S
         documents.push(update.data.as_str());
     }
 
+    // `stored_session` decodes the result, and needs two columns that `finish_command` lacks. The
+    // state is left empty, as in `WITHOUT_STATE`, because the row is only used to notify followers.
     let settle = "SELECT *, $3 AS session, '' AS state \
                     FROM countersign.finish_command($3, $1, $2, $4, $5, $6, $7, $8)";
     leased(settle, claim)

@@ -1,6 +1,9 @@
 //! The route that previews a bulk action on *held* records, which a consumer could not apply and
 //! which wait for an operator. Its later steps use the routes of [`crate::operator::api::bulk`].
-//! This module also assembles the response for every kind of bulk action.
+//!
+//! A *bulk action* applies one operator decision to many events or held records. This module also
+//! builds the API's description of every kind of bulk action, in [`details`]. One kind is a
+//! *republish*, which sends delivered events again.
 
 use library_operator_api::bulk_records::*;
 
@@ -8,6 +11,7 @@ use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{Body, Key, Reasoned as _, Who, instant, optional, variant};
 use crate::operator::api::actions::respond;
+use application_core::history::ports::republish::RepublishStatus;
 use application_core::operator::Principal;
 use application_core::operator::ports::{BulkStatus, HoldSelection, SubscriptionAction};
 use axum::extract::State;
@@ -20,50 +24,57 @@ use library_operator_api::timestamp;
 use library_operator_api::wire::RecordSelectionRequest;
 use serde_json::Value;
 
-/// Adds to each bulk action its filter, its request and approvals from the audit log, and the
-/// progress of a republish.
+/// Builds the API's description of each bulk action. To the stored status it adds the filter of
+/// held records, the progress of a republish, the request and approvals from the audit log, and the
+/// paused subscriptions that delay it.
 pub(crate) async fn details(
     api: &Api,
     principal: &Principal,
     mut bulks: Vec<BulkStatus>,
 ) -> Result<Vec<BulkProgress>, ApiError> {
     let filters = api.hold_filters(principal, &bulks).await?;
-
-    // A batch may have committed since `bulks` was read. A republish's own totals include it, and
-    // so agree with its count of partly resent aggregates.
     let mut republishes = api.history.republish_statuses(principal, &bulks).await?;
     for bulk in &mut bulks {
         if let Some(republish) = republishes.get(bulk.id.as_str()) {
-            let refusals = std::mem::take(&mut bulk.refusals);
-            *bulk = BulkStatus { refusals, ..republish.bulk.clone() };
+            refresh_status(bulk, republish);
         }
     }
 
+    // The audit log has who requested each action, and who approved it.
     let requests = api.bulk_requests(principal, &bulks).await?;
     let approved = bulks.iter().filter(|bulk| bulk.approver.is_some());
     let approvals =
         api.approvals_of(principal, approved.map(|bulk| bulk.id.as_str()).collect()).await?;
 
-    let details = bulks.into_iter().map(|bulk| {
+    let descriptions = bulks.into_iter().map(|bulk| {
         let request = requests.iter().find(|row| row.entry.subject == bulk.id.as_str());
         BulkProgress {
             records: filters.get(bulk.id.as_str()).map(stored_filter),
             republish: republishes.remove(bulk.id.as_str()).map(Into::into),
             requested: request.map(Into::into),
             approvals: Requested::approvals(bulk.id.as_str(), &approvals),
-            listed: request.and_then(|row| listed(&row.entry.details)),
-            to_version: request.and_then(|row| {
-                serde_json::from_str::<Value>(&row.entry.details).ok()?["toVersion"].as_u64()
-            }),
+            listed: request.and_then(|row| explicit_selection(&row.entry.details)),
+            to_version: request.and_then(|row| target_contract_version(&row.entry.details)),
             ..bulk.into()
         }
     });
-    let mut details: Vec<_> = details.collect();
-    note_pauses(api, principal, &mut details).await?;
-    Ok(details)
+    let mut descriptions: Vec<_> = descriptions.collect();
+    note_pauses(api, principal, &mut descriptions).await?;
+    Ok(descriptions)
 }
 
-/// Tells each retry of held records which of its subscriptions are paused.
+/// Replaces a republish's status with the copy that was read together with its progress.
+///
+/// `bulk` comes from an earlier query, and the republish may have sent more events since. A
+/// response that mixed the two would show totals that contradict the progress. The newer copy lacks
+/// `refusals`, the events that conflicted or failed, so those are kept.
+fn refresh_status(bulk: &mut BulkStatus, republish: &RepublishStatus) {
+    let refusals = std::mem::take(&mut bulk.refusals);
+    *bulk = BulkStatus { refusals, ..republish.bulk.clone() };
+}
+
+/// Sets `paused_subscriptions` in each bulk retry of held records. A paused subscription applies no
+/// retried record until it is resumed.
 async fn note_pauses(
     api: &Api,
     principal: &Principal,
@@ -73,13 +84,17 @@ async fn note_pauses(
         return Ok(());
     }
     let mut paused = api.subscriptions(principal).await?;
-    paused.retain(|subscription_status| {
-        subscription_status.is_paused && subscription_status.stored > 0
+    paused.retain(|subscription| {
+        // `stored` counts its records that wait in the database, including the held ones. Without
+        // any, its pause delays no retry.
+        let has_waiting_records = subscription.stored > 0;
+        subscription.is_paused && has_waiting_records
     });
 
     for bulk in bulks.iter_mut().filter(|bulk| bulk.retries_records()) {
+        // A filter that names no subscription covers all of them.
         let wanted = bulk.records.as_ref().and_then(|filter| filter.subscription.as_ref());
-        let names = paused.iter().map(|subscription_status| subscription_status.consumer.clone());
+        let names = paused.iter().map(|subscription| subscription.consumer.clone());
         bulk.paused_subscriptions =
             names.filter(|name| wanted.is_none_or(|wanted| wanted == name)).collect();
         bulk.paused_subscriptions.dedup();
@@ -87,12 +102,20 @@ async fn note_pauses(
     Ok(())
 }
 
-/// The listed items in the audit details of a bulk action's request.
-fn listed(details: &str) -> Option<Vec<String>> {
-    let mut details: Value = serde_json::from_str(details).ok()?;
-    serde_json::from_value(details.get_mut("listed")?.take()).ok()
+/// The events or records that the operator named one by one instead of giving a filter, each as
+/// `ID@VERSION`. `audit_json` is the details of the request's audit row.
+fn explicit_selection(audit_json: &str) -> Option<Vec<String>> {
+    let mut request: Value = serde_json::from_str(audit_json).ok()?;
+    serde_json::from_value(request.get_mut("listed")?.take()).ok()
 }
 
+/// The contract version under which a bulk `COMPENSATE` appends its events' payloads again.
+fn target_contract_version(audit_json: &str) -> Option<u64> {
+    let request: Value = serde_json::from_str(audit_json).ok()?;
+    request["toVersion"].as_u64()
+}
+
+/// Converts a filter of held records from its stored JSON to the API's form.
 fn stored_filter(stored: &Value) -> RecordFilter {
     let text = |member: &str| stored[member].as_str().map(str::to_owned);
     RecordFilter {

@@ -5,7 +5,7 @@
 use super::BackgroundJobs;
 use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
 use crate::health::{About, Finding, Job, Role};
-use crate::relay::{APPENDING_JOB_TICK, FastPolls};
+use crate::relay::{FastPolls, appending_job_tick};
 use crate::signal::Signal;
 use crate::store::StoreError;
 use crate::watchdog::Liveness;
@@ -47,7 +47,8 @@ impl BackgroundJobs {
                     polls.record_event(started);
 
                     // Each release starts one of the relay's cycles, so this pause paces both.
-                    let rest_of_tick = APPENDING_JOB_TICK.saturating_sub(took).max(BUSY_INTERVAL);
+                    let rest_of_tick =
+                        appending_job_tick(took).saturating_sub(took).max(BUSY_INTERVAL);
                     if rows < RELEASE_BATCH { rest_of_tick } else { Duration::ZERO }
                 }
                 // The call failed, or no table is adopted.

@@ -19,9 +19,9 @@ use domain_core::instant::MonotonicInstant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The tick of a job that appends events. Each of its cycles causes one of the worker's, so it is
-/// longer than `BUSY_TICK`.
-pub(crate) const APPENDING_JOB_TICK: Duration = Duration::from_millis(14);
+/// The shortest tick of a job that appends events. Each of its cycles causes one of the worker's, so
+/// it is longer than `BUSY_TICK`.
+const APPENDING_JOB_TICK: Duration = Duration::from_millis(14);
 /// The tick after work lasts this many typical cycles, from `BUSY_TICK` to `LIGHT_TICK`.
 const CYCLES_PER_TICK: u32 = 3;
 /// The tick after an empty cycle may exceed `LIGHT_TICK` after this long without work.
@@ -37,6 +37,12 @@ const SAMPLES: usize = 32;
 /// Added to the tick after a wake-up. Otherwise the worker would often start a needless cycle just
 /// before the next one.
 const WAKE_UP_GRACE: Duration = Duration::from_millis(5);
+
+/// The tick of a job that appends events, after one of its cycles took this long. Like the
+/// worker's, it grows on a busy database.
+pub(crate) fn appending_job_tick(took: Duration) -> Duration {
+    (took * CYCLES_PER_TICK).clamp(APPENDING_JOB_TICK, LIGHT_TICK)
+}
 
 /// How a relay without a backlog schedules its cycles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,8 +111,11 @@ impl Cadence {
     }
 
     fn tick_after_work(&self) -> Duration {
-        let own = (self.typical * CYCLES_PER_TICK).clamp(BUSY_TICK, LIGHT_TICK);
-        if self.was_woken { own.max(APPENDING_JOB_TICK + WAKE_UP_GRACE) } else { own }
+        if self.was_woken {
+            appending_job_tick(self.typical) + WAKE_UP_GRACE
+        } else {
+            (self.typical * CYCLES_PER_TICK).clamp(BUSY_TICK, LIGHT_TICK)
+        }
     }
 
     /// The earliest start of the next cycle, so that wake-ups add no load to a busy database.
@@ -184,6 +193,17 @@ mod tests {
         );
         assert_eq!(tick_after(cadence, OVERLOADED, 100), QUIET_TICK);
         assert_eq!(tick_after(cadence, &[2], SAMPLES), BUSY_TICK);
+    }
+
+    #[test]
+    fn an_appending_job_slows_to_the_light_tick_and_the_worker_still_follows_it() {
+        for (cycle, tick) in [(2, 14), (6, 18), (9, 22)] {
+            let job_tick = appending_job_tick(Duration::from_millis(cycle));
+            assert_eq!(job_tick, Duration::from_millis(tick));
+
+            let worker = &mut Cadence { was_woken: true, ..Cadence::default() };
+            assert_eq!(tick_after(worker, &[cycle], 100), job_tick + WAKE_UP_GRACE);
+        }
     }
 
     #[test]

@@ -19,8 +19,8 @@ pub mod ports;
 pub(crate) mod render;
 mod worker;
 
-pub(crate) use cadence::APPENDING_JOB_TICK;
 pub use cadence::Polling;
+pub(crate) use cadence::appending_job_tick;
 pub use check::GIVE_UP_AFTER;
 pub use fast_polls::FastPolls;
 pub use log_producer::LogProducer;

@@ -236,7 +236,8 @@ impl PostgresStore {
         self.poll_with(&self.settings(self.deadline), statements).await
     }
 
-    /// Like [`Self::poll`], without the planner settings, for a read by key.
+    /// Like [`Self::poll`], without the planner settings, for a read by key or a function that has
+    /// its own.
     pub(crate) async fn look_up(&self, query: &str) -> Result<Rows, StoreError> {
         self.poll_with(&limits(self.deadline), query).await.map(Rows)
     }

@@ -24,8 +24,7 @@ impl MaintenanceStore for PostgresStore {
         self.run_query(maintain).await?;
 
         // A transaction of its own, because an append waits for the deletion of its lock's row.
-        let trim = || sqlx::query("SELECT countersign.trim_aggregate_locks()");
-        self.run_query(trim).await.map(drop)
+        self.look_up("SELECT countersign.trim_aggregate_locks()").await.map(drop)
     }
 
     async fn declare_retention(

@@ -127,7 +127,8 @@ async fn a_command_from_the_log_of_serve_acts_on_its_deployment_beside_another_p
 async fn status_recognizes_a_receipts_only_database() {
     let app = TestApp::new().await;
     let status = ["status", "--database", "secret://env/DATABASE_URL"];
-    assert_mentions(&failure(&app, &status), &["`countersign migrate`"]);
+    let remedy = "`countersign migrate --database secret://env/DATABASE_URL`";
+    assert_mentions(&failure(&app, &status), &[remedy]);
     app.run(&["migrate", "--only", "receipts"]);
     for command in [&status[..], &["events", "list"]] {
         let output = failure(&app, command);

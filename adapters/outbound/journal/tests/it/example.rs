@@ -22,14 +22,14 @@ fn the_register_of_owners_is_rebuilt_by_every_process() {
     let path = dir.path().join("owners.journal");
     assert_eq!(
         register(&path, &["Ada Lovelace", "Acme Ltd"]),
-        "record 0: welcome, Ada Lovelace\nrecord 1: welcome, Acme Ltd\n2 owners: Ada Lovelace, Acme Ltd\n"
+        "record 1: welcome, Ada Lovelace\nrecord 2: welcome, Acme Ltd\n2 owners: Ada Lovelace, Acme Ltd\n"
     );
 
     // A replay welcomes nobody again.
     let all = "3 owners: Ada Lovelace, Acme Ltd, Emmy Noether\n";
     assert_eq!(
         register(&path, &["Emmy Noether"]),
-        format!("record 2: welcome, Emmy Noether\n{all}")
+        format!("record 3: welcome, Emmy Noether\n{all}")
     );
     assert_eq!(register(&path, &[]), all);
 }

@@ -99,7 +99,7 @@ impl Task {
 }
 
 impl Limits {
-    /// `long` applies after [`Liveness::allow_long_calls`].
+    /// `long` applies after `Liveness::allow_long_calls`.
     pub fn new(ordinary: Duration, long: Duration) -> Self {
         Self { ordinary, long }
     }

@@ -105,7 +105,7 @@ impl ConnectionLog {
         self.failure().map_or_else(|| reason.to_owned(), |failure| format!("{reason}; {failure}"))
     }
 
-    /// Like [`provider_refusal`], with the diagnosis of a rejected handshake or login.
+    /// Like `provider_refusal`, with the diagnosis of a rejected handshake or login.
     pub fn refusal(&self, code: Code, message: &str) -> Option<Failure> {
         let refusal = provider_refusal(code, message)?;
         let step = match refusal.class {

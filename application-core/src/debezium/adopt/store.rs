@@ -34,7 +34,7 @@ pub trait AdoptionQueue: Send + Sync {
     /// Every adopted table.
     async fn statuses(&self) -> Result<Vec<Status>, StoreError>;
 
-    /// Appends or quarantines waiting rows of each table in order, at least [`RELEASE_BATCH`] if
+    /// Appends or quarantines waiting rows of each table in order, at least `RELEASE_BATCH` if
     /// there are that many. Returns their number, or `None` if no table is adopted. Several
     /// processes MAY call it at once.
     async fn release(&self) -> Result<Option<u32>, StoreError>;

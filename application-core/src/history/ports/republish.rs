@@ -118,7 +118,7 @@ pub trait Republisher: Send + Sync {
 }
 
 impl RepublishFilter {
-    /// The filter as stored and audited. [`Filter::from_facts`] can read it too.
+    /// The filter as stored and audited. `Filter::from_facts` can read it too.
     /// Times are microseconds since 1970.
     pub fn facts(&self) -> Value {
         let mut facts = self.events.facts();

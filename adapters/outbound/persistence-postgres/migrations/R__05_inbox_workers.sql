@@ -39,12 +39,14 @@ AS $$
 $$;
 
 -- Returns whether a service has applied an event through `receive`, as it did before it had workers.
-CREATE OR REPLACE FUNCTION has_receipt(consumer text, tenant text, event text) RETURNS boolean LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION has_receipt(consumer text, tenant text, event text) RETURNS boolean LANGUAGE plpgsql STABLE
 AS $$
-    SELECT EXISTS (SELECT FROM countersign.inbox_receipt
+BEGIN
+    -- A subscription gives an event without a tenant the tenant 'system', and a receipt gives it an empty one.
+    RETURN EXISTS (SELECT FROM countersign.inbox_receipt
                     WHERE consumer_id = consumer AND event_id = event
-                      AND tenant_scope = CASE tenant WHEN 'system' THEN '' ELSE tenant END)
-$$;
+                      AND tenant_scope = CASE tenant WHEN 'system' THEN '' ELSE tenant END);
+END $$;
 
 -- Offers events that the calling transaction has screened. The arrays have one element for each event, and `allowed` is
 -- the handlers' time limit. Returns their tokens in that order; null means that the event must be screened again. An
@@ -90,21 +92,26 @@ RETURN CASE WHEN request.is_permanent THEN 'REJECTED'
             WHEN NOT has_worker(request.consumer_id, request.contract_id, request.time_limit) THEN 'NO_WORKER' END;
 
 -- Deletes and returns those of the requests that have ended, and renews the offers of the others. It waits for no lock.
--- The `outcome` is that of `request_outcome`, with the handler's error as `detail`, or GONE. GONE proves nothing: only
--- the inbox row shows that the event was applied, so the caller screens it again.
-CREATE OR REPLACE FUNCTION collect_requests(tokens uuid[], OUT request uuid, OUT outcome text, OUT detail text)
-    RETURNS SETOF record LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+-- `events` has the `tenant` and `id` of each token's event, in the same order.
+--
+-- The `outcome` is that of `request_outcome`, with the handler's error as `detail`, or GONE. GONE proves nothing, because
+-- only the inbox row shows that the event was applied. If there is one, `detail` has its two hashes, joined and in hex.
+CREATE OR REPLACE FUNCTION collect_requests(
+    consumer text, generation bigint, tokens uuid[], events jsonb, OUT request uuid, OUT outcome text, OUT detail text
+) RETURNS SETOF record LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
     SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     moment  timestamptz := clock_timestamp();
     is_gone boolean;
+    event   jsonb;
     locked  inbox_request;
 BEGIN
     -- Visit the requests that are gone, have failed, or have expired, and the offers that are in their last second.
     -- `OFFSET 0` keeps the lookup an index probe for each token.
-    FOR request, is_gone IN
-        SELECT given, stored.token IS NULL FROM unnest(tokens) AS given
+    FOR request, event, is_gone IN
+        SELECT given, events -> (place::integer - 1), stored.token IS NULL
+          FROM unnest(tokens) WITH ORDINALITY AS listed (given, place)
           LEFT JOIN LATERAL (SELECT token, is_permanent, is_claimed, expires_at FROM inbox_request
                               WHERE token = given OFFSET 0) AS stored ON true
          WHERE stored.token IS NULL OR stored.is_permanent IS NOT NULL
@@ -112,7 +119,9 @@ BEGIN
     LOOP
         IF is_gone THEN
             outcome := 'GONE';
-            detail := NULL;
+            SELECT encode(envelope_sha256 || coalesce(twin_hash, ''), 'hex') INTO detail FROM inbox_consumption
+             WHERE (consumer_id, effect_generation, tenant_scope, event_id)
+                 = (consumer, generation, event ->> 'tenant', event ->> 'id');
             RETURN NEXT;
             CONTINUE;
         END IF;

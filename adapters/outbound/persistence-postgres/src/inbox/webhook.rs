@@ -89,8 +89,8 @@ pub(super) enum Step {
 /// The result of either step for one event.
 #[derive(Clone)]
 pub(super) enum Screening {
-    /// The event may be sent.
-    Deliverable,
+    /// The event may be sent. If it `is_stored` for a retry, recording it deletes that record.
+    Deliverable { is_stored: bool },
     /// The event is finished: applied, a duplicate, or stored behind an earlier record of its key.
     Answered(Answer),
     /// The event must be stored, but its partition has reached the limit of stored records.
@@ -145,7 +145,7 @@ impl WebhookDelivery {
         let epoch = epoch_of_acceptance.clone().unwrap_or_else(|| inbox.epoch());
         if epoch_of_acceptance.is_none() {
             match self.submit(inbox, event, Step::Screen, &epoch).await? {
-                Screening::Deliverable => webhook.send(event).await?,
+                Screening::Deliverable { .. } => webhook.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
                 Screening::Full => return Err(ApplyError::Full.into()),
                 Screening::Rejected(failure) => return Err(ApplyError::Failed(failure).into()),
@@ -334,7 +334,7 @@ async fn screen_one(
                 _ => Screening::Answered(Answer::Stored),
             }
         }
-        (None, _) => Screening::Deliverable,
+        (None, _) => Screening::Deliverable { is_stored: is_next.is_some() },
     };
     Ok(Screened { result, needs_recording: false })
 }

@@ -1,40 +1,35 @@
-//! Passes a subscription's events to workers through the table `inbox_request`, and waits for the
-//! outcomes. `R__05_inbox_workers.sql` has the functions and their terms.
+//! Passes a subscription's events to *workers*: processes of a service that run its handlers with
+//! only a database connection. Each attempt is *offered* as a *request*, a row of `inbox_request`
+//! with a token, and this file polls for its outcome. `R__05_inbox_workers.sql` has the functions.
 //!
-//! Invariant: only a worker records an event as applied, in its handler's transaction. A request that
-//! is gone proves nothing, so its event is screened again.
+//! Before its offer, an event is *screened*: is it a duplicate, erased, or blocked behind an earlier
+//! record of its key?
 //!
-//! An event that crashes a worker makes the requests in its other slots time out too. Their retries
-//! fall due together, and would fail together until all of them were held. An event that has timed
-//! out is therefore a *suspect*, and suspects are offered one at a time.
+//! Invariant: only a worker records an event as applied, by an *inbox row* in its handler's
+//! transaction. A request that is gone proves nothing without that row.
+
+mod collected;
+mod suspects;
 
 use super::handle::PostgresInbox;
 use super::webhook::{self, GROUP, Item, Screening, Step};
-use crate::columns::from_row;
 use crate::errors::Fault;
+use crate::literal::{json, text};
 use crate::store::Tx;
-use application_core::inbox::ports::{
-    ApplyError, FailedAttempt, Later, Received, Response, Workers,
-};
+use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Workers};
 use application_core::store::StoreError;
-use domain_core::identity::EventId;
-use domain_core::inbox::schedule::FailureKind;
-use domain_core::inbox::{Answer, Trouble, TroubleClass};
-use std::collections::{HashMap, VecDeque};
+use collected::Collected;
+use domain_core::inbox::Answer;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use suspects::Suspects;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 /// The limits of the time between two polls, which is a quarter of the time since the last change.
 const SHORTEST_POLL: Duration = Duration::from_millis(1);
 const LONGEST_POLL: Duration = Duration::from_millis(100);
-
-/// How many of the latest events that timed out are remembered as suspects.
-const MOST_SUSPECTS: usize = 1_024;
-/// A suspect waits for its turn for at most this many handler timeouts, so that many handlers that
-/// hang do not stall their retries.
-const SUSPECT_PATIENCE: u32 = 2;
 
 type Outcome = Result<Answer, FailedAttempt>;
 
@@ -50,13 +45,14 @@ struct Attempt {
 }
 
 enum Stage {
-    /// The event is a suspect that waits for its turn, at most until this time.
+    /// The event is one of the [`Suspects`], and waits for its turn, at most until this time.
     Waiting(Instant),
     /// The event has not been offered to the workers.
     Unoffered,
-    /// The request with this token awaits a worker, or a worker is handling it.
-    Offered(String),
-    /// The request is gone, normally because a worker has applied the event.
+    /// The request with this token awaits a worker, or a worker is handling it. An event that
+    /// `is_stored` for a retry must be screened again afterwards, which deletes its stored record.
+    Offered { token: String, is_stored: bool },
+    /// The request is gone, and another screening must tell whether the event was applied.
     Gone,
 }
 
@@ -64,7 +60,7 @@ impl Attempt {
     /// The token of its open request.
     fn token(&self) -> Option<&str> {
         match &self.stage {
-            Stage::Offered(token) => Some(token),
+            Stage::Offered { token, .. } => Some(token),
             Stage::Waiting(_) | Stage::Unoffered | Stage::Gone => None,
         }
     }
@@ -84,8 +80,7 @@ enum Progress {
 struct Task {
     inbox: PostgresInbox,
     workers: Arc<dyn Workers>,
-    /// The latest first.
-    suspects: VecDeque<EventId>,
+    suspects: Suspects,
 }
 
 impl Offers {
@@ -93,7 +88,7 @@ impl Offers {
         let (sender, attempts) = mpsc::unbounded_channel();
         // The task must not own the sender, which would keep it alive forever.
         let inbox = PostgresInbox { webhook_delivery: None, ..inbox.clone() };
-        let task = Task { inbox, workers: Arc::clone(workers), suspects: VecDeque::new() };
+        let task = Task { inbox, workers: Arc::clone(workers), suspects: Suspects::default() };
         tokio::spawn(task.run(attempts));
         Self(sender)
     }
@@ -124,31 +119,20 @@ impl Task {
             if timeout(pause, new.recv_many(&mut open, GROUP)).await == Ok(0) {
                 return;
             }
-            self.mark_suspects(&mut open[first_new..]);
+            self.suspects.make_wait(&mut open[first_new..], self.inbox.handler_timeout);
 
             // The offer of a cancelled attempt expires, unless its partition's next owner adopts it.
             open.retain(|attempt| !attempt.reply.is_closed());
             let collected = self.collect(&open).await;
             let mut has_changed = self.settle_all(&mut open, collected);
 
-            start_next_suspects(&mut open);
+            suspects::start_next(&mut open);
             if open.iter().any(Attempt::needs_screening) {
                 let screened = self.inbox.store.run(|tx| self.screen_and_offer(tx, &open)).await;
                 has_changed |= self.settle_all(&mut open, screened);
             }
             if has_changed {
                 changed_at = Instant::now();
-            }
-        }
-    }
-
-    /// Makes the new attempts of suspects wait for their turn.
-    fn mark_suspects(&self, new: &mut [Attempt]) {
-        let until = Instant::now() + self.inbox.handler_timeout * SUSPECT_PATIENCE;
-        for attempt in new {
-            if self.suspects.contains(&attempt.event.event_id) {
-                attempt.is_suspect = true;
-                attempt.stage = Stage::Waiting(until);
             }
         }
     }
@@ -183,14 +167,11 @@ impl Task {
 
     /// Finds the requests that have ended, in one round trip, and returns each attempt's progress.
     async fn collect(&mut self, open: &[Attempt]) -> Result<Vec<Progress>, StoreError> {
-        // The tokens are UUIDs from the database, so they need no escaping.
-        let tokens = Vec::from_iter(open.iter().filter_map(Attempt::token)).join(",");
+        let offered = Vec::from_iter(open.iter().filter(|attempt| attempt.token().is_some()));
         let mut ended = HashMap::new();
-        if !tokens.is_empty() {
-            let query = format!(
-                "SELECT request::text, outcome, detail FROM countersign.collect_requests('{{{tokens}}}')"
-            );
-            let rows: Vec<Collected> = self.inbox.store.look_up(&query).await?.all()?;
+        if !offered.is_empty() {
+            let collect = self.collect_statement(&offered);
+            let rows: Vec<Collected> = self.inbox.store.look_up(&collect).await?.all()?;
             ended.extend(rows.into_iter().map(|row| (row.request.clone(), row)));
         }
 
@@ -198,13 +179,29 @@ impl Task {
             let Some(row) = attempt.token().and_then(|token| ended.remove(token)) else {
                 return Progress::Unchanged;
             };
-            if row.outcome == TIMED_OUT {
-                self.suspects.truncate(MOST_SUSPECTS - 1);
-                self.suspects.push_front(attempt.event.event_id.clone());
+            if row.has_timed_out() {
+                self.suspects.add(attempt.event.event_id.clone());
             }
-            row.into_progress(&attempt.event)
+            row.into_progress(attempt)
         };
         Ok(open.iter().map(progress).collect())
+    }
+
+    /// The call of `collect_requests`. Its arguments are literals, so that it takes one round trip.
+    fn collect_statement(&self, offered: &[&Attempt]) -> String {
+        // The tokens are UUIDs from the database, so they need no escaping.
+        let tokens = Vec::from_iter(offered.iter().filter_map(|attempt| attempt.token()));
+        let events = offered.iter().map(|Attempt { event, .. }| {
+            serde_json::json!({ "tenant": event.tenant_scope(), "id": event.event_id.as_str() })
+        });
+
+        format!(
+            "SELECT request::text, outcome, detail FROM countersign.collect_requests({}, {}, '{{{}}}', {})",
+            text(self.inbox.consumer.id.as_str()),
+            self.inbox.consumer.effect_generation,
+            tokens.join(","),
+            json(&events.collect()),
+        )
     }
 
     /// Screens the events that have no request, and offers those that are deliverable. Returns each
@@ -223,15 +220,30 @@ impl Task {
             webhook::screen_and_record(&mut tx, &self.inbox, &Vec::from_iter(&items)).await?;
         let mut deliverable = Vec::new();
         for (index, screening) in unoffered.into_iter().zip(screenings) {
-            match outcome_of(screening, &open[index]) {
-                Some(outcome) => progress[index] = Progress::Ended(outcome),
-                None => deliverable.push(index),
-            }
+            let outcome = match screening {
+                Screening::Deliverable { is_stored } => {
+                    deliverable.push((index, is_stored));
+                    continue;
+                }
+                // The inbox row is that of this attempt's worker.
+                Screening::Answered(Answer::Duplicate)
+                    if matches!(open[index].stage, Stage::Gone) =>
+                {
+                    Ok(Answer::Applied)
+                }
+                Screening::Answered(answer) => Ok(answer),
+                Screening::Full => Err(ApplyError::Full.into()),
+                Screening::Rejected(failure) => Err(ApplyError::Failed(failure).into()),
+                Screening::Outdated => Err(webhook::outdated().into()),
+            };
+            progress[index] = Progress::Ended(outcome);
         }
 
-        let events = Vec::from_iter(deliverable.iter().map(|index| &*open[*index].event));
-        for (index, token) in deliverable.iter().zip(self.offer(&mut tx, &events).await?) {
-            progress[*index] = Progress::Reached(token.map_or(Stage::Unoffered, Stage::Offered));
+        let events = Vec::from_iter(deliverable.iter().map(|&(index, _)| &*open[index].event));
+        let tokens = self.offer(&mut tx, &events).await?;
+        for (&(index, is_stored), token) in deliverable.iter().zip(tokens) {
+            let stage = token.map_or(Stage::Unoffered, |token| Stage::Offered { token, is_stored });
+            progress[index] = Progress::Reached(stage);
         }
 
         // An offer that a crash loses is merely made again, so it need not wait for the disk. An
@@ -270,77 +282,4 @@ impl Task {
         let tokens: Vec<(Option<String>,)> = tx.all(offer).await?;
         Ok(tokens.into_iter().map(|(token,)| token).collect())
     }
-}
-
-/// Ends the wait of the first suspect if no other is in flight, and of those whose time is up.
-fn start_next_suspects(open: &mut [Attempt]) {
-    let is_in_flight =
-        |attempt: &Attempt| attempt.is_suspect && !matches!(attempt.stage, Stage::Waiting(_));
-    let mut is_turn_free = !open.iter().any(is_in_flight);
-    for attempt in open {
-        if let Stage::Waiting(until) = attempt.stage
-            && (is_turn_free || until <= Instant::now())
-        {
-            attempt.stage = Stage::Unoffered;
-            is_turn_free = false;
-        }
-    }
-}
-
-/// The outcome of a request whose worker has crashed or hung.
-const TIMED_OUT: &str = "TIMED_OUT";
-
-/// A row of `collect_requests`.
-struct Collected {
-    request: String,
-    outcome: String,
-    /// The handler's error. It may quote the payload, so only the excerpt has it.
-    detail: Option<String>,
-}
-from_row!(Collected: request, outcome, detail);
-
-impl Collected {
-    fn into_progress(self, event: &Received) -> Progress {
-        let later = |reason: &str| ApplyError::Later(Later(reason.to_owned()));
-        let (cause, kind) = match self.outcome.as_str() {
-            "REJECTED" => {
-                let reason = "the worker's handler rejected the event";
-                (
-                    ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason)),
-                    Some(FailureKind::Rejected),
-                )
-            }
-            "FAILED" => (later("the worker's handler failed"), Some(FailureKind::Transient)),
-            TIMED_OUT => (
-                later("the worker did not finish within `timeout`; it may have crashed or hung"),
-                None,
-            ),
-            "NO_WORKER" => {
-                let contract = event.contract_id.as_str();
-                (later(&format!("no running worker has a handler for {contract}")), None)
-            }
-            _ => return Progress::Reached(Stage::Gone),
-        };
-        let response = kind.map(|kind| Response {
-            status: Response::WORKER,
-            kind,
-            excerpt: self.detail.unwrap_or_default(),
-        });
-        Progress::Ended(Err(FailedAttempt { error: cause, response }))
-    }
-}
-
-/// `None` if the event is to be offered.
-fn outcome_of(screening: Screening, attempt: &Attempt) -> Option<Outcome> {
-    Some(match screening {
-        Screening::Deliverable => return None,
-        // The inbox row is that of this attempt's worker.
-        Screening::Answered(Answer::Duplicate) if matches!(attempt.stage, Stage::Gone) => {
-            Ok(Answer::Applied)
-        }
-        Screening::Answered(answer) => Ok(answer),
-        Screening::Full => Err(ApplyError::Full.into()),
-        Screening::Rejected(failure) => Err(ApplyError::Failed(failure).into()),
-        Screening::Outdated => Err(webhook::outdated().into()),
-    })
 }

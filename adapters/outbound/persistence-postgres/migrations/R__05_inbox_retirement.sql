@@ -11,6 +11,9 @@
 -- - A successor is the subscription that takes over from a retired one.
 -- - A stored record is a row of `inbox_hold`: a record that is held, is retrying, or waits behind one of its key.
 -- - `inbox_consumption` has a row for each event that a subscription has applied or skipped, to discard duplicates.
+--   Its two hashes, `envelope_sha256` and `twin_hash`, tell the event from another with the same id.
+-- - `inbox_subscription` has a row for each topic of a subscription. Its `moved_to` is set once the subscription has
+--   read that topic to its end, and has continued in the topic that replaces it.
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - A log is a topic that is kept in PostgreSQL instead of Kafka, and is named `@DESTINATION`. `outbox_log_reader`
 --   lists its subscriptions.
@@ -46,9 +49,44 @@ AS $$
      WHERE waiting > 0
 $$;
 
--- Counts what a subscription has not read in one of its topics, and what a `successor`, if any, will not read either.
--- In a log those are the events that it accepts and has not finished, up to 10,000. In Kafka they are all the offsets
--- from its checkpoints to the successor's first ones, or else to the last that it has measured or a relay has written.
+-- Counts a log's events, up to 10,000, that a subscription has not finished, and that `successor` will not read either.
+-- `successor_start` is the offset at which that one began.
+CREATE OR REPLACE FUNCTION abandoned_in_log(consumer text, topic_name text, successor text, successor_start bigint)
+    RETURNS bigint LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    RETURN cardinality(ARRAY(
+        WITH unread AS MATERIALIZED (
+            SELECT l.position FROM outbox_log_reader r JOIN outbox_log l USING (destination)
+              JOIN outbox_event e USING (position)
+             WHERE (r.consumer_id, '@' || r.destination) = (consumer, topic_name)
+               AND l.record_offset >= r.next_offset AND accepts_now(consumer, topic_name, e.contract_id)
+               -- The successor began after the event, or does not accept it. A null successor accepts nothing.
+               AND (l.record_offset < successor_start OR NOT accepts_now(successor, topic_name, e.contract_id))
+             ORDER BY l.record_offset LIMIT 10000
+        )
+        -- Those of them that the subscription has neither finished nor stored.
+        SELECT unnest(unconsumed_events(consumer, ARRAY(TABLE unread)))
+        EXCEPT SELECT unnest(stored_events(consumer, ARRAY(TABLE unread)))));
+END $$;
+
+-- Returns the offset after the last record that a relay has written to a Kafka partition, or null if there is none.
+--
+-- A lane is the partition's queue in the outbox. A destination gets new lanes and a new `binding_revision` whenever its
+-- topic or partition count changes. `outbox_window` has a lane's batches, and `numbers` decodes their packed offsets.
+CREATE OR REPLACE FUNCTION written_end(topic_name text, partition_number integer) RETURNS bigint LANGUAGE plpgsql STABLE
+AS $$
+BEGIN
+    RETURN (SELECT max(record_offset) + 1
+              FROM outbox_destination d JOIN outbox_lane l USING (destination, binding_revision),
+                   LATERAL (SELECT offsets FROM outbox_window w WHERE w.lane = l.lane AND w.phase = 'SETTLED'
+                             ORDER BY w.last_position DESC LIMIT 1) AS newest,
+                   unnest(numbers(newest.offsets)) AS record_offset
+             WHERE d.topic = topic_name AND l.partition = partition_number);
+END $$;
+
+-- Counts the events of a topic that neither a subscription has read, nor its `successor`, if any, will read. In Kafka,
+-- every offset counts as an event.
 CREATE OR REPLACE FUNCTION abandoned_events(consumer text, topic_name text, successor text) RETURNS bigint
     LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -59,41 +97,22 @@ DECLARE
                                    WHERE (consumer_id, topic) = (successor, topic_name));
 BEGIN
     IF is_log(topic_name) THEN
-        RETURN cardinality(ARRAY(
-            WITH unread AS MATERIALIZED (
-                SELECT l.position FROM outbox_log_reader r JOIN outbox_log l USING (destination)
-                  JOIN outbox_event e USING (position)
-                 WHERE (r.consumer_id, '@' || r.destination) = (consumer, topic_name)
-                   AND l.record_offset >= r.next_offset AND accepts_now(consumer, topic_name, e.contract_id)
-                   -- The successor began after the event, or does not accept it.
-                   AND (l.record_offset < successor_starts[1] OR NOT accepts_now(successor, topic_name, e.contract_id))
-                 ORDER BY l.record_offset LIMIT 10000
-            )
-            -- Those of them that the subscription has neither finished nor stored.
-            SELECT unnest(unconsumed_events(consumer, ARRAY(TABLE unread)))
-            EXCEPT SELECT unnest(stored_events(consumer, ARRAY(TABLE unread)))));
+        RETURN abandoned_in_log(consumer, topic_name, successor, successor_starts[1]);
     END IF;
 
-    -- For each Kafka partition, the distance from the checkpoint (`p.next_offset`) to where the abandoned range ends.
-    RETURN (
-        SELECT coalesce(sum(greatest(
-                   CASE WHEN successor_starts IS NULL THEN greatest(p.end_offset, written.next_offset)
-                        ELSE successor_starts[p.partition + 1] END
-                   - coalesce(p.next_offset, 0),
-                   0)), 0)
-          FROM inbox_partition p CROSS JOIN LATERAL (
-                -- The offset after the relay's newest acknowledged batch (`outbox_window`) in the partition's lane,
-                -- which is its queue in the outbox. `numbers` decodes the batch's packed offsets.
-                SELECT max(record_offset) + 1 AS next_offset
-                  FROM outbox_destination d JOIN outbox_lane l USING (destination, binding_revision),
-                       LATERAL (SELECT offsets FROM outbox_window w WHERE w.lane = l.lane AND w.phase = 'SETTLED'
-                                 ORDER BY w.last_position DESC LIMIT 1) AS newest,
-                       unnest(numbers(newest.offsets)) AS record_offset
-                 WHERE d.topic = topic_name AND l.partition = p.partition) AS written
-         WHERE (p.consumer_id, p.topic) = (consumer, topic_name));
+    -- In each partition, the abandoned range begins at the subscription's checkpoint. It ends where the successor
+    -- began, or else at the partition's end, as the subscription has measured it or a relay has written it.
+    RETURN (SELECT coalesce(sum(range_end - range_start), 0)
+              FROM (SELECT coalesce(p.next_offset, 0) AS range_start,
+                           CASE WHEN successor_starts IS NOT NULL THEN coalesce(successor_starts[p.partition + 1], 0)
+                                ELSE greatest(p.end_offset, written_end(topic_name, p.partition)) END AS range_end
+                      FROM inbox_partition p
+                     WHERE (p.consumer_id, p.topic) = (consumer, topic_name)) AS ranges
+             WHERE range_end > range_start);
 END $$;
 
--- Returns whether a subscription's current filter (`inbox_filter`) in a topic accepts a contract.
+-- Returns whether a subscription's current filter (`inbox_filter`) in a topic accepts a contract, which is an
+-- event type. Its former filters have `until_offsets`.
 CREATE OR REPLACE FUNCTION accepts_now(consumer text, topic_name text, contract text) RETURNS boolean
     LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$
@@ -114,7 +133,7 @@ AS $$
      WHERE s.consumer_id = consumer AND s.topic <> wanted AND s.moved_to IS NULL AND unread > 0
        -- A development database is exempt.
        AND NOT EXISTS (TABLE outbox_development)
-       -- A subscription that has read both Kafka topics has changed over already.
+       -- A Kafka topic is an obstacle only until the subscription has first started on `wanted`. A log remains one.
        AND (is_log(s.topic)
             OR NOT EXISTS (SELECT FROM inbox_subscription WHERE (consumer_id, topic) = (consumer, wanted)))
        -- It follows its own destination to a new topic by itself.
@@ -123,8 +142,13 @@ AS $$
      LIMIT 1
 $$;
 
--- Deletes the stored records that a successor does not need, and returns their number: those of replays, those of
--- topics that it does not read (all, if `successor` is null), and those that it has stored or applied.
+-- Returns whether a successor is responsible for a stored record: it reads the record's topic, and the record is not
+-- one of a replay. It is false if `successor` is null.
+CREATE OR REPLACE FUNCTION takes_over(successor text, topic_name text, generation bigint) RETURNS boolean
+    LANGUAGE sql STABLE
+RETURN generation = 0 AND EXISTS (SELECT FROM inbox_subscription WHERE (consumer_id, topic) = (successor, topic_name));
+
+-- Deletes the stored records that a successor does not take over, or has itself stored or applied. Returns their number.
 CREATE OR REPLACE FUNCTION discard_untransferable_records(consumer text, successor text) RETURNS bigint LANGUAGE plpgsql
 AS $$
 DECLARE
@@ -132,8 +156,7 @@ DECLARE
 BEGIN
     DELETE FROM inbox_hold h
      WHERE consumer_id = consumer
-       AND (effect_generation > 0
-            OR topic NOT IN (SELECT topic FROM inbox_subscription WHERE consumer_id = successor)
+       AND (NOT takes_over(successor, topic, effect_generation)
             -- Other producers' records can have equal values, so the id and key are compared too.
             OR (envelope_sha256, coalesce(event_id, ''), coalesce(record_key, '')) IN (
                 SELECT envelope_sha256, coalesce(event_id, ''), coalesce(record_key, '') FROM inbox_hold
@@ -222,11 +245,12 @@ BEGIN
     DELETE FROM inbox_request WHERE consumer_id = consumer;
     DELETE FROM inbox_handler WHERE consumer_id = consumer;
 
-    -- All stored events count as skipped under the old name, so a subscription that reuses it does not apply them.
+    -- The stored events that the successor does not take over count as skipped under the old name, so a subscription
+    -- that reuses the name does not apply them. The others must stay deliverable to it, in case a rename is reverted.
     INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash,
                                    skipped)
     SELECT consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash, true FROM inbox_hold
-     WHERE consumer_id = consumer AND event_id IS NOT NULL
+     WHERE consumer_id = consumer AND event_id IS NOT NULL AND NOT takes_over(successor, topic, effect_generation)
         ON CONFLICT DO NOTHING;
 
     discarded := discard_untransferable_records(consumer, successor);

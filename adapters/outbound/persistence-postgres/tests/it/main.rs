@@ -36,6 +36,7 @@ mod relay;
 mod releases;
 mod republish;
 mod resend;
+mod retirement;
 mod routes;
 mod scheduling;
 mod settings;

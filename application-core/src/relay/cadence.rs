@@ -7,7 +7,8 @@
 //! per tick and batches form in between. The tick grows with a cycle's duration, so that many lanes
 //! or a slow machine do not make cycles run back to back. After an empty cycle, [`FastPolls`] sets
 //! it. On a busy database most cycles are much slower than the fastest, so the tick then grows
-//! further and leaves more capacity to the writers. A distant database slows all cycles alike.
+//! further and leaves more capacity to the writers. A distant database slows all cycles alike, and
+//! the wait for it costs nothing, so it does not lengthen the tick.
 //!
 //! A job that appends events, such as the one that reads an application's own outbox table, wakes
 //! the worker. While it does so at every tick, the worker follows the job instead of its own clock.
@@ -24,6 +25,8 @@ use std::time::Duration;
 const APPENDING_JOB_TICK: Duration = Duration::from_millis(14);
 /// The tick after work lasts this many typical cycles, from `BUSY_TICK` to `LIGHT_TICK`.
 const CYCLES_PER_TICK: u32 = 3;
+/// A cycle with work takes one round trip to fetch, and two to write.
+const ROUND_TRIPS: u32 = 3;
 /// The tick after an empty cycle may exceed `LIGHT_TICK` after this long without work.
 const QUIET_AFTER: Duration = Duration::from_secs(1);
 const QUIET_TICK: Duration = Duration::from_millis(120);
@@ -114,7 +117,8 @@ impl Cadence {
         if self.was_woken {
             appending_job_tick(self.typical) + WAKE_UP_GRACE
         } else {
-            (self.typical * CYCLES_PER_TICK).clamp(BUSY_TICK, LIGHT_TICK)
+            let work = self.typical.saturating_sub(self.fast_polls.distance() * ROUND_TRIPS);
+            (work * CYCLES_PER_TICK).clamp(BUSY_TICK, LIGHT_TICK)
         }
     }
 
@@ -223,6 +227,15 @@ mod tests {
         // The cycles are slow but alike, before and after a failover to a more distant server.
         assert_eq!(tick_after(cadence, &[18, 20, 25], 100), LIGHT_TICK);
         assert_eq!(tick_after(cadence, &[50, 52, 57], SAMPLES), LIGHT_TICK);
+    }
+
+    #[test]
+    fn waiting_for_a_distant_database_does_not_lengthen_the_tick() {
+        let cadence = &mut Cadence::default();
+        cadence.fast_polls.record_empty_poll(Duration::from_millis(4));
+        // Three round trips take 12 ms of each cycle, which leaves 2 ms of work, and then 5 ms.
+        assert_eq!(tick_after(cadence, &[14], 100), BUSY_TICK);
+        assert_eq!(tick_after(cadence, &[17], 100), Duration::from_millis(15));
     }
 
     #[test]

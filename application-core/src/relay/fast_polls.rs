@@ -52,6 +52,11 @@ impl FastPolls {
         self.fastest = None;
     }
 
+    /// The time of a round trip to a distant database. It is zero for a nearby one.
+    pub(super) fn distance(&self) -> Duration {
+        self.fastest.filter(|fastest| *fastest >= NEARBY).unwrap_or_default()
+    }
+
     /// Whether the next poll is so likely to be empty that it should start with a *probe*: a cheap
     /// check for any pending event, which costs the next event an extra round trip.
     pub(super) fn prefers_probe(&self, now: MonotonicInstant) -> bool {

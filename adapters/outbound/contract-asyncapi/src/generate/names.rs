@@ -1,5 +1,5 @@
 //! Converts a contract's names to Rust and TypeScript identifiers.
-//! The GENERATE check reports names that collide.
+//! A contract is an AsyncAPI document. [`check`] reports the names whose identifiers collide.
 
 use crate::code::GENERATE_NAME;
 use crate::finding::Findings;
@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 const TAKEN: &str = "\
     Err FromStr Interaction Mismatch None Ok Option Result Self Some String Vec Array Object";
 
-/// The reserved words of either language.
+/// The reserved words of either language. The last line has names that the generated code uses
+/// itself, for a module, a variable or a member, and that every JavaScript object has.
 const RESERVED: &str = "\
     abstract arguments as async await become box break case catch class const continue crate debugger \
     default delete do dyn else enum eval export extends extern false final finally fn for function gen \
@@ -48,36 +49,28 @@ fn capitalized(word: &str) -> String {
 /// Joins `ask` and `subject` to `AskSubject`.
 pub(super) fn type_name(parts: &[&str]) -> String {
     let words = parts.iter().flat_map(|part| words(part));
-    words.map(|word| capitalized(&word)).collect()
+    capitalized(&starting_with_a_letter(words.map(|word| capitalized(&word)).collect()))
 }
 
 /// `peer_id`
 pub(super) fn snake(name: &str) -> String {
-    free(words(name).join("_"))
+    escaped(words(name).join("_"))
 }
 
 /// `peerId`
 pub(super) fn camel(name: &str) -> String {
     let mut words = words(name).into_iter();
     let first = words.next().unwrap_or_default();
-    free(first + &words.map(|word| capitalized(&word)).collect::<String>())
+    escaped(first + &words.map(|word| capitalized(&word)).collect::<String>())
 }
 
-fn free(name: String) -> String {
-    if RESERVED.split(' ').any(|word| word == name) { name + "_" } else { name }
+/// Makes a valid identifier of a name. A reserved word gets a trailing underscore.
+fn escaped(name: String) -> String {
+    let is_reserved = RESERVED.split(' ').any(|word| word == name);
+    if is_reserved { name + "_" } else { starting_with_a_letter(name) }
 }
 
-/// A module is named after its contract's directory or, at the root, after the last part of its id.
-pub(super) fn module(contract: &Contract<'_>) -> String {
-    let folders = contract.file.split('/').filter(|part| !part.starts_with("asyncapi"));
-    let name = folders.collect::<Vec<_>>().join("_");
-    let name = match name.as_str() {
-        "" => contract.id.rsplit([':', '/']).next().unwrap_or_default(),
-        name => name,
-    };
-    let name = snake(name);
-
-    // An identifier begins with a letter.
+fn starting_with_a_letter(name: String) -> String {
     if name.starts_with(|first: char| first.is_ascii_alphabetic()) {
         name
     } else {
@@ -85,6 +78,19 @@ pub(super) fn module(contract: &Contract<'_>) -> String {
     }
 }
 
+/// A module is named after its contract's directory or, at the root, after the last part of its id.
+pub(super) fn module(contract: &Contract<'_>) -> String {
+    // In `planner/asyncapi/asyncapi.yaml`, only `planner` tells one contract from another.
+    let folders = contract.file.split('/').filter(|part| !part.starts_with("asyncapi"));
+    let name = folders.collect::<Vec<_>>().join("_");
+    snake(match name.as_str() {
+        "" => contract.id.rsplit([':', '/']).next().unwrap_or_default(),
+        name => name,
+    })
+}
+
+/// Reports two modules, types or fields that would get the same identifier. It must name the types
+/// as the generators do, with the suffixes `subject`, `filter` and `interaction`.
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     let mut modules = BTreeMap::new();
     for contract in &model.contracts {
@@ -118,9 +124,10 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 claim(type_name(&[name, filter, "filter"]), at);
             }
             for parameter in channel.parameters.keys() {
-                // Each type has its own namespace for fields.
+                // Each type has its own namespace for fields. Names that are equal in snake case are
+                // also equal in camel case, but not the reverse: `line_1` and `line1`.
                 let at = format!("/channels/{name}/parameters/{parameter}");
-                claim(format!("{name}.{}", snake(parameter)), at);
+                claim(format!("{name}.{}", camel(parameter)), at);
             }
         }
 
@@ -128,5 +135,17 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
             let at = format!("/x-nats-contract/interactions/{name}");
             claim(type_name(&[name, "interaction"]), at);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_starts_with_a_digit_becomes_an_identifier() {
+        assert_eq!(type_name(&["2fa", "subject"]), "C2faSubject");
+        assert_eq!(snake("2fa-code"), "c2fa_code");
+        assert_eq!(camel("2fa-code"), "c2faCode");
     }
 }

@@ -11,6 +11,7 @@ use crate::store::StoreError;
 use domain_core::authority::{Authority, Epoch};
 use domain_core::capacity::BacklogSample;
 use domain_core::instant::DatabaseInstant;
+use domain_core::severity::code;
 use std::collections::BTreeMap;
 
 /// The deployment as the store shows it. The parts are read in separate transactions.
@@ -156,6 +157,15 @@ impl Snapshot {
             .relays
             .iter()
             .filter(move |relay| relay.destinations.iter().any(|entry| entry == destination))
+    }
+
+    /// Whether a finding stops one of a destination's relays from sending to it. A relay's start is
+    /// no stall, and its report may still say that it is starting when it has begun to send.
+    pub fn is_stalled(&self, destination: &str) -> bool {
+        let findings = self.relays_of(destination).flat_map(|relay| &relay.findings);
+        findings
+            .filter(|finding| finding.stops_relay && finding.code != code::RELAY_STARTING)
+            .any(|finding| finding.destination.iter().all(|affected| affected == destination))
     }
 
     /// The broker of a destination or, without one, the broker that all destinations share.

@@ -155,6 +155,19 @@ fn is_unhealthy_from_a_topics_replacement_until_its_verification() {
     assert_eq!(problem_codes(&snapshot), ["VERIFICATION_PENDING"]);
 }
 
+/// A relay takes its lease before it replaces the report that says that it is starting.
+#[test]
+fn a_starting_relay_does_not_stall_its_destination() {
+    let mut snapshot = snapshot();
+    let starting = ReportedFinding { stops_relay: true, ..Finding::relay_starting().into() };
+    snapshot.deployment.inventory.relays[RELAY_A].findings = vec![starting.clone()];
+    assert!(!snapshot.is_stalled("shop"));
+
+    let outage = ReportedFinding { code: "BROKER_UNAVAILABLE".to_owned(), ..starting };
+    snapshot.deployment.inventory.relays[RELAY_B].findings = vec![outage];
+    assert!(snapshot.is_stalled("shop"));
+}
+
 #[test]
 fn a_starting_relay_does_not_hide_a_verification() {
     let mut snapshot = snapshot();

@@ -283,15 +283,10 @@ fn destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Desti
     let name = &destination.name;
     let depth = &snapshot.deployment.depth;
     let relays = snapshot.relays_of(name).count();
-    let findings = snapshot.relays_of(name).flat_map(|relay| &relay.findings);
-    let is_stalled = findings
-        .filter(|finding| finding.stops_relay)
-        .any(|finding| finding.destination.iter().all(|other| other == name));
-
     let state = match relays {
         _ if snapshot.is_paused(name) => "PAUSED",
         0 => "UNSERVED",
-        _ if is_stalled => "STALLED",
+        _ if snapshot.is_stalled(name) => "STALLED",
         _ => "ACTIVE",
     };
 

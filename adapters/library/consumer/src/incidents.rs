@@ -1,6 +1,10 @@
 //! Two problems that only a member can see, and that do not stall it: a slow key that has filled its
 //! memory, and a filter that matches no record. The partitions note them here, and the session's
 //! monitor saves them in the store for the status.
+//!
+//! A *member* is one process of a subscription, and its filter selects the event types that it
+//! consumes. The store has one *incident* for each subscription and problem code. Saving a `detail`,
+//! which is the incident's text, opens it, and saving `None` ends it.
 
 use crate::log::report;
 use crate::member::Member;
@@ -17,7 +21,8 @@ use std::time::{Duration, Instant};
 const SLOW_KEY_AFTER: Duration = Duration::from_secs(10);
 /// A partition checks every second, so a longer silence means that it has room again.
 const SLOW_KEY_GAP: Duration = Duration::from_secs(5);
-/// How often an unchanged incident is checked and saved again.
+/// How often an unchanged incident is checked and saved again. The store lets an incident expire
+/// that is not repeated, and another member may have ended it.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 const LISTED_TYPES: usize = 10;
 const TYPE_CHARACTERS: usize = 60;
@@ -74,6 +79,7 @@ impl Incidents {
         store: &dyn TopicStore,
     ) -> Result<(), StoreError> {
         self.save_slow_key(member).await?;
+        // Only in another team's topic can a misspelled type go unnoticed.
         if member.reads_foreign_topic {
             self.save_filter(member, store).await?;
         }
@@ -81,8 +87,8 @@ impl Incidents {
     }
 
     async fn save_slow_key(&self, member: &Member) -> Result<(), StoreError> {
-        let detail = self.slow_key();
-        // This member must not end the incident of another.
+        let detail = self.slow_key_detail();
+        // A member that has had no slow key must not end the incident of another.
         let is_ours = detail.is_some() || self.is_open(code::SLOW_KEY);
         if !is_ours || !self.is_due(code::SLOW_KEY, &detail) {
             return Ok(());
@@ -90,11 +96,13 @@ impl Incidents {
         self.write(member, code::SLOW_KEY, detail).await
     }
 
-    fn slow_key(&self) -> Option<String> {
+    /// Forgets the partitions that have room again, and describes those that have long been full.
+    fn slow_key_detail(&self) -> Option<String> {
         let mut full = lock(&self.full);
         full.retain(|_, period| period.until.elapsed() < SLOW_KEY_GAP);
 
-        let lasting = full.iter().filter(|(_, it)| it.until - it.since >= SLOW_KEY_AFTER);
+        let lasting =
+            full.iter().filter(|(_, period)| period.until - period.since >= SLOW_KEY_AFTER);
         let partitions: Vec<_> = lasting.map(|(partition, _)| partition.to_string()).collect();
         (!partitions.is_empty()).then(|| {
             format!(
@@ -107,7 +115,7 @@ impl Incidents {
 
     async fn save_filter(&self, member: &Member, store: &dyn TopicStore) -> Result<(), StoreError> {
         let code = code::NOTHING_MATCHED;
-        let mut detail = self.skipped(member);
+        let mut detail = self.nothing_matched_detail(member);
         let has_news = detail.is_some() || self.has_matched.load(Relaxed);
         if !has_news || !self.is_due(code, &detail) {
             return Ok(());
@@ -126,7 +134,7 @@ impl Incidents {
         self.write(member, code, detail).await
     }
 
-    fn skipped(&self, member: &Member) -> Option<String> {
+    fn nothing_matched_detail(&self, member: &Member) -> Option<String> {
         let types = Vec::from_iter(lock(&self.skipped_types).iter().cloned());
         (!types.is_empty() && !self.has_matched.load(Relaxed)).then(|| {
             format!(

@@ -130,7 +130,8 @@ impl Site {
     pub(super) fn provision(&self) {
         let url = self.nats.url();
         let arguments = ["provision", "plant", "--apply", "--server", &url, "--value", "peer=ada"];
-        bundle(&self.plant, &arguments);
+        let applied = bundle(&self.plant, &arguments);
+        assert_eq!(applied.code, Some(0), "{}{}", applied.out, applied.err);
     }
 
     /// Subscribes over Core NATS and publishes the results of `respond`, until the server stops.

@@ -44,12 +44,12 @@ pub fn remembered_target() -> Target {
 
 /// Points a command that starts with `countersign` at this deployment.
 pub fn aimed(command: &str) -> String {
-    TARGET.get().map_or_else(|| command.to_owned(), |target| target.command(command))
+    remembered_target().command(command)
 }
 
 /// Points each command that a message has in backticks at this deployment.
 pub(crate) fn aimed_message(message: &str) -> String {
-    TARGET.get().map_or_else(|| message.to_owned(), |target| target.message(message))
+    remembered_target().message(message)
 }
 
 /// The read-only command `countersign WORDS`, which needs no audit flags.

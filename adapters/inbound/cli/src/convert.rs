@@ -12,7 +12,8 @@ const CONTRACTS: &str = "messaging/contracts";
 /// A layout 1 profile in the current format.
 #[derive(Debug, Default)]
 pub struct ConvertedProfile {
-    /// The profile's text; none for an embedded outbox, which has no profile.
+    /// The text of the new configuration file. `None` if the outbox is embedded in an application,
+    /// which needs no such file.
     pub profile: Option<String>,
     /// The name and text of each contract file.
     pub contracts: Vec<(String, String)>,
@@ -21,7 +22,7 @@ pub struct ConvertedProfile {
 }
 
 impl ConvertedProfile {
-    /// Writes the files into `folder` and locks the contracts.
+    /// Writes the files into `folder`, creates the contracts' lock file, and prints the notes.
     ///
     /// # Errors
     /// A file exists with other content, in which case nothing is written, or a write fails.
@@ -30,6 +31,9 @@ impl ConvertedProfile {
         let profile = self.profile.iter().map(|text| (folder.join(PROFILE), text));
         let files = self.contracts.iter().map(|(name, text)| (contracts.join(name), text));
         let files: Vec<_> = profile.chain(files).collect();
+
+        // Check every file before writing any. An identical one is accepted, so that the command
+        // can be repeated. `SCHEMA` only limits the size of what is read.
         for (file, text) in &files {
             let found = library_input::SCHEMA.read_to_string(file);
             ensure!(

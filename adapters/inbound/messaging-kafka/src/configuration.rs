@@ -43,6 +43,7 @@ pub(crate) struct ClientSettings {
     pub(crate) options: Options,
     pub(crate) record_bytes: u32,
     pub(crate) eager: bool,
+    /// The credentials for dead letters, if they differ from the consumer's.
     pub(crate) dead_letter_security: Option<Security>,
     /// Whether this outbox publishes to the topic. `None` if only its records can tell.
     pub(crate) is_own_destination: Option<bool>,
@@ -73,6 +74,7 @@ impl Configuration {
         }
     }
 
+    /// Validates the configuration, and reports all of its problems together.
     pub(crate) fn check(&self) -> Result<(), ConfigurationError> {
         let mut findings = self.connection.findings();
         if self.dead_letter_topic.as_ref() == Some(&self.topic) {
@@ -109,6 +111,7 @@ impl ClientSettings {
         }
     }
 
+    /// The settings of a client that reads records in this consumer group.
     pub(crate) fn consumer(&self, group: &str) -> ClientConfig {
         let strategy = if self.eager { "range" } else { "cooperative-sticky" };
 
@@ -146,6 +149,7 @@ impl ClientSettings {
     /// The settings of the client that sends dead letters.
     pub(crate) fn producer(&self, connection: &Connection) -> ClientConfig {
         let bytes = self.record_bytes + DEAD_LETTER_HEADER_BYTES;
+        // This must stay below the four timeouts for which `dead_letters::producer` waits.
         let deadline = connection.timeout * 3;
 
         let mut config = library_kafka::client_config(connection);

@@ -139,6 +139,7 @@ impl KafkaConsumer {
     /// # Errors
     /// [`ConsumerError`]; the group continues without this member.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
+        // The guard counts this consumer as running, for the process's memory budget.
         let _running = Running::start();
         with_stop(stop, |stopped| crate::ownership::run(&self.kafka, stopped)).await
     }

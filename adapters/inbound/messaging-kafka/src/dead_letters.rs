@@ -33,6 +33,8 @@ pub(crate) struct DeadLetterTopic {
     session: Arc<Session>,
     topic: String,
     consumer: Consumer,
+    /// Whether this outbox publishes to the consumed topic. If that is unknown, a record with a
+    /// contract header counts as this outbox's.
     is_own_destination: Option<bool>,
     /// The record at which each partition's batch last stopped.
     failing: Mutex<BTreeMap<i32, FailingRecord>>,
@@ -86,8 +88,9 @@ impl DeadLetterTopic {
         (failed.offset == record.offset).then(|| failed.since.elapsed())
     }
 
-    /// The dead letter's headers: the record's own, followed by the `added` ones. A record in
-    /// another wire format keeps its `original` headers, so that it reads the same when replayed.
+    /// The dead letter's headers: the record's own, followed by the `added` ones. A record that is
+    /// not in the relay's JSON format keeps its `original` headers, so that it reads the same when
+    /// replayed. `DERIVED_HEADERS` hold the consumer's own results, and never go to a topic.
     fn headers(
         &self,
         record: &Record,
@@ -100,7 +103,9 @@ impl DeadLetterTopic {
                 .headers
                 .iter()
                 .filter_map(|(name, value)| Some((std::str::from_utf8(name).ok()?, *value)))
-                .filter(|(name, _)| !DERIVED_HEADERS.contains(name) && !self.omits(record, name))
+                .filter(|(name, _)| {
+                    !DERIVED_HEADERS.contains(name) && !self.is_own_credential(record, name)
+                })
                 .filter(|(name, _)| added.iter().all(|(other, _)| other != name));
             for (key, value) in kept {
                 headers = headers.insert(Header { key, value });
@@ -127,7 +132,7 @@ impl DeadLetterTopic {
     }
 
     /// Whether the header is a credential in a record of this outbox.
-    fn omits(&self, record: &Record, header: &str) -> bool {
+    fn is_own_credential(&self, record: &Record, header: &str) -> bool {
         let is_ours = self.is_own_destination.unwrap_or(record.headers.contract_id.is_some());
         is_ours && CREDENTIAL_HEADERS.iter().any(|name| name.eq_ignore_ascii_case(header))
     }
@@ -148,6 +153,7 @@ fn identity(cluster: &str, consumer: &Consumer, record: &Record) -> String {
 
 #[async_trait::async_trait]
 impl DeadLetters for DeadLetterTopic {
+    /// Notes when a batch first stopped at this record, for its dead letter's header.
     fn failing(&self, record: &Record) {
         let mut failing = lock(&self.failing);
         if failing.get(&record.partition).is_none_or(|failed| failed.offset != record.offset) {
@@ -185,6 +191,7 @@ impl DeadLetters for DeadLetterTopic {
             (header::DEAD_LETTER_FIRST_FAILURE, first_failure_ms.as_str()),
             (header::DEAD_LETTER_LAST_FAILURE, last_failure_ms.as_str()),
         ];
+        // The headers and value as they were read, unless the record is in the relay's format.
         let original = record.captured();
         let headers = self.headers(record, original.as_ref(), &added);
 

@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 type Offsets = BTreeMap<i32, i64>;
 
 /// Checks a paused session periodically until the future is dropped. It checks every partition, so
-/// that all members come to the same result.
+/// that all members (the subscription's processes) come to the same result.
 pub(crate) async fn watch(
     member: &Member,
     settings: &ClientSettings,
@@ -48,6 +48,8 @@ pub(crate) async fn watch(
             continue;
         };
 
+        // Without an expiring partition there is no detail, which closes the incident. It is noted
+        // after every check, because a note can be lost.
         let detail = partitions.first().map(|first| {
             format!(
                 "unread records have used over half of the retention of topic {}, \

@@ -76,8 +76,9 @@ impl Inspector {
         let request = self.ask(move |client, topic, timeout| {
             let is_missing = !is_connected && is_missing(client, topic, timeout)?;
 
-            // `verify` checks that the answer came from the right cluster.
             let timeout = if is_connected { SHORT_TIMEOUT } else { timeout };
+            // `verify` checks that the answer came from the right cluster. Its list names the
+            // partitions whose leaders are checked too, and none is needed here.
             let found = identify(client.client(), topic, timeout)
                 .and_then(|found| client.verify(topic, &[]).map(|_| found))
                 .map_err(|failure| {
@@ -113,7 +114,7 @@ impl Inspector {
         request.await.map_err(|error| error.to_string())
     }
 
-    /// The offsets of these partitions.
+    /// The start and end of these partitions' logs, and the group's commit in each.
     ///
     /// # Errors
     /// As [`Self::identify`], or a partition has no leader.
@@ -144,7 +145,7 @@ impl Inspector {
         Ok(offsets)
     }
 
-    /// Like [`Self::offsets`], without the commits.
+    /// The start and end of these partitions' logs, without the group's commits.
     pub(crate) async fn bounds(
         &self,
         partitions: Vec<i32>,
@@ -194,6 +195,7 @@ impl Inspector {
         answer.await.ok_or_else(|| SourceError::unavailable(NO_THREAD))?
     }
 
+    /// Closes the client that reads commits. The next read creates a new one.
     pub(crate) fn close_group_client(&self) {
         lock(&self.group_client).take();
     }
@@ -216,7 +218,8 @@ impl Inspector {
     }
 }
 
-/// Whether a broker answers that the topic does not exist.
+/// Whether a broker answers that the topic does not exist. The answer does not count if the client
+/// is *foreign*: it has reached another cluster than its own.
 fn is_missing(
     client: &WatchedConsumer,
     topic: &str,
@@ -246,6 +249,7 @@ fn partition_list(
     Ok(list)
 }
 
+/// The commit of the client's group in each partition, if it has one.
 fn commits(
     client: &WatchedConsumer,
     topic: &str,
@@ -264,6 +268,7 @@ fn commits(
         .collect()
 }
 
+/// The start and end offset of each partition's log.
 fn bounds(
     client: &WatchedConsumer,
     topic: &str,

@@ -24,6 +24,7 @@ pub(crate) struct Origin {
     pub(crate) forwards_headers: bool,
 }
 
+/// Copies a message. An envelope is ready to use, and any other format is left undecoded.
 pub(crate) fn copy(message: MessageRef<'_>, origin: &Origin) -> Copied {
     // Invalid UTF-8 and NUL become U+FFFD, so a malformed header can be stored and matches no
     // event.
@@ -53,6 +54,8 @@ pub(crate) fn copy(message: MessageRef<'_>, origin: &Origin) -> Copied {
     // no sequence.
     let is_envelope =
         names_contract(&record.headers) && message.last_header(metadata::SEQUENCE.header).is_none();
+    // *Packed* is the inbox's own format, which stores a record's headers together with its value.
+    // A value that merely looks like it must be packed too, or it would be misread later.
     if is_envelope && !origin.forwards_headers && !Captured::is_packed(&record.value) {
         return Copied::envelope(record);
     }

@@ -54,6 +54,7 @@ impl KafkaMember {
                 return Ok(());
             }
 
+            // Record that the topic is finished, and hand its stored records to the next one.
             let next = previous.get(1).map_or(configured, |next| next.name.as_str());
             tokio::select! {
                 () = &mut stop => return Ok(()),

@@ -51,8 +51,10 @@ pub(crate) async fn run(
     let mut config = client_config(member, settings, &shared.share);
     let connection = &settings.connection;
     let watch = ClientWatch::new(connection, &mut config).map_err(client_error)?;
+    // The watch reports the client as outdated if it loses this cluster or reaches another one.
     watch.pin(session.stamp.identity.cluster_id.as_deref());
 
+    // Create the client. Its context, the membership, handles rebalances and commits.
     let watchdog = Watchdog::default();
     let membership = Membership {
         shared: Arc::clone(&shared),
@@ -85,6 +87,7 @@ pub(crate) async fn run(
     let mut ended = pin!(thread_end(result_receiver, &watchdog, Arc::clone(client.context())));
     let (closed_sender, closed) = oneshot::channel::<()>();
     let outdated = watch.outdated(Arc::downgrade(&client), Client::client, &member.topic);
+    // This warns before retention deletes a paused subscription's records, and never completes.
     let expiry = expiry::watch(member, settings, Arc::downgrade(&client), session);
 
     // Poll the group on a thread of its own.
@@ -121,7 +124,8 @@ pub(crate) async fn run(
     drop(stop_guard);
     let end = ended.await;
 
-    // A client that cannot leave its group closes in the background.
+    // Wait for the client to leave its group. One that has lost its cluster cannot, so it closes in
+    // the background.
     if !is_replaced && !watch.is_lost() {
         let _ = tokio::time::timeout(connection.timeout, closed).await;
     }
@@ -175,8 +179,8 @@ async fn thread_end(
     }
 }
 
-/// Runs the prefetcher on a second thread meanwhile, because a rebalance can block this one for
-/// many seconds.
+/// Runs `work` while the *prefetcher* fills the partitions' buffers. That needs a second thread,
+/// because a rebalance can block this one for many seconds.
 fn with_prefetcher(
     client: &Client,
     work: impl FnOnce() -> Result<(), String>,
@@ -208,6 +212,7 @@ fn keep_membership(
     let mut probed_at = Instant::now();
 
     while end.is_ok() && !stop.load(Ordering::Acquire) {
+        // Tell the watchdog that this thread has not hung.
         membership.liveness.stamp();
         match client.poll(POLL_TIMEOUT) {
             None => {}
@@ -225,6 +230,7 @@ fn keep_membership(
         }
 
         membership.commit(client, CommitMode::Async);
+        // While the brokers seem unavailable, ask them directly to learn why, and when it ends.
         if status.needs_probe() && probed_at.elapsed() > PROBE_INTERVAL {
             let found = probe(client, &membership.shared.topic);
             status.probed(found.map_err(|reason| {

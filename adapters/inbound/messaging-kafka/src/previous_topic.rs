@@ -84,6 +84,7 @@ impl PreviousTopicWatch<'_> {
     /// unless an operator has already reset them all.
     async fn report_deletion(&self) -> Result<Loss, StoreError> {
         let Member { topic, group, stores, status, .. } = self.member;
+        // Attaching returns the stored state of the topic, whose identity can no longer be read.
         let unknown = TopicIdentity::default();
         let attached =
             stores.topics.attach(topic, group, &unknown, UNKNOWN_PARTITION_COUNT).await?;
@@ -113,6 +114,7 @@ impl PreviousTopicWatch<'_> {
         Ok(Loss::Undecided)
     }
 
+    /// Stores a report on the topic's partitions, and returns the subscription's stored progress.
     async fn send(&self, report: &MemberReport) -> Result<TopicState, StoreError> {
         self.member.stores.topics.checkpoint(&self.member.topic, &self.member.group, report).await
     }
@@ -120,7 +122,8 @@ impl PreviousTopicWatch<'_> {
 
 /// Whether an operator has reset the partition, and nothing has been saved for it since.
 fn is_reset(partition: &PartitionState) -> bool {
-    partition.reset_revision > 0 && partition.checkpoint.is_none() && !partition.truncated
+    let was_ever_reset = partition.reset_revision > 0;
+    was_ever_reset && partition.checkpoint.is_none() && !partition.truncated
 }
 
 /// The end offsets of all partitions of a topic. A topic that is recreated has another `identity`.
@@ -130,6 +133,7 @@ struct TopicEnd {
 }
 
 impl TopicEnd {
+    /// `None` unless the end of every partition could be read.
     async fn measure(
         inspector: &Inspector,
         identity: TopicIdentity,

@@ -43,6 +43,8 @@ impl ReplayBroker for KafkaMember {
 
     fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, BrokerError> {
         let member = self.member.for_replay(replay);
+        // The replay shares neither the live consumer's client id, with which that claims its group
+        // for this database, nor its record of quota delays.
         let settings =
             ClientSettings { client_id: None, throttle: Arc::default(), ..self.settings.clone() };
         let reader =
@@ -89,6 +91,8 @@ impl Session for KafkaSession {
         let checkpoints = checkpoints.map_err(|error| BrokerError::caused_by(&error))?;
 
         // After a restore the commits are ahead of the database, and must not finish the replay.
+        // Older releases and Kafka's tools commit without a checkpoint, so theirs count as they
+        // are.
         let offsets = commits.into_iter().filter_map(|(partition, offset, origin)| match origin {
             CommitOrigin::Checkpoint => {
                 Some((partition, offset.min(*checkpoints.get(&partition)?)))

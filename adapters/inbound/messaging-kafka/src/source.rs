@@ -50,6 +50,7 @@ impl TopicSource for KafkaSource {
                 self.inspector.offsets(partitions).await.map_err(SourceError::unavailable)
             }
             Commits::Omit => {
+                // Only the commits need the group's client.
                 self.inspector.close_group_client();
                 self.inspector.bounds(partitions).await
             }
@@ -99,7 +100,7 @@ async fn blocking<T: Send + 'static>(
     result.map_err(SourceError::unavailable)
 }
 
-/// How long the topics keep their records; `None` when one keeps them for ever.
+/// The longest retention of these topics; `None` if one keeps its records for ever.
 fn retention(
     client: &WatchedConsumer,
     topics: &[String],

@@ -29,11 +29,12 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(35);
 /// A principal's token bucket holds the requests of this many seconds.
 const BURST_SECONDS: f64 = 4.0;
+/// The header in which a browser says whether a request comes from the same origin.
 pub(crate) const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 pub(crate) struct Guard {
     pub(crate) authenticator: Authenticator,
-    /// `None` without a console.
+    /// The console sessions whose operators have signed out. `None` without a console.
     pub(crate) ended: Option<EndedSessions>,
     /// Whether a token must grant a permission.
     /// Otherwise a principal without roles could fill the audit log with denials.
@@ -54,6 +55,7 @@ pub(crate) async fn assign_request_id(request: Request, next: Next) -> Response 
     let id = uuid::Uuid::new_v4().simple().to_string();
     let span = tracing::info_span!("request", id);
     let mut response = next.run(request).instrument(span).await;
+    // An error response carries its `ApiError`, so that it can be rendered again with the id.
     if let Some(mut error) = response.extensions_mut().remove::<ApiError>() {
         error.problem.request_id.clone_from(&id);
         response = error.render();
@@ -126,6 +128,7 @@ impl Guard {
         bearer(value).or((!value.is_empty() && !value.contains(' ')).then_some(value))
     }
 
+    /// Authenticates an API request, and returns its principal and its token.
     async fn api_principal(&self, headers: &HeaderMap) -> Result<(Principal, Arc<str>), Reason> {
         let reject = |rejection: Rejection| Err(self.rejections.record(&rejection));
         // A proxy adds the token to every request of a signed-in browser, including another site's
@@ -164,6 +167,7 @@ impl Guard {
         }
 
         let (mut head, body) = request.into_parts();
+        // The session endpoint has its own limit for a message.
         let max_bytes = match head.uri.path() {
             SESSIONS => MESSAGE_BYTES,
             _ => BODY_BYTES,

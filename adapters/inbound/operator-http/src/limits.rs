@@ -1,4 +1,5 @@
-//! The limits on requests, which the listener, the guard and the session routes share.
+//! The limits on requests, which the listener, the authentication layer and the session routes
+//! share. A *principal* is an authenticated caller.
 
 /// The number of request slots. Further requests wait.
 pub(crate) const MAX_REQUESTS: usize = 256;

@@ -88,9 +88,11 @@ impl Drop for OperatorServer {
     }
 }
 
+/// Serves each new connection in a task of its own, and at most `slots` requests at once.
 async fn accept(mut listener: TcpListener, router: Router, slots: usize) {
     let slots = Arc::new(Semaphore::new(slots));
     let mut serving = JoinSet::new();
+    // The connections that have no slot yet, oldest first, each with the handle that closes it.
     let mut waiting: VecDeque<(Weak<Slot>, AbortHandle)> = VecDeque::new();
     loop {
         // Unlike tokio's `accept`, axum's backs off when file descriptors run out.

@@ -53,6 +53,7 @@ pub(crate) async fn get(
     match response.status().as_u16() {
         200 => Ok(String::from_utf8_lossy(response.body()).into_owned()),
         other => {
+            // The general advice for a server that does not answer like a token issuer.
             let diagnosis = library_http::diagnosis(Service::TokenIssuer, Step::Protocol, &url, "");
             Err(format!("the server responded with HTTP status {other}: {diagnosis}").into())
         }

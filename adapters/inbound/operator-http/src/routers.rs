@@ -1,4 +1,8 @@
-//! The routers that a process serves, each behind its guard.
+//! Assembles the routers that a process serves. A [`Guard`] authenticates their requests and limits
+//! their rate.
+//!
+//! A *session* is a stream of commands and their outcomes that clients can follow, and a [`Host`]
+//! serves some. They are unrelated to the console's sign-ins, whose ends [`EndedSessions`] records.
 
 use crate::api::Api;
 use crate::api::router;
@@ -17,7 +21,8 @@ use std::sync::Arc;
 /// The operator API, the console and the runbooks.
 /// The API and the console need a valid token with a role.
 ///
-/// `sessions` streams operator actions, and `findings` are added to the status of the outbox.
+/// `sessions` streams operator actions. `findings` returns the problems that this process has
+/// detected, which are added to the status of the outbox.
 pub fn surface(
     api: Api,
     sessions: Host,
@@ -28,6 +33,7 @@ pub fn surface(
     let guard = Guard::new(authenticator, Some(ended), Roles::Required, REQUESTS_PER_SECOND);
     let view = Arc::clone(&api.view);
     let api = router(api).layer(Extension(findings));
+    // The console authenticates its own requests, and then calls the API's routes in this process.
     let console = console::router(api.clone().layer(from_fn(assign_request_id)), &guard, view);
     let routes = api.merge(crate::sessions::sessions(sessions, SessionLimits::default()));
     behind_guard(guard, routes).merge(console).layer(from_fn(console::redirect_root))
@@ -35,7 +41,9 @@ pub fn surface(
 
 /// A service's own sessions, open to any valid token.
 pub fn sessions(host: Host, authenticator: Authenticator, limits: SessionLimits) -> Router {
-    let guard = Guard::new(authenticator, None, Roles::Optional, limits.requests_per_second);
+    let no_sign_outs = None;
+    let guard =
+        Guard::new(authenticator, no_sign_outs, Roles::Optional, limits.requests_per_second);
     behind_guard(guard, crate::sessions::sessions(host, limits))
 }
 

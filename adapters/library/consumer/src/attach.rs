@@ -32,6 +32,7 @@ pub(crate) async fn attach(
         let attach = async {
             let mut session = Session::new(try_attach(member, source).await?);
             session.is_paused = member.is_paused();
+            // Learn which contracts only the group's other members accept.
             filter::read_peers(member, &session).await?;
             Ok(session)
         };
@@ -52,6 +53,7 @@ pub(crate) async fn attach(
     }
 }
 
+/// Makes one attempt, and returns the subscription's stored state for the topic.
 async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicState, AttachError> {
     let topic = &member.topic;
     let (observed, partitions) = match source.identify().await {
@@ -62,6 +64,8 @@ async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicSt
         }
     };
 
+    // A *replay*, which reads a range of the topic again, stays bound to one topic identity. It has
+    // no topic store, because it must not change the subscription's position.
     if let Some(replay) = &member.replay {
         pin_topic(&*member.stores.replays, replay.id(), &observed, Stage::Running)
             .await
@@ -75,6 +79,8 @@ async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicSt
     permanent::start_if_new(member, source, &observed, partitions).await?;
     match store.attach(topic, &member.group, &observed, partitions).await? {
         AttachOutcome::Ready(state) => {
+            // Check the settings that must not change. Then record the contracts that this member
+            // accepts, and for a new subscription the backlog that it starts with.
             permanent::pin_id_rule(member, permanent::IdRuleUse::NotYet).await?;
             permanent::pin_union_format(member).await?;
             filter::record(member, store, source, &state).await?;
@@ -93,9 +99,10 @@ async fn try_attach(member: &Member, source: &dyn TopicSource) -> Result<TopicSt
     }
 }
 
-/// The state of a session that keeps no checkpoints. A replay inherits the subscription's
-/// resets, so that both give a dead letter the same identity.
+/// The state of a replay's session. It inherits the subscription's resets, so that both give a dead
+/// letter the same identity, but not its losses and truncations.
 async fn replay_state(member: &Member, observed: TopicIdentity) -> Result<TopicState, AttachError> {
+    // An empty report changes nothing, and returns the stored state.
     let report = MemberReport::default();
     let mut state = member.stores.topics.checkpoint(&member.topic, &member.group, &report).await?;
 
@@ -108,7 +115,8 @@ async fn replay_state(member: &Member, observed: TopicIdentity) -> Result<TopicS
     Ok(state)
 }
 
-/// Resumes truncated partitions whose offset an administrator has set with the broker's tools.
+/// Resumes *truncated* partitions, whose next offset has left the log, if an administrator has set
+/// another offset with the broker's tools. Such a commit lacks the stamp that members give theirs.
 async fn adopt_moved_offsets(
     member: &Member,
     store: &dyn TopicStore,
@@ -128,7 +136,8 @@ async fn adopt_moved_offsets(
             && known.checkpoint != Some(offset)
         {
             store.adopt_offset(&member.topic, partition, offset).await?;
-            (known.truncated, known.checkpoint) = (false, Some(offset));
+            known.truncated = false;
+            known.checkpoint = Some(offset);
         }
     }
     Ok(state)

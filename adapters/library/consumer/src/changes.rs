@@ -10,6 +10,7 @@ const LONGEST_PAUSE: Duration = Duration::from_mins(5);
 
 pub struct Changes<'a> {
     store: &'a dyn CheckpointStore,
+    /// The heartbeat at the last call of [`Self::any`]. Without one, the poll always runs.
     latest: Option<String>,
     /// The heartbeat from before the last poll that succeeded, and the time of that poll.
     polled: Option<(String, Instant)>,
@@ -29,6 +30,7 @@ impl<'a> Changes<'a> {
         self.polled.is_none()
     }
 
+    /// Records a successful poll, so that the next is skipped until the heartbeat changes.
     pub fn polled(&mut self) {
         self.polled = self.latest.take().map(|seen| (seen, Instant::now()));
     }

@@ -24,6 +24,11 @@ use std::sync::{Arc, Mutex};
 const STAMP: &str = "countersign:";
 const CHECKPOINTED_STAMP: &str = "countersign:+";
 
+/// One member's checkpoints.
+///
+/// An [`Ownership`] tracks an offset for each owned partition. `assign` starts an assignment and
+/// returns its [`Grant`], `pass` advances the offset unless the grant is stale, and `next` reads
+/// it.
 pub struct Checkpoints {
     pub(crate) store: Arc<dyn CheckpointStore>,
     owner: CheckpointOwner,
@@ -78,6 +83,7 @@ impl Checkpoints {
         let mut epoch = self.epoch.lock().await;
         let store = self.store()?;
         let points = store.resume(&self.owner, epoch.as_ref(), partitions);
+        // The store returns nothing after a conflict.
         let points = points.await?.ok_or_else(|| self.record_conflict())?;
         epoch.get_or_insert(points.epoch);
 
@@ -91,14 +97,15 @@ impl Checkpoints {
         Ok(points.offsets)
     }
 
+    /// Forgets a partition that this member no longer owns.
     pub fn revoke(&self, partition: i32) {
         lock(&self.grants).remove(&partition);
         lock(&self.saved).revoke(partition);
         lock(&self.committed).remove(&partition);
     }
 
-    /// Notes the source's committed offset. One beyond the checkpoint is left from before a restore
-    /// or a reset.
+    /// Notes the source's committed offset. One beyond the checkpoint is ignored, because it is
+    /// left from before a restore or a reset.
     pub fn note_commit(&self, partition: i32, offset: i64) {
         let checkpoint = lock(&self.saved).next(partition);
         if offset > 0 && Some(offset) <= checkpoint {
@@ -153,6 +160,7 @@ impl Checkpoints {
         Ok(())
     }
 
+    /// Each owned partition's grant, with its saved offset and its `finished` one.
     fn updates(&self, finished: &Mutex<Ownership>) -> Vec<(Grant, CheckpointUpdate)> {
         let grants: Vec<_> = lock(&self.grants).values().copied().collect();
         let update = |grant: Grant| {
@@ -165,6 +173,7 @@ impl Checkpoints {
         grants.into_iter().map(update).collect()
     }
 
+    /// The store, which must not be used after a conflict.
     fn store(&self) -> Result<&dyn CheckpointStore, CheckpointError> {
         if self.has_conflict() { Err(CheckpointError::Conflict) } else { Ok(&*self.store) }
     }
@@ -180,6 +189,7 @@ pub fn checkpointed_stamp(stamp: &OffsetStamp) -> String {
     stamp.to_string().replacen(STAMP, CHECKPOINTED_STAMP, 1)
 }
 
+/// Tells from a commit's metadata what kind of client has made it.
 pub fn origin_of(metadata: &str) -> CommitOrigin {
     match OffsetStamp::parse(metadata) {
         None => CommitOrigin::OtherClient,

@@ -26,19 +26,22 @@ pub(crate) async fn clean_up(member: &Member, source: &dyn TopicSource) -> Infal
         return std::future::pending().await;
     }
 
-    let mut turn = interval(INTERVAL);
-    let mut retry = RETRY;
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut schedule = interval(INTERVAL);
+    let mut retry_delay = RETRY;
+    schedule.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
-        turn.tick().await;
+        schedule.tick().await;
         let Err(reason) = delete_expired(member, source).await else {
+            // A note without a detail clears the problem from the deployment's status.
             member.note_incident(code::INBOX_KEEPS_ALL, None).await;
-            retry = RETRY;
+            retry_delay = RETRY;
             continue;
         };
 
-        if retry == RETRY || retry == INTERVAL {
+        // The failures in between are not logged, because they follow each other quickly.
+        let is_first_failure = retry_delay == RETRY;
+        if is_first_failure || retry_delay == INTERVAL {
             report!(
                 member.status,
                 warn,
@@ -49,22 +52,24 @@ pub(crate) async fn clean_up(member: &Member, source: &dyn TopicSource) -> Infal
         }
 
         // A single failure needs no operator, and an outage has its own finding.
-        if retry > RETRY && member.status.stall_reasons().is_empty() {
+        if !is_first_failure && member.status.stall_reasons().is_empty() {
             member.note_incident(code::INBOX_KEEPS_ALL, Some(&reason)).await;
         }
 
-        turn.reset_after(retry);
-        retry = INTERVAL.min(retry * 2);
+        schedule.reset_after(retry_delay);
+        retry_delay = INTERVAL.min(retry_delay * 2);
     }
 }
 
+/// Deletes, in batches, the rows that are older than the topics' retention plus the longest time
+/// for which an event may be sent again.
 async fn delete_expired(member: &Member, source: &dyn TopicSource) -> Result<(), String> {
     // Unlimited topic retention needs unlimited deduplication.
-    let Some(kept) = source.retention().await.map_err(|error| error.to_string())? else {
+    let Some(topic_retention) = source.retention().await.map_err(|error| error.to_string())? else {
         return Ok(());
     };
 
-    let age = kept.saturating_add(LONGEST_HORIZON);
+    let age = topic_retention.saturating_add(LONGEST_HORIZON);
     loop {
         let forgotten = member.stores.inbox.forget(age, BATCH_ROWS).await;
         if forgotten.map_err(|error| chain(&error))? < u64::from(BATCH_ROWS) {

@@ -17,6 +17,7 @@ pub(crate) struct DeliveryCounts {
     /// Tells this member's rows from those of the subscription's other members.
     pub(crate) member: i64,
     started: Instant,
+    /// By the number of whole minutes since `started`.
     minutes: BTreeMap<u64, Minute>,
     last_write: Option<Instant>,
 }
@@ -76,6 +77,7 @@ impl DeliveryCounts {
         Some(counts)
     }
 
+    /// Records that the totals from [`Self::start_write`] were written.
     pub(crate) fn mark_saved(&mut self, counts: &[DeliveryCount]) {
         for count in counts {
             if let Some(minute) = self.minutes.get_mut(&count.minute) {

@@ -38,9 +38,11 @@ pub(crate) struct Feed {
     shared: Arc<Shared>,
     buffer: Arc<Mutex<Buffer>>,
     ready: Arc<Notify>,
+    /// The memory of the records from the source that the worker holds.
     fetched: Account,
     /// The fetched records beyond what `fetched` allows.
     loan: Loan,
+    /// The memory of the records that were read back from the inbox for a retry.
     stored: Account,
     /// The size of the last *stored* record (one kept in the inbox for a retry), as an estimate for
     /// the next ones.
@@ -78,7 +80,8 @@ impl Feed {
         self.take_within(most, Memory::Share(Account::free))
     }
 
-    /// Like [`Self::take`], for a scheduler whose keys are all busy.
+    /// Like [`Self::take`], for a scheduler whose keys are all busy, and which looks for others. It
+    /// uses the room for reading ahead, then a loan, and otherwise reports that memory is full.
     pub(crate) fn read_ahead(&mut self, most: usize) -> Vec<Record> {
         let share = &self.shared.share;
         if self.fetched.room_ahead(share.fetched()) > 0 {
@@ -94,6 +97,7 @@ impl Feed {
         Vec::new()
     }
 
+    /// Takes ready records from the buffer, up to `most` and as far as `memory` has room.
     fn take_within(&mut self, most: usize, memory: Memory) -> Vec<Record> {
         let shared = &self.shared;
         let limit = self.shared.share.fetched();
@@ -122,12 +126,14 @@ impl Feed {
             };
 
             let record = next.record.decode(&shared.subscription);
+            // A record that may be filtered out must first wait for a check that reads the peers.
             let needs_peers = !next.checks_peers && shared.may_filter(record);
             if needs_peers || !self.admit(record) {
                 let mut buffer = lock(&self.buffer);
                 buffer.put_back(next);
                 if needs_peers {
-                    buffer.await_peers(shared.session.request_check(&self.ready, true));
+                    let may_filter = true;
+                    buffer.await_peers(shared.session.request_check(&self.ready, may_filter));
                 }
                 break;
             }
@@ -201,6 +207,7 @@ impl Feed {
         wait.is_none()
     }
 
+    /// Marks the partition as truncated, unless it had no position of its own that could be lost.
     fn report_out_of_range(&self, buffer: &Buffer) {
         let Shared { session, status, replay, .. } = &*self.shared;
         if session.is_ended() {

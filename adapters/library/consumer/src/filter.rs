@@ -14,8 +14,9 @@ use application_core::inbox::ports::{TopicState, TopicStore};
 use application_core::store::StoreError;
 use std::time::Duration;
 
-/// The store closes a filter that no member has recorded for a minute. A renewal waits for the next
-/// report, and one after more than 30 seconds counts as a restart.
+/// How often a member records its filter again. The store closes a filter that no member has
+/// recorded for a minute, and takes a renewal after more than 30 seconds for a restart. This leaves
+/// a margin, because a renewal waits for the member's next status report.
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Updates the contracts that only other members accept.
@@ -55,15 +56,16 @@ pub(crate) async fn record(
     // Prefer the checkpoint (the offset saved in the database), then the group's commit, then the
     // start of the log.
     let checkpoint = |partition| state.partitions.get(&partition)?.checkpoint;
-    let others = (0..partitions).filter(|partition| checkpoint(*partition).is_none());
-    let offsets = source.offsets(others.collect(), Commits::Read).await?;
-    let next = |partition| {
+    let without_checkpoint = (0..partitions).filter(|partition| checkpoint(*partition).is_none());
+    let offsets = source.offsets(without_checkpoint.collect(), Commits::Read).await?;
+    let next_offset = |partition| {
         checkpoint(partition).or_else(|| {
             let found = offsets.get(&partition)?;
             Some(state.resume_at(partition, found.commit.as_ref()).unwrap_or(found.start))
         })
     };
-    let next: Vec<i64> = (0..partitions).map(|partition| next(partition).unwrap_or(0)).collect();
+    let next: Vec<i64> =
+        (0..partitions).map(|partition| next_offset(partition).unwrap_or(0)).collect();
 
     let contracts = member.subscription.contract_ids();
     let topic = &member.topic;

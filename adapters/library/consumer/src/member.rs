@@ -1,4 +1,6 @@
-//! The settings and dependencies of one member of a consumer group, whatever its source.
+//! The settings and dependencies of one *member*, which is one process of a consumer group,
+//! whatever its source. A *replay* is an operator's request to consume a range of a topic again. It
+//! runs as a second member in a group of its own, beside the subscription's normal (*live*) one.
 
 use crate::incidents::Incidents;
 use crate::mode::ByKey;
@@ -23,14 +25,18 @@ pub struct Member {
     pub dead_letter_topic: Option<String>,
     /// The most records of a partition that one transaction applies.
     pub batch_records: usize,
+    /// The retry policy for a failing handler.
     pub tries: Tries,
+    /// Set if keys are delivered in parallel, instead of applying each partition in batches.
     pub by_key: Option<ByKey>,
     /// Replaces the default time that a stopping partition has for its work in flight.
     pub drain_timeout: Option<Duration>,
     /// Replaces the default memory budget of the process's consumers.
     pub memory_budget: Option<usize>,
+    /// The identity under which the inbox records applied events.
     pub consumer: Consumer,
     pub stores: SubscriptionStores,
+    /// The accepted contracts, and how their records are decoded.
     pub subscription: Arc<Subscription>,
     /// Whether it reads another team's topic, where nothing checks the spelling of its contracts.
     pub reads_foreign_topic: bool,
@@ -39,6 +45,7 @@ pub struct Member {
     pub observer: Option<Arc<dyn Observer>>,
     /// The consumer's running sessions (its own and a replay's), which divide its share of memory.
     pub sessions: Arc<AtomicUsize>,
+    /// Where a new subscription begins.
     pub start: Start,
     /// Set in a member of a replay's group.
     pub replay: Option<Arc<Plan>>,
@@ -82,6 +89,7 @@ impl Member {
 
     /// A member of a replay's own group. It needs the replay's inbox and plan before it consumes.
     pub fn for_replay(&self, replay: &Replay) -> Self {
+        // Records that such a replay stores for a retry are delivered by the live member.
         let shares_stored_records = replay.consumer == self.consumer && replay.topic == self.topic;
         let may_dead_letter = replay.may_dead_letter(&self.topic);
 
@@ -101,7 +109,7 @@ impl Member {
         }
     }
 
-    /// Shows a problem in the deployment's status, or clears it.
+    /// Shows a problem in the deployment's status, or without a `detail` clears it.
     /// The caller repeats the note, because it can be lost.
     pub async fn note_incident(&self, code: &str, detail: Option<&str>) {
         let _ = self.stores.checkpoints.note_incident(code, detail).await;
@@ -113,8 +121,8 @@ impl Member {
         self.replay.is_none().then_some(&*self.stores.topics)
     }
 
-    /// That store, if the subscription resumes from checkpoints (offsets saved in the database)
-    /// instead of its source's commits.
+    /// The store of the subscription's checkpoints (offsets saved in the database).
+    /// `None` in a replay.
     pub(crate) fn checkpoint_store(&self) -> Option<&dyn CheckpointStore> {
         self.replay.is_none().then_some(&*self.stores.checkpoints)
     }

@@ -44,7 +44,7 @@ impl<'a> Monitor<'a> {
     }
 
     /// Measures lag and reports it to the store.
-    /// Returns when an operator or another member has reset the subscription.
+    /// Returns when the subscription was reset, paused or resumed, which needs a new session.
     pub(crate) async fn run(&self) -> Result<(), StoreError> {
         let Self { member, source, session } = *self;
         let mut filter_recorded = Instant::now();
@@ -63,7 +63,9 @@ impl<'a> Monitor<'a> {
                 has_changed || *last != report || at.elapsed() >= IDLE_REPORT_INTERVAL
             });
 
-            if let Some(store) = member.topic_store().filter(|_| last_report.is_none()) {
+            // A replay has no topic store, and reports nothing.
+            let is_report_due = last_report.is_none();
+            if let Some(store) = member.topic_store().filter(|_| is_report_due) {
                 let topic = &member.topic;
                 let group = &member.group;
                 let saved = member.stores.checkpoints.report_status(topic, group, &report).await;
@@ -75,9 +77,11 @@ impl<'a> Monitor<'a> {
                         member.status.checkpointed(&state);
                         // Recording our accepted contracts also expires those of stopped members,
                         // which can block us.
-                        let is_due = filter_recorded.elapsed() >= RENEWAL_INTERVAL
+                        let is_renewal_due = filter_recorded.elapsed() >= RENEWAL_INTERVAL
                             || !lock(&session.peers).contracts.is_empty();
-                        if is_due && filter::record(member, store, source, &state).await.is_ok() {
+                        if is_renewal_due
+                            && filter::record(member, store, source, &state).await.is_ok()
+                        {
                             filter_recorded = Instant::now();
                         }
 
@@ -131,6 +135,7 @@ impl<'a> Monitor<'a> {
         }
     }
 
+    /// Whether progress is measured by the subscription's checkpoints. A replay uses its commits.
     fn has_checkpoints(&self) -> bool {
         self.member.checkpoint_store().is_some()
     }
@@ -159,6 +164,8 @@ impl<'a> Monitor<'a> {
         }
     }
 
+    /// Builds the report: the next and the end offset of each owned partition, and the first reason
+    /// why the member makes no progress, if there is one.
     async fn measure(&self) -> MemberReport {
         let Self { member, source, session } = *self;
         let mut owned = member.status.partitions();

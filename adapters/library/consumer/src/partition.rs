@@ -64,6 +64,7 @@ impl Drop for FailOnPanic {
 }
 
 impl Worker {
+    /// Spawns the task for the assignment `grant`. `more` tells it that `buffer` may have records.
     pub fn start(
         runtime: &Handle,
         shared: Arc<Shared>,
@@ -95,7 +96,7 @@ impl Worker {
         self.task.abort();
     }
 
-    /// Cancels the work in flight later, also after [`Self::stop`].
+    /// A handle that can cancel the work in flight later, also after [`Self::stop`].
     pub(crate) fn abort_handle(&self) -> AbortHandle {
         self.task.clone()
     }
@@ -125,7 +126,8 @@ struct Partition {
     grant: Grant,
     feed: Mutex<Feed>,
     stopped: watch::Receiver<()>,
-    /// The fetched records that batches leave out. A replay has none.
+    /// The records that were already dead-lettered, skipped or stored, which batches leave out if
+    /// they are fetched again. A replay, which consumes a range again on purpose, has none.
     decisions: Decisions,
 }
 
@@ -152,6 +154,7 @@ impl Source for Partition {
 }
 
 impl Partition {
+    /// Processes the partition until it is asked to stop. A paused session only waits for that.
     async fn work(&mut self, more: &Notify) -> Result<(), StoreError> {
         let mut stopped = self.stopped.clone();
         if self.shared.session.is_paused {
@@ -180,12 +183,14 @@ impl Partition {
         self.apply_batches(more).await
     }
 
+    /// Applies batches until it is asked to stop. After the end of a replay's range, it only
+    /// retries released records.
     async fn apply_batches(&self, more: &Notify) -> Result<(), StoreError> {
         let mut stopped = self.stopped.clone();
         let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut polled_at = None;
-        let mut pause = POLL_INTERVAL;
+        let mut release_polled_at = None;
+        let mut release_poll_pause = POLL_INTERVAL;
 
         let has_no_range = |plan: &Arc<Plan>| plan.range(self.grant.partition).is_none();
         let mut replay_finished = self.shared.replay.as_ref().is_some_and(has_no_range);
@@ -200,10 +205,13 @@ impl Partition {
                     replay_finished |= plan.take(&self.shared.consume, records, self).await?
                 }
             }
+            // The batch is finished, so no fetched or stored record counts against the memory.
             lock(&self.feed).holds(0, 0);
 
             // Between batches, retry the records that an operator has released.
-            if polled_at.is_none_or(|polled_at: Instant| polled_at.elapsed() >= pause)
+            let is_poll_due =
+                release_polled_at.is_none_or(|at: Instant| at.elapsed() >= release_poll_pause);
+            if is_poll_due
                 && let Ok(_permit) = timeout(RELEASE_WAIT, self.shared.releases.acquire()).await
             {
                 let begun = Instant::now();
@@ -211,10 +219,10 @@ impl Partition {
                 if consume.retry_released(topic, self.grant.partition, self).await? {
                     idle = false;
                 } else {
-                    polled_at = Some(Instant::now());
+                    release_polled_at = Some(Instant::now());
                     // Released records whose dependency times out must not starve the fetched ones.
                     let took = begun.elapsed();
-                    pause = (took * 10).clamp(POLL_INTERVAL, LONGEST_PAUSE.max(took));
+                    release_poll_pause = (took * 10).clamp(POLL_INTERVAL, LONGEST_PAUSE.max(took));
                 }
             }
 
@@ -267,7 +275,8 @@ impl consume::Feed for KeyedFeed<'_> {
         lock(&self.partition.feed).read_ahead(limit)
     }
 
-    /// A replay also delivers records that were dead-lettered.
+    /// Whether to deliver a fetched record. A replay also delivers those that were dead-lettered,
+    /// and notes here when it has reached the end of its range.
     fn selects(&self, record: &Record, is_decided: bool) -> bool {
         let Some(plan) = &self.partition.shared.replay else {
             return !is_decided;
@@ -288,6 +297,7 @@ impl consume::Feed for KeyedFeed<'_> {
         if self.delivers_stored { lock(&self.partition.feed).stored_room() } else { 0 }
     }
 
+    /// Records the bytes that the scheduler holds, and returns whether memory is getting short.
     fn holds(&self, fetched: usize, stored: usize) -> bool {
         let mut feed = lock(&self.partition.feed);
         feed.holds(fetched, stored);

@@ -28,6 +28,7 @@ pub(crate) async fn start_if_new(
     partitions: i32,
 ) -> Result<(), AttachError> {
     let topic = &member.topic;
+    // `earliest` needs no stored offsets, because a partition without one starts at its beginning.
     let state = match member.start {
         Start::Earliest => StartState::Started,
         _ => member.stores.checkpoints.start_state(topic).await?,
@@ -41,6 +42,7 @@ pub(crate) async fn start_if_new(
         (_, start) => source.resolve_start(start, partitions).await?,
     };
 
+    // This is false if another member has created the subscription first.
     if member.stores.checkpoints.start_at(topic, &member.group, identity, &first).await? {
         let stamp = checkpointed_stamp(&OffsetStamp { identity: identity.clone(), revision: 0 });
         // The source may refuse this if a replica has joined the group meanwhile.
@@ -50,7 +52,8 @@ pub(crate) async fn start_if_new(
     Ok(())
 }
 
-/// Stores how long the topic is when a new subscription finds it.
+/// Stores the topic's end offsets when a new subscription finds it. Until the subscription has
+/// reached them, its lag is not reported as a problem.
 pub(crate) async fn save_initial_ends(
     member: &Member,
     store: &dyn TopicStore,
@@ -93,7 +96,8 @@ pub(crate) enum IdRuleUse {
     Used,
 }
 
-/// Refuses an id rule under which applied records would get new ids.
+/// Stores the member's id rule unless another one has been used, and fails if the two differ,
+/// because applied records would get new ids.
 pub(crate) async fn pin_id_rule(member: &Member, usage: IdRuleUse) -> Result<(), StoreError> {
     let Some(rule) = member.subscription.id_rule() else {
         return Ok(());
@@ -101,6 +105,7 @@ pub(crate) async fn pin_id_rule(member: &Member, usage: IdRuleUse) -> Result<(),
 
     let is_used = usage == IdRuleUse::Used;
     match member.stores.checkpoints.pin_id_rule(&member.topic, &rule, is_used).await? {
+        // The stored rule has this suffix if the subscription ignores the records' id header.
         Some(stored) if stored.strip_suffix(IGNORES_ID_HEADER) == Some(&rule) => {
             Err(refused(ID_HEADER_CHANGED.to_owned()))
         }
@@ -114,7 +119,8 @@ pub(crate) async fn pin_id_rule(member: &Member, usage: IdRuleUse) -> Result<(),
 /// Refuses to wrap the records of a union once the subscription has unwrapped them.
 pub(crate) async fn pin_union_format(member: &Member) -> Result<(), StoreError> {
     let unwraps = member.subscription.unwraps_unions();
-    // A log has only envelopes, whatever the subscription reads from Kafka.
+    // A log in PostgreSQL has only JSON, so the setting does not apply to it. The store answers
+    // whether the subscription has ever unwrapped unions.
     if LogTopic::parse(&member.topic).is_none()
         && member.stores.checkpoints.pin_union_format(unwraps).await?
         && !unwraps
@@ -124,6 +130,7 @@ pub(crate) async fn pin_union_format(member: &Member) -> Result<(), StoreError> 
     Ok(())
 }
 
+/// An error that ends the consumer. It is not `unready`, which would blame an incomplete setup.
 fn refused(what: String) -> StoreError {
     StoreError::Refused { what, unready: false }
 }

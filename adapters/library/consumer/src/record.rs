@@ -7,7 +7,8 @@ use contracts::Subscription;
 /// step.
 pub struct Copied {
     record: Record,
-    /// Set until the record is decoded. The relay's own envelopes usually need no decoding.
+    /// Set until the record is decoded. *Envelopes*, the JSON documents in which the relay sends
+    /// events, usually need no decoding.
     raw: Option<Raw>,
 }
 
@@ -31,6 +32,7 @@ impl Copied {
         Self { record, raw: Some(Raw { headers, is_null }) }
     }
 
+    /// The bytes that it occupies, including the undecoded headers.
     pub fn memory(&self) -> usize {
         let headers = self.raw.iter().flat_map(|raw| &raw.headers);
         let sizes = headers.map(|header| {
@@ -44,9 +46,11 @@ impl Copied {
         self.raw.is_none().then_some(&self.record)
     }
 
+    /// Completes the record from its original headers, unless that was done before.
     pub(crate) fn decode(&mut self, subscription: &Subscription) -> &mut Record {
         if let Some(Raw { headers, is_null }) = self.raw.take() {
             let headers = headers.iter().map(|(name, value)| (name.as_bytes(), value.as_deref()));
+            // The value is moved out first, so that cloning the record does not copy it.
             let value = std::mem::take(&mut self.record.value);
             self.record = subscription.capture(
                 Record { value, ..self.record.clone() },

@@ -48,6 +48,7 @@ struct Checks {
     passed: u64,
     /// The latest ticket of a batch from which records may be filtered out.
     filtered: u64,
+    /// The tickets that have not passed yet, each with the partition's task to wake.
     waiting: Vec<(u64, Arc<Notify>)>,
 }
 
@@ -102,7 +103,8 @@ impl Session {
     }
 
     /// Returns the ticket for a batch that has just been fetched.
-    /// `ready` is notified when it is verified.
+    /// `ready` is notified when it is verified. With `may_filter`, this member might leave out some
+    /// of its records, so the check also reads which contracts the other members accept.
     pub fn request_check(&self, ready: &Arc<Notify>, may_filter: bool) -> u64 {
         // Without a topic id or a filter there is nothing to check. Ticket 0 is always verified.
         if self.stamp.identity.topic_id.is_none() && !may_filter {
@@ -125,6 +127,7 @@ impl Session {
         lock(&self.checks).passed >= ticket
     }
 
+    /// Returns the number of a new check, which covers every ticket issued so far.
     pub(crate) fn start_check(&self) -> u64 {
         let mut checks = lock(&self.checks);
         checks.started += 1;
@@ -137,6 +140,7 @@ impl Session {
         checks.filtered > checks.passed
     }
 
+    /// Verifies the tickets up to this check's number, and wakes their partitions.
     pub(crate) fn pass_check(&self, number: u64) {
         let mut checks = lock(&self.checks);
         checks.passed = number;
@@ -176,6 +180,8 @@ mod tests {
 
     #[test]
     fn a_check_verifies_only_batches_fetched_before_it_started() {
+        // A stamp with revision 0, a topic id and a cluster id. The topic id makes checks
+        // necessary.
         let stamp = OffsetStamp::parse("countersign:0:t:c").unwrap();
         let (session, ready) =
             (Session::new(TopicState { stamp, ..TopicState::default() }), Arc::default());

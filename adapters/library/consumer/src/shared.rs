@@ -36,7 +36,8 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
 /// The grace period after a checkpoint conflict, when the inbox rejects everything except results
 /// of requests in flight.
 const CONFLICT_GRACE: Duration = Duration::from_secs(1);
-/// How many batched partitions retry released records at once.
+/// How many batched partitions at once retry *released* records, which the inbox held until an
+/// operator asked for a retry.
 const CONCURRENT_RELEASES: usize = 4;
 
 /// What a record waits for before it can be read.
@@ -57,6 +58,7 @@ pub struct Shared {
     pub(crate) batch_records: usize,
     /// How long a stopping partition may take to finish its work in flight.
     drain_timeout: Duration,
+    /// The use case that applies records through the inbox.
     pub consume: Arc<Consume>,
     pub subscription: Arc<Subscription>,
     pub status: Arc<ConsumerStatus>,
@@ -68,10 +70,12 @@ pub struct Shared {
     /// Stops the consumer when the store rejects a partition's request or a partition's task
     /// panics.
     pub failed: mpsc::UnboundedSender<ConsumerError>,
+    /// Set if the session is a *replay*, which consumes a range of the topic again.
     pub replay: Option<Arc<Plan>>,
     pub session: Arc<Session>,
     /// The session's part of the process's memory budget.
     pub share: Share,
+    /// Wakes the source's task that fills the partitions' buffers.
     pub prefetcher: Wakeup,
     /// The memory that workers use for records fetched from the source, and for those read back
     /// from the inbox for a retry.
@@ -214,6 +218,8 @@ impl Shared {
         saved.map_err(|error| self.checkpoint_failed(error)).is_ok()
     }
 
+    /// Handles a failed checkpoint request. A conflict ends the session, a rejection stops the
+    /// consumer, and anything else is left for the next attempt.
     pub fn checkpoint_failed(&self, error: CheckpointError) {
         let subscription = self.status.log.subscription.as_str();
         match error {
@@ -234,6 +240,7 @@ impl Shared {
     }
 }
 
+/// Builds the use case, with a reader that also counts the records which are filtered out.
 fn build_consume(
     member: &Member,
     session: &Arc<Session>,
@@ -243,6 +250,8 @@ fn build_consume(
     let session = Arc::clone(session);
     let incidents = Arc::clone(&member.incidents);
     let is_replay = member.replay.is_some();
+    // In another team's topic, a misspelled contract would silently match nothing. The skipped
+    // types are therefore collected until a record matches.
     let lists_skipped = member.reads_foreign_topic;
     let reader = move |record| {
         let reading = subscription.read(record);

@@ -49,11 +49,12 @@ impl Member {
             };
 
             let monitor = Monitor::new(self, &*source, &session);
+            // The consumer's result. It stays `None` if a new session has to follow.
             let mut exit = None;
             let watch = async {
                 exit = tokio::select! {
                     () = &mut stop => Some(Ok(())),
-                    () = verify(self, &*source, &session) => None,
+                    () = recheck_identity(self, &*source, &session) => None,
                     result = monitor.run() => result.err().map(Err),
                 };
                 session.end();
@@ -98,12 +99,14 @@ impl Member {
 
 /// Rechecks the topic's identity, which fetched records wait for.
 /// Returns if it changes or the session ends.
-async fn verify(member: &Member, source: &dyn TopicSource, session: &Session) {
+async fn recheck_identity(member: &Member, source: &dyn TopicSource, session: &Session) {
     let mut failing_since = None;
     while !session.is_ended() {
         let check = session.start_check();
         let start = Instant::now();
 
+        // Records can also wait for two things in the store: that the rule which gives other
+        // producers' records an id is saved, and that the other members' contracts are read.
         let consult_store = async {
             if session.is_id_rule_unsaved() {
                 permanent::pin_id_rule(member, permanent::IdRuleUse::Used).await.map_err(
@@ -135,6 +138,7 @@ async fn verify(member: &Member, source: &dyn TopicSource, session: &Session) {
                 if failing_since.take().is_some() {
                     member.status.topic_unavailable(None);
                 }
+                // The next check starts when a batch asks for one, or else after the interval.
                 Sleep.sleep(CHECK_SPACING.saturating_sub(start.elapsed())).await;
                 let _ = tokio::time::timeout(REPORT_INTERVAL, session.attention.notified()).await;
             }

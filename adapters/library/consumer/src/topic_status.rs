@@ -27,12 +27,15 @@ pub struct TopicIncident {
     pub text: String,
 }
 
+/// The message of each problem that the topic has now. Setting one to `None` clears the problem.
 #[derive(Debug, Default)]
 pub(crate) struct TopicStatus {
     unavailable: Option<String>,
+    /// Why the database may be a copy of another, which keeps it out of the consumer group.
     copy: Option<String>,
     cluster_changed: Option<String>,
     recreated: Option<String>,
+    /// A long wait at records that only another replica accepts.
     waits_for_peer: Option<String>,
     truncated: BTreeSet<i32>,
     /// The latest reason why a record waited for the schema registry, and when.
@@ -47,19 +50,27 @@ impl ConsumerStatus {
         let truncated =
             (!status.truncated.is_empty()).then(|| self.describe_truncation(&status.truncated));
 
+        let blocking = |code: &'static str, text: Option<String>| {
+            text.map(|text| TopicIncident { code, blocking: true, text })
+        };
+        let non_blocking = |code: &'static str, text: Option<String>| {
+            text.map(|text| TopicIncident { code, blocking: false, text })
+        };
+
         [
-            (code::DATABASE_COPY, true, status.copy.clone()),
-            (code::CLUSTER_CHANGED, true, status.cluster_changed.clone()),
-            (code::LOG_TRUNCATED, true, truncated),
-            (code::TOPIC_RECREATED, false, status.recreated.clone()),
+            blocking(code::DATABASE_COPY, status.copy.clone()),
+            blocking(code::CLUSTER_CHANGED, status.cluster_changed.clone()),
+            blocking(code::LOG_TRUNCATED, truncated),
+            non_blocking(code::TOPIC_RECREATED, status.recreated.clone()),
             // An unready replica would halt the rolling deploy that it waits for.
-            (code::CONSUMER_WAITS, false, status.waits_for_peer.clone()),
+            non_blocking(code::CONSUMER_WAITS, status.waits_for_peer.clone()),
         ]
         .into_iter()
-        .filter_map(|(code, blocking, text)| Some(TopicIncident { code, blocking, text: text? }))
+        .flatten()
         .collect()
     }
 
+    /// The messages of the topic's problems that stall the consumer.
     pub(crate) fn topic_reasons(&self) -> Vec<String> {
         let registry = self.registry_outage();
         let blocking = self.topic_incidents().into_iter().filter(|incident| incident.blocking);
@@ -82,11 +93,13 @@ impl ConsumerStatus {
         lock(&self.topic).registry = Some((reason.to_owned(), Instant::now()));
     }
 
+    /// Clears all problems when the consumer rejoins, except those in its stored `state`.
     pub(crate) fn attached(&self, state: &TopicState) {
         *lock(&self.topic) = TopicStatus::default();
         self.checkpointed(state);
     }
 
+    /// Takes over the truncations and any recent recreation from the state that the store returned.
     #[doc(hidden)]
     pub fn checkpointed(&self, state: &TopicState) {
         for (partition, _) in state.partitions.iter().filter(|(_, partition)| partition.truncated) {

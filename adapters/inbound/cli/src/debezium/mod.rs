@@ -1,4 +1,8 @@
-//! Working with Debezium: adopted tables, CDC and cutovers.
+//! The commands that work with Debezium.
+//!
+//! - `adopt` takes over an application's own outbox table from its connector or poller.
+//! - `cdc` concerns a connector that publishes Countersign's outbox by change data capture.
+//! - `cutover` switches publishing between that connector and the relay.
 
 pub(crate) mod adopt;
 pub(crate) mod cdc;

@@ -61,7 +61,8 @@ fn is_reconciled(descriptor: &Value) -> bool {
     })
 }
 
-/// Tolerates missing fields, because the process may run another version.
+/// Formats a descriptor as text. It tolerates missing fields, because the process may run another
+/// version.
 fn render(descriptor: &Value) -> String {
     let field = |name: &str| text_or_unknown(&descriptor[name]);
     let list = |name: &str| descriptor[name].as_array().into_iter().flatten();
@@ -83,12 +84,14 @@ fn render(descriptor: &Value) -> String {
         ),
     ];
 
+    // `roles` maps each part of the process to whether it is ready.
     let not_ready: Vec<_> =
         map("roles").filter(|(_, ready)| **ready == false).map(|(role, _)| role.as_str()).collect();
     if !not_ready.is_empty() {
         lines.push(format!("not ready: {}", not_ready.join(", ")));
     }
 
+    // `reasons` lists the process's current problems.
     lines.extend(list("reasons").map(|reason| {
         format!(
             "! {} for {} s: {}: {}",
@@ -99,13 +102,13 @@ fn render(descriptor: &Value) -> String {
         )
     }));
 
-    for (key, success) in [
+    for (key, label) in [
         ("metadata", "metadata from the broker"),
         ("acknowledgement", "acknowledgement"),
         ("connectorProgress", "progress of the connector"),
     ] {
         let seconds = descriptor["secondsSinceSuccess"][key].as_u64();
-        lines.extend(seconds.map(|seconds| format!("last {success}: {seconds} s ago")));
+        lines.extend(seconds.map(|seconds| format!("last {label}: {seconds} s ago")));
     }
 
     lines.extend(map("unverifiedTopicSettings").map(|(topic, settings)| {
@@ -122,6 +125,8 @@ fn render(descriptor: &Value) -> String {
         lines.push("operator API: not served by this process".to_owned());
     }
 
+    // `tupleId` identifies the combination of features that the profile selects. A *stamped* build
+    // is a release that carries the commit for which its tests passed.
     lines.push(format!("capabilities: {}", field("tupleId")));
     lines.push(match descriptor["stampedCommit"].as_str() {
         Some(commit) => format!("build: stamped release of commit {commit}"),

@@ -135,7 +135,7 @@ impl Erasures {
             Self::Offsets { id, limit } => {
                 let path = path(&id) + "/offsets";
                 let limit = limit.unwrap_or(usize::MAX);
-                session.list(&path, "offsets", &PageQuery::default(), limit, offset).await
+                session.list(&path, "offsets", &PageQuery::default(), limit, record_line).await
             }
         }
     }
@@ -173,7 +173,8 @@ fn path(id: &str) -> String {
     format!("erasures/{}", segment(id))
 }
 
-/// Waits until the erasure needs an operator or has ended, and prints it.
+/// Waits until the erasure needs an operator or has ended, and prints it. The exit code reports a
+/// partial result if events stay because they are under a legal hold.
 async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
     let mut reported_cause = None;
     loop {
@@ -202,7 +203,9 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
     }
 }
 
+/// One line with the erasure's ID, state, subject and ticket.
 fn headline(erasure: &Erasure) -> String {
+    // Once the erasure has ended, only the hash of the aggregate's ID is known.
     let hash = erasure.aggregate_sha256.as_ref().map(|hash| format!("sha256:{hash:.12}"));
     let aggregate = erasure.aggregate.clone().or(hash);
     let subject =
@@ -216,6 +219,7 @@ fn headline(erasure: &Erasure) -> String {
     format!("{erasure_id}  {state}  {}  ({reference})", subject.join(", "))
 }
 
+/// The headline, followed by the operators, the counts and the next command.
 fn details(erasure: &Erasure) -> String {
     let id = &erasure.erasure_id;
     let state = erasure.state.as_str();
@@ -244,6 +248,7 @@ fn details(erasure: &Erasure) -> String {
         }));
     }
 
+    // The places where the data may remain.
     lines.extend(erasure.remaining.iter().map(|note| format!("! {note}")));
     lines.extend(match state {
         "PREVIEWED" => Some(format!(
@@ -278,11 +283,12 @@ fn counts(counts: &ErasureCounts) -> String {
     text
 }
 
-fn offset(record: &ErasureOffset) -> String {
+/// One line for a topic record that the erasure could not delete.
+fn record_line(record: &ErasureOffset) -> String {
     let known = |number: Option<i64>| {
         number.map_or_else(|| "unknown".to_owned(), |number| number.to_string())
     };
-    // A foreign record's id header may have any characters.
+    // In another producer's record, the id header may have any characters.
     let event_id = record.event_id.as_deref().unwrap_or_default().escape_debug();
     let partition = known(record.partition.map(i64::from));
     let offset = known(record.offset);

@@ -11,6 +11,7 @@ use library_operator_api::reconciliation::{
     Discrepancy, DiscrepancyQuery, ReconciliationAccount, ReconciliationStatus,
 };
 
+/// The API route that lists discrepancies.
 pub(crate) const DISCREPANCIES: &str = "reconciliation/discrepancies";
 
 // A doc comment here would replace the group's help text.
@@ -69,7 +70,7 @@ impl Reconciliation {
 }
 
 fn summary(status: &ReconciliationStatus) -> String {
-    let mut lines: Vec<_> = status.accounts.iter().map(account).collect();
+    let mut lines: Vec<_> = status.accounts.iter().map(account_text).collect();
     if lines.is_empty() {
         lines.push("no destination is published".to_owned());
     }
@@ -90,7 +91,8 @@ fn summary(status: &ReconciliationStatus) -> String {
     lines.join("\n")
 }
 
-fn account(account: &ReconciliationAccount) -> String {
+/// The text of one account. *In transit* counts examined events that are still on their way.
+fn account_text(account: &ReconciliationAccount) -> String {
     let mut facts = Vec::new();
     for (count, label) in [
         (account.missing, "missing"),
@@ -113,17 +115,19 @@ fn account(account: &ReconciliationAccount) -> String {
     lines.join("\n")
 }
 
-pub(crate) fn discrepancy(one: &Discrepancy) -> String {
+/// One line for a discrepancy.
+pub(crate) fn discrepancy(found: &Discrepancy) -> String {
     let mut parts = vec![
-        format!("{:<13}", one.kind),
-        one.event_id.clone(),
-        subject(Some(one.destination.as_str()), one.subscription.as_deref()),
+        format!("{:<13}", found.kind),
+        found.event_id.clone(),
+        subject(Some(found.destination.as_str()), found.subscription.as_deref()),
     ];
-    parts.extend(one.place());
-    parts.extend(one.resent_at.iter().map(|at| format!("resent at {at}")));
+    parts.extend(found.place());
+    parts.extend(found.resent_at.iter().map(|at| format!("resent at {at}")));
     parts.join("  ")
 }
 
+/// `DESTINATION -> SUBSCRIPTION`, or whichever of them is given.
 fn subject(destination: Option<&str>, subscription: Option<&str>) -> String {
     let names: Vec<_> = destination.into_iter().chain(subscription).collect();
     names.join(" -> ")

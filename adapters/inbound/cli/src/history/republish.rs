@@ -1,4 +1,5 @@
-//! `countersign events republish`: sends delivered events again, as a bulk action.
+//! `countersign events republish`: sends delivered events again. It is a *bulk action*: the command
+//! previews the matching events, asks for confirmation, starts the action and waits for it.
 
 use crate::Exit;
 use crate::operator::action::Justification;
@@ -75,4 +76,5 @@ impl Republish {
     }
 }
 
+/// The API route that creates a republish's preview.
 pub(crate) const PATH: &str = "republications";

@@ -4,7 +4,7 @@
 use crate::operator::render;
 use crate::operator::session::{Session, query_string};
 use crate::operator::{scheduled, suggestion};
-use crate::output::is_closed;
+use crate::output::is_closed as is_stdout_closed;
 use crate::{Exit, print_line, print_stderr};
 use clap::Args;
 use library_operator_api::CallError;
@@ -84,6 +84,7 @@ impl History {
         };
 
         let mut found_erasure = false;
+        // Events that enter the outbox at a later time are printed after the stored ones.
         let mut scheduled = Vec::new();
         let print = |page| {
             let page: HistoryPage = serde_json::from_value(page)?;
@@ -134,7 +135,7 @@ impl Tail {
         };
 
         let mut outage_reported = false;
-        while !is_closed() {
+        while !is_stdout_closed() {
             let path = format!("history/tail?{}", query_string(&query)?);
             let mut pause = POLL_INTERVAL;
             match session.get::<TailPage>(&path).await {

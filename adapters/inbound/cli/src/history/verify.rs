@@ -70,14 +70,14 @@ impl Verify {
         }
 
         session.print(&report, summary)?;
-        let exit_if_intact = list_unexplained(session, &report.destination, self.limit).await?;
+        let exit_if_intact = report_unexplained(session, &report.destination, self.limit).await?;
         if report.missing + report.different == 0 {
             return Ok(exit_if_intact);
         }
 
         let path = format!("{path}/events");
         let query = PageQuery::default();
-        session.list(&path, "events", &query, self.limit, item).await?;
+        session.list(&path, "events", &query, self.limit, event_line).await?;
 
         if !session.json {
             print_restore_commands(&report, &id)?;
@@ -86,6 +86,7 @@ impl Verify {
     }
 }
 
+/// Prints the commands that send the missing and different events again.
 fn print_restore_commands(report: &Verification, id: &str) -> std::io::Result<()> {
     let outbox_command = |verb: &str| {
         suggestion::action(&format!("outbox {verb} --destination {}", report.destination))
@@ -99,9 +100,10 @@ fn print_restore_commands(report: &Verification, id: &str) -> std::io::Result<()
     ))
 }
 
-/// Lists the destination's records that have no event, which every verification adds to
-/// reconciliation's discrepancies.
-async fn list_unexplained(
+/// Prints the *unexplained* records, which are in the destination's topic but have no event in the
+/// outbox, and returns the exit code for them. A verification stores them with the findings of
+/// reconciliation, the background check, so they are read from its routes.
+async fn report_unexplained(
     session: &Session,
     destination: &str,
     limit: usize,
@@ -158,6 +160,7 @@ async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
             });
         }
 
+        // The session has a verifier only without `--server`.
         if let Some(verifier) = &session.verifier {
             let id = CommandId::parse(report.report_id)?;
             verifier()?.attempt(Some(&id)).await?;
@@ -198,7 +201,8 @@ fn summary(report: &Verification) -> String {
     text
 }
 
-fn item(item: &VerificationItem) -> String {
+/// One line for a missing or different event.
+fn event_line(item: &VerificationItem) -> String {
     let place = item.partition.zip(item.offset).map(|(partition, offset)| {
         format!("  acknowledged at partition {partition}, offset {offset}")
     });

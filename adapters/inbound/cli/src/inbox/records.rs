@@ -102,8 +102,8 @@ impl Inbox {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
             Self::List(list) => list.run(session).await,
-            Self::Attempts { record, why } => attempts(session, &record, &why).await,
-            Self::Show { record } => match retrying(session, &record).await? {
+            Self::Attempts { record, why } => print_attempts(session, &record, &why).await,
+            Self::Show { record } => match find_in_backoff(session, &record).await? {
                 Some(retry) => session.print(&retry, render::retrying_details).map(|()| Exit::Done),
                 None => session.show(&path(&record), render::held_details).await,
             },
@@ -130,7 +130,8 @@ impl RecordAction {
         .await
     }
 
-    /// Retries a record that is not held.
+    /// Retries a record in backoff at once. That is an action on its subscription, with the record
+    /// as an option. `key` is the request's idempotency key.
     async fn end_backoff(
         &self,
         session: &Session,
@@ -157,17 +158,19 @@ impl RecordAction {
         action: Resume,
     ) -> anyhow::Result<()> {
         let id = &record.id;
-        // A record in backoff can be skipped too, and its version is in the list of retries.
+        // Use the version from the command line. Without one, a skip first looks among the records
+        // in backoff, which can be skipped too.
         let version = match (record.version, action) {
             (None, Resume::Skip) => {
-                retrying(session, id).await?.and_then(|retry| retry.row_version)
+                find_in_backoff(session, id).await?.and_then(|retry| retry.row_version)
             }
             (version, _) => version,
         };
 
+        // Otherwise use the current version of the held record.
         let row_version = match version {
             Some(version) => version,
-            None => match (session.get::<HeldLine>(&path(id)).await, id.parse()) {
+            None => match (session.get::<HeldLine>(&path(id)).await, id.parse::<HeldRecord>()) {
                 // The record is not held, so it may be in backoff, which has its own request.
                 (Err(CallError::Refused(problem)), Ok(record))
                     if problem.status == 404 && action == Resume::Retry =>
@@ -178,6 +181,7 @@ impl RecordAction {
             },
         };
 
+        // The API calls the decision to retry or skip a *disposition*.
         let request = RecordActionRequest {
             disposition: action.as_str().to_owned(),
             row_version,
@@ -201,6 +205,7 @@ impl RecordAction {
 }
 
 impl Selection {
+    /// Previews and runs a bulk action on the held records that match the filters.
     async fn run(
         self,
         session: &Session,
@@ -244,7 +249,7 @@ fn path(record: &str) -> String {
 }
 
 /// The record, if it is in backoff.
-async fn retrying(session: &Session, id: &str) -> Result<Option<RetryLine>, CallError> {
+async fn find_in_backoff(session: &Session, id: &str) -> Result<Option<RetryLine>, CallError> {
     if id.parse::<HeldRecord>().is_err() {
         return Ok(None);
     }
@@ -252,7 +257,12 @@ async fn retrying(session: &Session, id: &str) -> Result<Option<RetryLine>, Call
     Ok(list.records.into_iter().next())
 }
 
-async fn attempts(session: &Session, record: &str, why: &Justification) -> anyhow::Result<Exit> {
+/// Prints a record's failed attempts. The request is a POST, because the read is audited.
+async fn print_attempts(
+    session: &Session,
+    record: &str,
+    why: &Justification,
+) -> anyhow::Result<Exit> {
     let path = path(record) + "/attempts";
     let request = why.request::<ReasonRequest>();
     let response = session.post(&path, &why.key(), &request).await?;

@@ -14,6 +14,7 @@ use library_operator_api::replay::ReplayLine;
 use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
 use std::fmt::Write as _;
 
+/// A replay, which makes a consumer read part of its topic again, with its progress.
 pub(super) fn replay(replay: &ReplayLine) -> String {
     let id = &replay.id;
     let state = &replay.state;
@@ -34,6 +35,7 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
 
 pub(super) fn held_record(held: &HeldLine) -> String {
     let details = held.details.as_ref();
+    // A held record is *released* once an operator has asked for its retry.
     let retrying = if held.released { "queued for retry  " } else { "" };
     format!(
         "{}  blocks {} of its key  held since {}{}{}  {retrying}{}",
@@ -104,6 +106,7 @@ fn skip_command(record: &str) -> String {
     action_with("inbox skip", record, "--approval CHANGE")
 }
 
+/// The total, and a count for each value of each filter, written as the option that selects it.
 pub(super) fn counts(counts: &RecordCounts) -> String {
     let mut text = plural(counts.total, "record");
     for (filter, values) in counts.by_filter() {
@@ -119,6 +122,7 @@ pub(super) fn counts(counts: &RecordCounts) -> String {
 }
 
 pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
+    // Only a webhook's attempt has a real HTTP status.
     let status = attempt.status.map(|status| {
         if attempt.is_from_worker() { "worker".to_owned() } else { status.to_string() }
     });
@@ -172,6 +176,7 @@ pub(super) fn subscription(subscription: &SubscriptionLine) -> String {
     lines.join(INDENT)
 }
 
+/// A consumer that reads its topic itself, and uses the database only to discard duplicates.
 pub(super) fn receive_only(consumer: &ReceiveOnlyLine) -> String {
     format!(
         "{}  RECEIVE_ONLY  last receipt {}  event {}{INDENT}\

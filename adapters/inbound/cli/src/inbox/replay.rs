@@ -91,7 +91,10 @@ impl Replay {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
             Self::Count(count) => count.run(session).await,
-            Self::List => session.list("replays", "replays", &(), usize::MAX, render::replay).await,
+            Self::List => {
+                let array_field = "replays";
+                session.list("replays", array_field, &(), usize::MAX, render::replay).await
+            }
             Self::Show { id } => session.show(&path(&id), render::replay).await,
             Self::Approve(step) => step.run(session, BulkStep::Approve).await,
             Self::Begin(step) => step.run(session, BulkStep::Apply).await,
@@ -137,6 +140,8 @@ impl Count {
 }
 
 impl Step {
+    /// Requests a step, such as approving or starting, and prints the replay's new state. Replays
+    /// have the same steps as bulk actions.
     async fn run(self, session: &Session, step: BulkStep) -> anyhow::Result<Exit> {
         let Self { id, why } = self;
         // A replay that applies events a second time is shown for confirmation first.
@@ -151,6 +156,7 @@ impl Step {
         let key = why.key();
         let request = StepRequest { step: step.to_string(), ..why.request() };
         let result = session.post(&(path(&id) + "/steps"), &key, &request).await;
+        // If the step was rejected for lack of a second operator, this prints their command.
         suggest_approval(session, &result, &path(&id), ("replay", &id)).await;
 
         let outcome = with_retry_hint(result, None, &key)?;
@@ -159,6 +165,7 @@ impl Step {
             return Ok(Exit::Done);
         }
 
+        // The step has been accepted, so a failure to show the replay is not a rejection.
         let status = session.show(&path(&id), render::replay).await;
         Ok(after_acceptance(status, "replay show", &id))
     }

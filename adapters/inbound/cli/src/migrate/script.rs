@@ -30,6 +30,8 @@ pub struct MigrationScript {
     only: Option<Part>,
 }
 
+// *Receipts* are the record of the events that a receiving service has handled. Doc comments on
+// these values would change the help text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
     Receipts,
@@ -121,6 +123,8 @@ fn python_constant(statement: &str) -> String {
     format!(r#"SQL = """{escaped}""""#)
 }
 
+/// An Alembic revision that follows the revision `after`. Without `inline_sql`, it calls the
+/// migration in the Python client package.
 fn alembic(
     title: &str,
     revision: &str,
@@ -161,6 +165,8 @@ def downgrade() -> None:
     )
 }
 
+/// A Django migration that depends on the migration `after`. Without `inline_sql`, it calls the
+/// migration in the Python client package.
 fn django(
     title: &str,
     version: i64,
@@ -202,7 +208,7 @@ class Migration(migrations.Migration):
     ))
 }
 
-/// Flyway reads the version from the class name.
+/// A Flyway migration that calls the Java client. Flyway reads its version from the class name.
 /// After 7 comes 7.1, which leaves 8 to the application.
 fn flyway_java(title: &str, version: i64, after: Option<&str>) -> anyhow::Result<String> {
     let number = after.map_or("1".to_owned(), |after| {

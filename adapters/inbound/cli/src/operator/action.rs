@@ -56,7 +56,8 @@ pub(crate) fn derive_key(command_key: &str, part: &str) -> String {
     Sha256Digest::of(format!("{command_key} {part}").as_bytes()).to_hex()
 }
 
-/// If the outcome is unknown, adds the arguments that make a retry idempotent to the error.
+/// If the outcome is unknown, adds the arguments that make a retry idempotent to the error: the
+/// idempotency `key`, and the `target` that it belongs to if the command can take several.
 pub(crate) fn with_retry_hint<T>(
     result: Result<T, CallError>,
     target: Option<&str>,
@@ -74,7 +75,7 @@ pub(crate) fn with_retry_hint<T>(
 }
 
 /// If a step of the bulk action or replay at `path` lacked a second operator, says what that person
-/// has to do.
+/// has to do. `command` is the CLI group, `bulk` or `replay`, and `id` is that of the action.
 pub(crate) async fn suggest_approval(
     session: &Session,
     result: &Result<Value, CallError>,
@@ -116,8 +117,8 @@ pub(crate) fn ask_to_continue() -> io::Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Handles a failure to show the status after an accepted action, which must not be reported as a
-/// rejection.
+/// The exit code of an accepted action, given the result of showing its `status`. A failure to show
+/// it must not be reported as a rejection, so it suggests `countersign COMMAND ID` instead.
 pub(crate) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: &str) -> Exit {
     status.unwrap_or_else(|error| {
         print_stderr(format_args!(
@@ -129,8 +130,8 @@ pub(crate) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: 
     })
 }
 
-/// Applies an action to each target.
-/// A single target uses the command's key; several use keys derived from it.
+/// Calls `apply` with each target and its idempotency key.
+/// A single target uses the command's key; several use keys derived from it and their `name`.
 ///
 /// A destructive action takes a single target, so that discarding many always involves a second
 /// operator.

@@ -118,7 +118,8 @@ async fn list(session: &Session, query: &AuditSearch, limit: usize) -> anyhow::R
     Ok(Exit::Done)
 }
 
-/// Streams both files in step, so memory use is constant.
+/// Checks that each row of the export `new` has the hash that chains it to the previous one, and
+/// that `new` starts with the rows of `old`. It streams both in step, so memory use is constant.
 fn verify(old: &Path, new: &Path) -> anyhow::Result<Exit> {
     let mut older = rows(old)?.peekable();
     let newer = rows(new)?;
@@ -137,6 +138,7 @@ fn verify(old: &Path, new: &Path) -> anyhow::Result<Exit> {
         check.next(&row?, older.next().transpose()?.as_ref()).with_context(failed)?;
     }
 
+    // A row that is left in the older export is missing from the newer one.
     let count = check.end(older.next().transpose()?.as_ref()).with_context(failed)?;
     print_line(format_args!(
         "{new}: the hash chain of {count} rows is intact and starts with every row of {old}"
@@ -144,6 +146,7 @@ fn verify(old: &Path, new: &Path) -> anyhow::Result<Exit> {
     Ok(Exit::Done)
 }
 
+/// Parses an export line by line, and skips blank lines. A row's `seal` is its hash in the chain.
 fn rows(path: &Path) -> anyhow::Result<impl Iterator<Item = anyhow::Result<AuditRow>> + use<>> {
     let lines = library_input::AUDIT_LINE
         .lines(path)

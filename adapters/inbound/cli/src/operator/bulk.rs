@@ -12,7 +12,7 @@ use super::render;
 use super::session::{Session, segment};
 use super::suggestion;
 use crate::history::republish;
-use crate::output::{is_closed, print_unescaped};
+use crate::output::{is_closed as is_stdout_closed, print_unescaped};
 use crate::{Exit, print_stderr};
 use anyhow::Context as _;
 use application_core::jobs::{BULK_STEP_EVENTS, BULK_STEP_PAUSE};
@@ -84,6 +84,8 @@ impl Bulk {
             Self::Resume(step) => (step, BulkStep::Resume),
             Self::Cancel(step) => (step, BulkStep::Cancel),
         };
+
+        // An action that needs two operators is shown to each of them for confirmation.
         if matches!(step, BulkStep::Approve | BulkStep::Apply)
             && let Ok(bulk) = session.get::<BulkProgress>(&path(&id)).await
             && bulk.needs_approval()
@@ -105,7 +107,8 @@ impl Bulk {
 }
 
 /// Creates a bulk action by posting `request`, shows its preview, asks for confirmation, starts it
-/// and waits for it.
+/// and waits for it. It stops at the preview with `dry_run`, or if a second operator must approve.
+/// `no_input` skips the confirmation.
 pub(crate) async fn create_and_apply(
     session: &Session,
     create_path: &str,
@@ -184,6 +187,7 @@ async fn create(
     Ok(())
 }
 
+/// Prints the selected events as JSON lines, page by page.
 async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Result<Exit> {
     let path = path(id) + "/export";
     let key = why.key();
@@ -200,7 +204,10 @@ async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Res
             print_unescaped(serde_json::to_string(event)?)?;
             exported += 1;
         }
-        anyhow::ensure!(!is_closed(), "the export is incomplete, because its output was closed");
+        anyhow::ensure!(
+            !is_stdout_closed(),
+            "the export is incomplete, because its output was closed"
+        );
 
         request.cursor = page.next_cursor;
         if request.cursor.is_none() {
@@ -219,6 +226,7 @@ fn confirm(summary: &str) -> io::Result<bool> {
     ask_to_continue()
 }
 
+/// Requests a step under the idempotency `key`, and explains a rejection for lack of approval.
 async fn post_step(
     session: &Session,
     id: &str,
@@ -236,6 +244,7 @@ fn path(id: &str) -> String {
     format!("bulk/{}", segment(id))
 }
 
+/// Prints the bulk action, after waiting for any aggregates that it still has to finish.
 async fn show_when_stopped(session: &Session, id: &str) -> anyhow::Result<Exit> {
     if is_finishing(&session.get(&path(id)).await?) {
         wait(session, id).await?;
@@ -243,8 +252,8 @@ async fn show_when_stopped(session: &Session, id: &str) -> anyhow::Result<Exit> 
     session.show(&path(id), render::bulk).await
 }
 
-/// Whether a republish has partly resent aggregates, which it finishes even if it is paused or
-/// cancelled.
+/// Whether a *republish*, which sends delivered events again, has sent only some events of an
+/// aggregate (the entity that they are about). It sends the rest even if it is paused or cancelled.
 fn is_finishing(bulk: &BulkProgress) -> bool {
     let republish = bulk.republish.as_ref();
     republish.is_some_and(|republish| republish.open_aggregates > 0)
@@ -271,7 +280,7 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
     })
 }
 
-/// Waits until the bulk action stops running, and executes it if the session is on the database.
+/// Waits until the bulk action stops running, and shows its progress on a terminal.
 async fn wait(session: &Session, id: &str) -> anyhow::Result<BulkProgress> {
     let terminal = io::stderr().is_terminal();
     let bulk = loop {
@@ -285,6 +294,7 @@ async fn wait(session: &Session, id: &str) -> anyhow::Result<BulkProgress> {
             break bulk;
         }
 
+        // Without `--server` the session has the store, and this process does the work itself.
         let advanced = match &session.store {
             Some(store) => store.advance(BULK_STEP_EVENTS).await?,
             None => 0,

@@ -36,11 +36,10 @@ impl<S: SecretRef> FromArgMatches for ContractAction<S> {
             .find(|descriptor| descriptor.command[1] == name)
             .ok_or(Error::new(ErrorKind::InvalidSubcommand))?;
 
-        Ok(Self(Box::new(Group::of(
-            Endpoint::from_arg_matches(arguments)?,
-            Described::parse(descriptor, arguments)?,
-            Omitted::of(descriptor.command, arguments),
-        ))))
+        let endpoint = Endpoint::from_arg_matches(arguments)?;
+        let action = Described::parse(descriptor, arguments)?;
+        let omitted_audit_options = Omitted::of(descriptor.command, arguments);
+        Ok(Self(Box::new(Group::of(endpoint, action, omitted_audit_options))))
     }
 
     fn update_from_arg_matches(&mut self, group: &ArgMatches) -> Result<(), Error> {

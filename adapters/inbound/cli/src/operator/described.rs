@@ -26,6 +26,8 @@ pub(super) fn descriptors(group: &str) -> impl Iterator<Item = &'static Descript
     })
 }
 
+/// Builds an action's subcommand: its subject as a positional argument, its options, and the audit
+/// flags. An argument's `cli` is its spelling on the command line, and `name` that in the API.
 pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
     let subject = descriptor.subject.iter().map(|subject| {
         Arg::new(subject.name).value_name(subject.cli).help(subject.help).required(true)
@@ -89,6 +91,7 @@ impl Described {
         })
     }
 
+    /// Posts the action with its options and audit fields, and prints the outcome.
     pub(super) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         // An action without a subject applies to the whole outbox.
         let subject = self.subject.as_deref().unwrap_or("outbox");

@@ -84,7 +84,7 @@ pub struct Filter {
 pub(crate) enum Change<'a> {
     /// A state change, with the compensating event's ID if there is one.
     State(Disposition, Option<&'a str>),
-    /// Places or removes a legal hold.
+    /// Places (`true`) or removes (`false`) a legal hold, which exempts the event from retention.
     LegalHold(bool),
 }
 
@@ -92,9 +92,16 @@ pub(crate) enum Change<'a> {
 #[derive(Debug, Clone)]
 struct EventRef {
     id: String,
-    /// The expected delivery generation, which each requeue advances, and row version. If absent,
-    /// the current ones are fetched.
-    version: Option<(i64, i64)>,
+    /// The expected version. If absent, the current one is fetched.
+    version: Option<EventVersion>,
+}
+
+/// The version of an event. The API rejects a state change if the event has another one by now.
+#[derive(Debug, Clone, Copy)]
+struct EventVersion {
+    /// Each requeue advances it.
+    delivery_generation: i64,
+    row_version: i64,
 }
 
 pub(crate) fn path(id: &str) -> String {
@@ -107,6 +114,7 @@ pub(crate) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
         return session.show(&path(id), Value::to_string).await;
     }
 
+    // An unknown ID may be an aggregate's, unless it has a defect such as a stray line break.
     let mut event = session.get(&path(id)).await;
     if let Err(CallError::Refused(problem)) = &mut event
         && matches!(problem.status, 400 | 404)
@@ -168,6 +176,7 @@ impl ById {
         .await
     }
 
+    /// Changes one event under the idempotency `key`, or with `--dry-run` only prints it.
     async fn apply(
         &self,
         session: &Session,
@@ -176,7 +185,7 @@ impl ById {
         change: Change<'_>,
     ) -> anyhow::Result<()> {
         let id = &event.id;
-        let (verb, done) = match change {
+        let (verb, confirmation) = match change {
             Change::State(disposition, _) => render::verb(disposition),
             Change::LegalHold(true) => ("place a legal hold on", "legal hold placed"),
             Change::LegalHold(false) => ("remove the legal hold from", "legal hold removed"),
@@ -188,11 +197,14 @@ impl ById {
 
         let outcome = match change {
             Change::State(disposition, compensating_event_id) => {
-                let (delivery_generation, row_version) = match event.version {
+                let EventVersion { delivery_generation, row_version } = match event.version {
                     Some(version) => version,
                     None => {
                         let current = session.get::<EventDetails>(&path(id)).await?;
-                        (current.delivery_generation, current.row_version)
+                        EventVersion {
+                            delivery_generation: current.delivery_generation,
+                            row_version: current.row_version,
+                        }
                     }
                 };
 
@@ -216,7 +228,7 @@ impl ById {
         };
 
         session.print(&outcome, |_| {
-            format!("{id}: {done}; see `{}`", suggestion::read_of("events show", id))
+            format!("{id}: {confirmation}; see `{}`", suggestion::read_of("events show", id))
         })
     }
 }
@@ -229,6 +241,7 @@ async fn print_dry_run(
     change: Change<'_>,
 ) -> anyhow::Result<()> {
     let EventDetails { state, blocks, .. } = session.get::<EventDetails>(&path(id)).await?;
+    // `blocks` counts the later events of its aggregate that are *parked* behind it.
     let parked = render::parked(blocks);
     print_line(format_args!("would {verb} {id}  {state}  {parked}"))?;
     if let Change::State(Disposition::Requeue, _) = change
@@ -261,7 +274,10 @@ impl FromStr for EventRef {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = |version: &str| {
             let (generation, version) = version.split_once('.')?;
-            Some((generation.parse().ok()?, version.parse().ok()?))
+            Some(EventVersion {
+                delivery_generation: generation.parse().ok()?,
+                row_version: version.parse().ok()?,
+            })
         };
 
         let (id, version) = match text.split_once('@') {

@@ -10,14 +10,20 @@ use library_operator_api::{CallError, Client, Request};
 use serde_json::Value;
 use std::fmt;
 
-/// An option, by its name in the request body and its usage.
-type AuditOption = (&'static str, &'static str);
+/// An option whose value is recorded in the audit log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct AuditOption {
+    /// Its id in the argument parser, and its name in the request body.
+    name: &'static str,
+    usage: &'static str,
+}
 
-const REFERENCE: AuditOption = ("reference", "--reference <ID>");
-const REASON: AuditOption = ("reason", "--reason <TEXT>");
-const APPROVAL: AuditOption = ("approval", "--approval <ID>");
+const REFERENCE: AuditOption = AuditOption { name: "reference", usage: "--reference <ID>" };
+const REASON: AuditOption = AuditOption { name: "reason", usage: "--reason <TEXT>" };
+const APPROVAL: AuditOption = AuditOption { name: "approval", usage: "--approval <ID>" };
 
-/// The hand-written commands that need an approval ticket, unless they have `--all`.
+/// The hand-written commands, as `[group, subcommand]`, that need an approval ticket. With `--all`
+/// they need none, because a second operator approves the bulk action instead.
 const DESTRUCTIVE: [[&str; 2]; 4] =
     [["events", "skip"], ["events", "compensate"], ["events", "accept"], ["inbox", "skip"]];
 
@@ -31,7 +37,7 @@ impl Omitted {
         let has = |name: &str| arguments.ids().any(|id| id == name);
         let is_set = |name: &str| has(name) && arguments.get_flag(name);
 
-        // Every action has a reason code, at least by default.
+        // Every action has a reason code, at least by default. Any other command only reads.
         if !has("reason_code") {
             return Self::default();
         }
@@ -44,7 +50,7 @@ impl Omitted {
         let needs_approval = (is_destructive || declares_approval) && !is_set("dry_run");
 
         let needed = [REFERENCE, REASON].into_iter().chain(needs_approval.then_some(APPROVAL));
-        Self(needed.filter(|(name, _)| !has(name)).collect())
+        Self(needed.filter(|option| !has(option.name)).collect())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -75,7 +81,7 @@ impl Omitted {
 impl fmt::Display for Omitted {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "the following required arguments were not provided:")?;
-        for (_, usage) in &self.0 {
+        for AuditOption { usage, .. } in &self.0 {
             writeln!(out, "  {usage}")?;
         }
         write!(out, "\nFor more information, try '--help'.")
@@ -96,7 +102,7 @@ impl Client for FillingClient {
         };
 
         let mut fields: Value = serde_json::from_slice(body).expect("a request is JSON");
-        for (name, _) in &self.omitted.0 {
+        for AuditOption { name, .. } in &self.omitted.0 {
             fields[name] = DEFAULT_JUSTIFICATION.into();
         }
         self.client.send(Request::Post { path, key, body: fields.to_string().as_bytes() }).await

@@ -1,4 +1,7 @@
 //! `countersign outbox`: status and controls for the whole outbox.
+//!
+//! A *pause* stops delivery, and a *freeze* makes appends fail. The *authority* is the system that
+//! publishes events, and each change of it starts a new *epoch*.
 
 use super::action::{Justification, derive_key, with_retry_hint};
 use super::render;
@@ -112,8 +115,8 @@ async fn status(session: &Session) -> anyhow::Result<Exit> {
     // The deployment's problems and notices replace the outbox's own findings, whose members they
     // all have.
     let deployment: Value = session.get("status").await?;
-    let lists = ["problems", "notices"].map(|list| deployment[list].as_array());
-    status["findings"] = lists.into_iter().flatten().flatten().cloned().collect();
+    let entries = |list: &str| deployment[list].as_array().into_iter().flatten();
+    status["findings"] = entries("problems").chain(entries("notices")).cloned().collect();
 
     let typed = serde_json::from_value(status.clone())?;
     session.print(&status, |_| render::outbox_status(&typed))?;
@@ -151,7 +154,8 @@ pub(crate) async fn set_paused(
     session.execute("fences", why, &request, message).await
 }
 
-/// Each request moves one batch, so this repeats it until no events remain.
+/// Reassigns a destination's pending events to its topic's current partitions. Each request moves
+/// one batch, so this repeats it until no events remain.
 async fn rebind(session: &Session, destination: &str, why: &Justification) -> anyhow::Result<Exit> {
     let key = why.key();
     let request = RebindRequest { destination: destination.to_owned(), ..why.request() };
@@ -187,9 +191,11 @@ async fn set_frozen(session: &Session, wait: Wait, freeze: Switch) -> anyhow::Re
     } else {
         "appends are accepted again"
     };
+    // `admission` is the API's route for a freeze.
     session.execute("admission", &why, &request, message).await
 }
 
+/// Makes `authority` the publisher, if the current epoch is the `expected` one.
 async fn start_epoch(
     session: &Session,
     expected: i64,
@@ -199,7 +205,8 @@ async fn start_epoch(
     let mut message = format!(
         "{authority} is now the publisher; appends are rejected until `countersign outbox unfreeze`"
     );
-    if authority != "POLLING_V2" {
+    let is_relay = authority == "POLLING_V2";
+    if !is_relay {
         message += "\nThe relay will not send new events; start the other publisher first. See runbooks/UNVERIFIED_EVENTS.md.";
     }
     let request = EpochRequest { expected, authority, wait_seconds: seconds, ..why.request() };

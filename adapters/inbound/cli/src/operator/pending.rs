@@ -14,7 +14,8 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
         State::from_name(&event.state),
         Some(State::Ready | State::Claimed | State::RetryWait)
     );
-    if !is_pending || event.waits_for.is_some() || event.paused_by.is_some() {
+    let is_parked = event.waits_for.is_some();
+    if !is_pending || is_parked || event.paused_by.is_some() {
         return None;
     }
 

@@ -23,8 +23,8 @@ const ENCODED_BLANKS: [&str; 4] = ["%20", "%09", "%C2%A0", "%EF%BB%BF"];
 pub struct Session {
     /// The operator API.
     pub client: Box<dyn Client>,
-    /// Set without `--server`. No `serve` may be running then, so the command executes bulk actions
-    /// itself.
+    /// Set without `--server`. There might be no `serve` process then, so the command executes bulk
+    /// actions itself.
     pub store: Option<Arc<dyn OperatorStore>>,
     /// Set without `--server`, so that the command can run an erasure itself.
     pub erasures: Option<Arc<dyn ErasureStore>>,
@@ -43,6 +43,7 @@ impl Session {
         response.map_err(|error| explain_id(path, error))
     }
 
+    /// Requests an action. `key` is its idempotency key.
     pub(crate) async fn post(
         &self,
         path: &str,
@@ -184,6 +185,8 @@ pub(crate) fn segment(text: &str) -> String {
     text.replace('+', "%20")
 }
 
+/// Encodes the fields of a struct or map as query parameters. Any other value, such as `()`, gives
+/// an empty query.
 pub(crate) fn query_string(query: &impl Serialize) -> anyhow::Result<String> {
     let fields = serde_json::to_value(query)?;
     let mut query = form_urlencoded::Serializer::new(String::new());

@@ -4,7 +4,7 @@ mod render;
 
 use crate::command::SecretRef;
 use crate::operator::{Endpoint, Session};
-use crate::output::{is_closed, print_unescaped};
+use crate::output::{is_closed as is_stdout_closed, print_unescaped};
 use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
 use clap::Args;
@@ -43,9 +43,9 @@ impl<S: SecretRef> StatusCommand<S> {
         self.endpoint.server.is_none() && self.endpoint.user.database.is_none()
     }
 
-    /// The interval of `--watch`, until standard output is closed.
+    /// The interval of `--watch`. `None` without it, and once standard output is closed.
     pub fn interval(&self) -> Option<Duration> {
-        self.watch.filter(|_| !is_closed()).map(Duration::from_secs)
+        self.watch.filter(|_| !is_stdout_closed()).map(Duration::from_secs)
     }
 
     /// Runs the command.
@@ -62,7 +62,7 @@ impl<S: SecretRef> StatusCommand<S> {
         };
 
         let redraws = !session.json && io::stdout().is_terminal();
-        while !is_closed() {
+        while !is_stdout_closed() {
             let status = read(&session).await;
             if redraws {
                 print_unescaped(CLEAR_SCREEN)?;
@@ -83,6 +83,7 @@ impl<S: SecretRef> StatusCommand<S> {
     }
 }
 
+/// Fetches the status. If the database or the server is unavailable, the error says what to do.
 async fn read(session: &Session) -> anyhow::Result<Value> {
     session.get("status").await.map_err(|error| {
         let context = match &error {
@@ -103,7 +104,8 @@ fn is_outage(error: &anyhow::Error) -> bool {
     error.is_some_and(crate::history::search::is_transient)
 }
 
-/// JSON is passed through whole, because a newer server may send more fields.
+/// Prints the status, and returns the exit code for its health. JSON is passed through whole,
+/// because a newer server may send more fields.
 fn print(session: &Session, json: Value) -> anyhow::Result<Exit> {
     let status: DeploymentStatus =
         serde::Deserialize::deserialize(&json).context("cannot decode the status")?;

@@ -4,6 +4,9 @@ use crate::operator::render::plural;
 use crate::operator::suggestion::aimed;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 
+/// The value of `authority`, the system that publishes events, when that is the relay.
+const RELAY_AUTHORITY: &str = "POLLING_V2";
+
 pub(super) fn status(status: &DeploymentStatus) -> String {
     let at = status.at.get(.."YYYY-MM-DDThh:mm:ss".len()).unwrap_or(&status.at).replace('T', " ");
     let mut verdict = match status.problems.len() {
@@ -21,7 +24,7 @@ pub(super) fn status(status: &DeploymentStatus) -> String {
     parts.extend(tables(status).into_iter().flatten());
     if status.is_unknown() {
         parts.push("The backlog and the relays cannot be read until this is resolved.".to_owned());
-    } else if status.authority != "POLLING_V2" {
+    } else if status.authority != RELAY_AUTHORITY {
         parts.push(format!("Publisher: {}, not the relay.", status.authority));
     }
 
@@ -34,6 +37,8 @@ pub(super) fn status(status: &DeploymentStatus) -> String {
     parts.join("\n\n")
 }
 
+/// A problem or notice with its next commands. [`aimed`] adds the flags that point each command at
+/// this deployment.
 fn problem(mark: char, problem: &StatusProblem) -> String {
     let mut facts = vec![problem.code.clone()];
     if problem.seconds > 0 {
@@ -93,6 +98,7 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
         ]
     });
 
+    // An adopted table is an application's own outbox table, which the relay has taken over.
     let adopted = status.adopted_tables.iter().map(|adopted| {
         [
             adopted.table.clone(),
@@ -102,6 +108,8 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
         ]
     });
 
+    // Reconciliation looks for lost events. An account has its totals for one destination or
+    // subscription.
     let accounts = status.reconciliation.accounts.iter().map(|account| {
         let names = account.destination.iter().chain(&account.subscription);
         [

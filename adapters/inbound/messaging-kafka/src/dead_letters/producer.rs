@@ -39,7 +39,7 @@ impl Producer {
         Self { connection, config, diagnostics, client: Mutex::default() }
     }
 
-    /// Returns once this cluster has acknowledged the record.
+    /// Returns once this cluster has acknowledged the record. `letter` builds it for each attempt.
     pub(super) async fn send<'a>(
         &self,
         cluster_id: &str,
@@ -61,15 +61,21 @@ impl Producer {
         let send = async {
             loop {
                 let client = self.client().map_err(|error| creation_failure(&error).reason)?;
+                // From now on, any other cluster counts as foreign.
                 client.watch.pin(Some(cluster_id));
                 let letter = letter();
-                let owner = Arc::downgrade(&client.producer);
+                let weak_producer = Arc::downgrade(&client.producer);
                 let topic = letter.topic;
-                let outdated = || client.watch.outdated(owner, FutureProducer::client, topic);
+                let outdated =
+                    || client.watch.outdated(weak_producer, FutureProducer::client, topic);
                 tokio::select! {
                     biased;
                     Some(sent) = self.send_through(&client, letter) => return sent.map_err(|error| error.to_string()),
-                    _ = client.outdated.get_or_init(outdated) => login_rejection().map_or(Ok(()), Err)?,
+                    _ = client.outdated.get_or_init(outdated) => {
+                        if let Some(rejection) = login_rejection() {
+                            return Err(rejection);
+                        }
+                    }
                 }
             }
         };
@@ -82,6 +88,7 @@ impl Producer {
         .map_err(|reason| login_rejection().unwrap_or_else(|| self.explain_timeout(reason)))
     }
 
+    /// Adds what the client knows about its broker connections to the reason for a timeout.
     fn explain_timeout(&self, reason: String) -> String {
         match &*lock(&self.client) {
             Some(client) => client.watch.connections.explain_timeout(&reason),
@@ -89,7 +96,7 @@ impl Producer {
         }
     }
 
-    /// `None` if the client has reached another cluster.
+    /// Makes one attempt with this client. `None` if the client has reached another cluster.
     async fn send_through(
         &self,
         Client { producer, watch, .. }: &Client,
@@ -100,6 +107,8 @@ impl Producer {
         }
         let topic = letter.topic;
         let sent = producer.send(letter, self.connection.timeout).await.map_err(|(error, _)| error);
+        // librdkafka writes to a new connection without asking for its cluster, so the leader that
+        // acknowledged the record is asked afterwards.
         if let Ok(delivery) = &sent {
             watch.confirm_leader(producer, FutureProducer::client, topic, delivery.partition).await;
         }

@@ -25,7 +25,7 @@ use library_consumer::time::Sleep;
 use probe::{Members, Probe, ProbeError};
 use std::time::{Duration, Instant};
 
-/// The pause between attempts to join.
+/// The pause between attempts to join, and between a member's checks of its assignment.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Failures shorter than this, such as a leader election, are not reported.
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
@@ -58,7 +58,7 @@ struct Ownership<'a> {
     kafka: &'a KafkaMember,
     store: &'a dyn GroupStore,
     /// The client that lists the group's members, with the group's name.
-    /// Detaching the database changes that name.
+    /// `countersign outbox detach`, which makes a copy independent, changes that name.
     probe: Option<(String, Probe)>,
 }
 
@@ -120,6 +120,7 @@ pub(crate) async fn run(kafka: &KafkaMember, mut stop: Stopped) -> Result<(), Co
     Ok(())
 }
 
+/// Consumes the topic, and serves operators' requests to replay it, until `stop` completes.
 async fn consume(kafka: &KafkaMember, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
     tokio::select! {
         end = with_stop(stop, |stopped| kafka.follow_topics(stopped)) => end,
@@ -158,6 +159,7 @@ impl Ownership<'_> {
     /// Makes one attempt: rules out a known copy, lists the group's members, and obtains the rank.
     async fn try_admit(&mut self, survey: &mut GroupSurvey) -> Result<Admission, NotAdmitted> {
         let store = self.store;
+        // This registers the process with the database, unless the database may be a copy.
         if let Some(sign_of_copy) = store.enter_service().await? {
             return Err(NotAdmitted::Copy(sign_of_copy.to_string()));
         }
@@ -192,7 +194,10 @@ impl Ownership<'_> {
             }
 
             let login = |_: &str| Ok(settings.connection.clone());
+            // No configured groups are added to those that the database has recorded.
             survey.run(store, &[], &login).await?;
+
+            // Unlike an observer, a candidate gets a rank unless the database is refused as a copy.
             check.role = GroupRole::Candidate;
             rank = store.check_group(check).await?;
         }
@@ -204,6 +209,8 @@ impl Ownership<'_> {
             });
         };
 
+        // A subscription that configures no group has one stored in the database. Another process
+        // may have changed that meanwhile.
         if let Some(default) = &self.kafka.default_group
             && store.enter_default_group(default, &group).await? == GroupEntry::Outdated
         {
@@ -223,6 +230,7 @@ impl Ownership<'_> {
     /// Returns when the database has lost the admission's rank or has a better one, or when the
     /// subscription has another group.
     async fn watch_database(&self, admission: &Admission) {
+        // The check is skipped while the database has not changed since the last successful one.
         let mut changes = Changes::of(&*self.kafka.member.stores.checkpoints);
         loop {
             Sleep.sleep(CONFIRM_INTERVAL).await;
@@ -236,8 +244,8 @@ impl Ownership<'_> {
         }
     }
 
-    /// Returns when a database with precedence has joined the group.
-    /// A new member usually changes the assignment.
+    /// Returns when a database with a lower rank has joined the group, or the brokers belong to
+    /// another cluster. A new member usually changes the assignment, which triggers an inspection.
     async fn watch_group(&self, admission: &Admission, inspector: &Inspector) {
         let mut assignment = Vec::new();
         let mut inspected = Instant::now();
@@ -263,7 +271,8 @@ impl Ownership<'_> {
     }
 
     /// Whether the database may be a copy, or its rank or the subscription's group has changed.
-    /// `None` if the request failed; the partitions report that outage.
+    /// `members` are the group's, if they were just listed. Returns `None` if the request failed;
+    /// the partitions report that outage.
     async fn is_revoked(
         &self,
         admission: &Admission,

@@ -60,6 +60,7 @@ struct ProbeThread {
     connection: Connection,
     topic: String,
     group: String,
+    /// Since when the listing has failed although the brokers answer.
     failing_since: Option<Instant>,
 }
 
@@ -111,6 +112,7 @@ impl Probe {
 }
 
 impl ProbeThread {
+    /// Answers requests until the [`Probe`] is dropped.
     fn serve(mut self, requests: &mpsc::Receiver<Reply>) {
         let mut reusable_client = None;
         for reply in requests {
@@ -139,11 +141,13 @@ impl ProbeThread {
         Client::new(&self.connection, &config)
     }
 
+    /// Reaches the brokers, lists the group's members, and checks which cluster has answered.
     fn view(&mut self, client: &Client) -> Result<View, ProbeError> {
         let start = Instant::now();
         let timeout = self.connection.timeout;
         if let Err(error) = client.fetch_metadata(Some(&self.topic), timeout) {
             self.failing_since = None;
+            // The client's context learns of a rejected login only from its queued events.
             client.serve_events();
             let rejection = (self.connection.security.token_failure())
                 .or_else(|| client.context().rejection(start));

@@ -20,6 +20,7 @@ const SKIP_PERIOD: Duration = Duration::from_mins(1);
 pub struct GroupSurvey {
     topic: String,
     probes: BTreeMap<String, Probe>,
+    /// When each group that could not be inspected was skipped.
     skipped: BTreeMap<String, Instant>,
 }
 
@@ -41,7 +42,8 @@ impl GroupSurvey {
     }
 
     /// Inspects the store's [unchecked groups](GroupStore::unchecked_groups), and records their
-    /// members there. `login` returns the connection for a group.
+    /// members there. `configured` adds groups from the configuration to those that the store
+    /// knows. `login` returns the connection for a group.
     pub async fn run(
         &mut self,
         store: &dyn GroupStore,
@@ -63,6 +65,8 @@ impl GroupSurvey {
             }
         }
 
+        // Record every answer, even after one has failed. An observer only reports a group's
+        // members, and does not claim the group for this database.
         let mut result = Ok(());
         for (view, probe, group) in requests {
             match view.await {

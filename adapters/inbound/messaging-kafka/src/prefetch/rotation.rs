@@ -46,6 +46,7 @@ struct Wait {
 }
 
 impl Rotation {
+    /// Notes that a partition got records, so that no other has to wait for it any longer.
     pub(super) fn fetched(&mut self, partition: i32, bytes: usize, now: Instant) {
         *self.recent.entry(partition).or_default() += bytes;
         self.served_at.insert(partition, now);
@@ -87,7 +88,9 @@ impl Rotation {
         self.recent.values().sum::<usize>() >= fetch_bytes / 2
     }
 
-    /// Returns the partitions that start to yield. It is given those that are behind, by broker.
+    /// Returns the partitions that start to yield. `brokers` has, for each broker, its partitions
+    /// that are behind. The one that got the most bytes since the last check is the *filler* of
+    /// that broker's response.
     pub(super) fn check<'a>(
         &mut self,
         brokers: impl IntoIterator<Item = &'a Vec<i32>>,

@@ -46,6 +46,7 @@ impl Reader {
         })
     }
 
+    /// Whether the client must be replaced, because it has lost its cluster or reached another.
     pub(super) fn is_outdated(&self) -> bool {
         self.client.is_outdated(&self.topic)
     }
@@ -109,6 +110,7 @@ impl Reader {
         let ends: BTreeMap<_, _> =
             ranges.iter().map(|range| (range.partition, range.end)).collect();
 
+        // A partition is finished at the last offset of its range, or at the end of its log.
         let mut unfinished: BTreeSet<_> = ends.keys().copied().collect();
         while !unfinished.is_empty() && !cancelled.load(Ordering::Acquire) {
             let finished_partition = match self.client.poll(POLL_TIMEOUT) {
@@ -192,7 +194,8 @@ impl Reader {
     }
 }
 
-/// Waits for a record's schema. A registry outage fails the scan, which is then repeated.
+/// Decodes a record, and waits for its schema if that is loading.
+/// A registry outage fails the scan, which is then repeated.
 fn decoded(subscription: &Subscription, mut record: Record) -> KafkaResult<Record> {
     loop {
         match subscription.prepare(&mut record) {

@@ -36,6 +36,7 @@ pub(crate) struct Who(pub(crate) Principal);
 
 /// A request that carries the reason for an action.
 pub(crate) trait Reasoned: Into<Reasons> {
+    /// Parses the request's audit fields.
     fn why(self) -> Result<Justification, ApiError> {
         let reasons = self.into();
         Ok(Justification {

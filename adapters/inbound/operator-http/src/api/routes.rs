@@ -22,6 +22,8 @@ pub(crate) fn router(api: Api) -> Router {
     let description_page = get(async |_: request::Who| Json(description()));
     router
         .route(&format!("{BASE}/openapi.json"), description_page)
+        // The first two layers add detail to errors. The third records who takes each step of an
+        // action that needs two people.
         .route_layer(from_fn(problem::name_missing_object))
         .route_layer(from_fn(name_limiting_roles))
         .route_layer(from_fn_with_state(api.operators.clone(), record_identity))
@@ -35,7 +37,9 @@ pub(crate) fn router(api: Api) -> Router {
         .with_state(api)
 }
 
+/// The routes with their OpenAPI descriptions.
 pub(crate) fn paths() -> OpenApiRouter<Api> {
+    // The route of each `ActionKind` is generated from its descriptor. The rest are hand-written.
     let described = ActionKind::ALL.iter().copied().map(described::route);
     described
         .fold(OpenApiRouter::new(), OpenApiRouter::routes)

@@ -63,6 +63,7 @@ pub(crate) fn checked(compiled: &Compiled, value: &Value) -> Result<Value, Findi
     Ok(value)
 }
 
+/// A copy of `value`, which is at `pointer` under the schema `root`, with its times in RFC 3339.
 fn with_normal_times(root: &Value, value: &Value, pointer: &str) -> Value {
     match value {
         Value::Object(members) => {
@@ -155,6 +156,7 @@ pub(crate) fn pointer_to(name: &str) -> String {
     format!("/{}", name.escape_debug())
 }
 
+/// The messages for one violation of the schema `root`.
 fn explain(root: &Value, error: &ValidationError<'_>) -> Vec<String> {
     let pointer = error.instance_path().as_str();
     let schema = schema_at(root, pointer);
@@ -210,7 +212,8 @@ fn expected(schema: &Value) -> String {
     }
 }
 
-/// Spells out the patterns that the request types use.
+/// Spells out the patterns that the request types use. Each literal must match the `pattern` in a
+/// type's schema; any other pattern is quoted as it is.
 fn describe_pattern(pattern: &str) -> String {
     // Splits a pattern that ends in `{MIN,MAX}$` at the comma. If `MIN` is 0, the repetition
     // follows a first character, so the longest match has `MAX + 1`.
@@ -262,7 +265,7 @@ fn keys(object: &Value) -> impl Iterator<Item = &String> {
     object.as_object().into_iter().flat_map(Map::keys)
 }
 
-/// Applies a check to every scalar.
+/// Calls `check` with every scalar and its JSON pointer, and collects the errors that it returns.
 /// The schema has already accepted the field names, so they are safe to repeat.
 fn check_scalars(
     value: &Value,

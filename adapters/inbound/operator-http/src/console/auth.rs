@@ -1,5 +1,5 @@
 //! Console sign-in. The browser keeps the API's bearer token in a cookie, or an SSO proxy adds it
-//! to each request.
+//! to each request. `to` is the URL to open after signing in, and is empty for the overview.
 //!
 //! Invariant: the token is verified on every request, so a session ends when it expires or the
 //! operator signs out. The cookie has no `__Host-` prefix, which would force `Path=/` and send
@@ -64,13 +64,17 @@ pub(crate) async fn enter(
         return match request.headers().get(SITE) {
             // A link from a chat or an alert: `SameSite=Strict` withholds the cookie until the page
             // reloads itself.
-            Some(site) if site == "cross-site" => page::redirect(""),
+            Some(site) if site == "cross-site" => {
+                let same_page = "";
+                page::redirect(same_page)
+            }
             _ => sign_in_page(&guard, &return_url(request).await, None),
         };
     };
 
     match guard.recognize(&token).await {
         Ok(principal) => {
+            // Only a signed-in operator's pages name the database.
             banner::reveal_database();
             if is_forwarded {
                 request.extensions_mut().insert(Forwarded);
@@ -96,6 +100,7 @@ pub(crate) async fn enter(
     }
 }
 
+/// The sign-in page, which returns to the URL `to` and says why a token was `rejected`.
 pub(super) fn sign_in_page(guard: &Guard, to: &str, rejected: Option<Reason>) -> Response {
     let sso = guard.authenticator.sso().is_some();
     page::sign_in(to, rejected.map(Reason::advice), sso)
@@ -120,7 +125,8 @@ pub(crate) async fn signed_in_user(guard: &Guard, headers: &HeaderMap) -> Option
     principal.inspect(|_| banner::reveal_database())
 }
 
-/// Verifies a submitted token and stores it in the cookie.
+/// Verifies a submitted token and stores it in the cookie. A long token is split into several
+/// cookies, one per response, and the query's `part` says which one is next.
 pub(crate) async fn sign_in(
     State(guard): State<Arc<Guard>>,
     query: Params,

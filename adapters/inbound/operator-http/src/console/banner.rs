@@ -1,4 +1,5 @@
-//! The environment and the database that every page names in its header and its title.
+//! The environment and the database that every page names in its header and its title. The same
+//! per-request state tells pages about the broker, development mode and the flags for CLI commands.
 //!
 //! Invariant: a visitor who is not signed in sees only the environment's name. Both are known
 //! without a query, so that error pages have them while the database is unavailable.
@@ -81,7 +82,8 @@ pub(crate) fn broker() -> &'static str {
     broker.unwrap_or_else(|_| Installation::default().broker)
 }
 
-/// The unaudited reads, in the console of `countersign dev` on a development database.
+/// The port that reads payloads without an audit entry. It is set only in the console of
+/// `countersign dev` on a development database, so it also tells whether the console runs there.
 pub(crate) fn development() -> Option<Arc<dyn DevelopmentView>> {
     BANNER.try_with(|banner| banner.installation.development.clone()).ok().flatten()
 }

@@ -12,7 +12,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 
-/// Each action's button with its effect, or with the reason why it is unavailable.
+/// Each action's button with its effect, or with the reason why it is unavailable. The URL of an
+/// action's form is `base_url`, followed by the action's `word`.
 pub(crate) fn buttons(base_url: &str, actions: &[Action]) -> Markup {
     prefilled_buttons(base_url, "", actions)
 }
@@ -114,7 +115,8 @@ pub(crate) fn form_page(
     (status, page(context, action.name, body)).into_response()
 }
 
-/// An action's form, with the error of its last submission.
+/// An action's form below its `subject`, with the error of its last submission if that was
+/// `refused`. The hidden fields keep the idempotency key and the version that the operator saw.
 pub(crate) fn sheet(
     action: &Action,
     form: &Form,
@@ -157,7 +159,9 @@ pub(crate) fn label_errors(mut error: ErrorPage, action: &Action) -> ErrorPage {
     error.labelled(&Vec::from_iter(fields.iter().map(|field| (field.name, field.label))))
 }
 
+/// A field's label, hint and control, with the value entered so far.
 fn input(field: &Field, params: &Params, error: Option<&ErrorPage>) -> Markup {
+    // After `label_errors`, each message starts with the label of its field.
     let label = format!("{}: ", field.label);
     let invalid =
         error.is_some_and(|error| error.0.errors.iter().any(|message| message.starts_with(&label)));

@@ -41,6 +41,8 @@ use std::sync::Arc;
 
 /// All console routes. Each page calls `api` with the signed-in principal.
 pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView>) -> Router {
+    // `{act}` names an action. Its route takes any method, because GET shows the action's form and
+    // POST submits it.
     let authenticated = Router::new()
         .route("/console", get(overview::overview))
         .route("/console/search", get(search::search))
@@ -106,6 +108,9 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
     let files = assets.into_iter().fold(Router::new(), |router, (name, content_type, text)| {
         router.route(&format!("/console/{name}"), get(async move || file(content_type, text)))
     });
+
+    // `auth::frame` rejects cross-origin forms and adds security headers. `banner::provide` gives
+    // each page the names of its environment and database.
     let pages = authenticated.merge(public).layer(from_fn(auth::frame));
     pages.layer(from_fn_with_state(view, banner::provide)).merge(files)
 }

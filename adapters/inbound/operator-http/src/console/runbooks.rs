@@ -40,7 +40,7 @@ fn excerpt(code: &str) -> Option<String> {
     Some(text.replacen('\n', &format!(": {code}\n"), 1))
 }
 
-/// Every code has a file of its name, which links to its section.
+/// Whether a word is a code. Every code has a file of its name, which links to its section.
 fn is_code(word: &str) -> bool {
     word != INDEX
         && word.starts_with(char::is_uppercase)

@@ -1,5 +1,8 @@
 //! The search box: finds an aggregate, event, schedule, consumer, operator action or ticket by its
 //! id.
+//!
+//! An *aggregate* is the entity that events are about, and its events share an *ordering key*. The
+//! API lists the aggregates that are blocked behind a failed event under `/scopes`.
 
 use super::context::{Context, Params, segment, url};
 use super::page::{ErrorPage, page};
@@ -91,6 +94,7 @@ async fn find_by_id(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage
         matches.push(("Subscription", page));
     }
 
+    // These consumers read their topic themselves, and only discard duplicates here.
     let receive_only = list["receiveOnly"].as_array();
     if receive_only.is_some_and(|all| all.iter().any(|candidate| candidate["name"] == id)) {
         matches.push(("Consumer", "/console/inbox#receive-only".to_owned()));
@@ -115,7 +119,7 @@ async fn find_indirectly(context: &Context, text: &str) -> Result<Option<Match>,
     audited(context, "Audit subject", "subject", text).await
 }
 
-/// The blocked aggregate that has this ordering key.
+/// The name, as `TYPE ID`, of the blocked aggregate that has this ordering key.
 async fn blocked_aggregate(context: &Context, key: &str) -> Result<Option<String>, ErrorPage> {
     let mut cursor = Some("0".to_owned());
     while let Some(after) = cursor {
@@ -136,7 +140,7 @@ async fn aggregate(
 ) -> Result<Option<Match>, ErrorPage> {
     let filter = Params::default().with("aggregate", Some(id));
     let typed_query = filter.with("aggregateType", aggregate_type).query();
-    // A page is filtered by type after it is read.
+    // The API filters a page by type only after reading it, so one row might hide a match.
     let limit = if aggregate_type.is_some() { 1_000 } else { 1 };
     let history = get_or_null(context, &format!("/history?{typed_query}&limit={limit}")).await?;
     if !history.is_null() {

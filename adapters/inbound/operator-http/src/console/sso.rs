@@ -20,6 +20,8 @@ const ATTEMPT_SECONDS: u32 = 900;
 /// A longer return URL would not fit the cookie, so the sign-in returns to the overview instead.
 const MAX_RETURN_URL_BYTES: usize = 2_400;
 
+/// Redirects to the identity provider. A cookie keeps the verifier, and `to`, the URL to open
+/// after signing in.
 pub(crate) async fn begin(State(guard): State<Arc<Guard>>, params: Params) -> Response {
     let to = params.get("to").unwrap_or_default();
     let Some(sso) = guard.authenticator.sso() else {
@@ -37,6 +39,8 @@ pub(crate) async fn begin(State(guard): State<Arc<Guard>>, params: Params) -> Re
     ([(SET_COOKIE, cookie)], Redirect::to(url.as_str())).into_response()
 }
 
+/// Exchanges the provider's code for a token, signs the browser in, and deletes the attempt's
+/// cookie.
 pub(crate) async fn callback(
     State(guard): State<Arc<Guard>>,
     headers: HeaderMap,
@@ -70,6 +74,7 @@ pub(crate) async fn callback(
     (AppendHeaders([(SET_COOKIE, expired_cookie)]), response).into_response()
 }
 
+/// Logs the rejection, and shows the sign-in page with its reason.
 fn failed(guard: &Guard, to: &str, rejection: &Rejection) -> Response {
     sign_in_page(guard, to, Some(guard.rejections.record(rejection)))
 }

@@ -63,6 +63,8 @@ pub(crate) fn toolbar(
     (selected_path, selected_actions): (&str, &[Action]),
     (all_path, all_actions): (&str, &[Action]),
 ) -> Markup {
+    // The empty prefix selects every parameter, so the form submits the whole filter. The page's
+    // script enforces `data-most`, and enables the `data-needs-selection` buttons.
     html! {
         @for (name, value) in filter.with_prefix("") { input type="hidden" name=(name) value=(value); }
         div.toolbar data-most=(MAX_SELECTED) {

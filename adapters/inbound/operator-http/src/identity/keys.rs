@@ -52,15 +52,20 @@ struct Cache {
     loaded_at: Option<Instant>,
 }
 
+/// The result of looking a key id up in the cache.
+struct Lookup {
+    key: Option<Jwk>,
+    is_reload_due: bool,
+}
+
 impl Cache {
-    /// The cached key with this id, and whether a reload is due.
-    fn find(&self, id: &str, source: &KeySource) -> (Option<Jwk>, bool) {
+    fn find(&self, id: &str, source: &KeySource) -> Lookup {
         let key = self.set.find(id).cloned();
         let ttl = match (&key, source) {
             (Some(_), KeySource::Url(_)) => CACHE_TTL,
             _ => RELOAD_INTERVAL,
         };
-        (key, self.loaded_at.is_none_or(|at| at.elapsed() > ttl))
+        Lookup { key, is_reload_due: self.loaded_at.is_none_or(|at| at.elapsed() > ttl) }
     }
 }
 
@@ -77,18 +82,20 @@ impl Keys {
 
     /// Returns the key with this id, after reloading the keys if that is due.
     pub(super) async fn find(&self, id: &str) -> Option<Jwk> {
-        if let (Some(key), false) = self.cache().find(id, &self.source) {
+        if let Lookup { key: Some(key), is_reload_due: false } = self.cache().find(id, &self.source)
+        {
             return Some(key);
         }
 
         let _reloading = self.reloading.lock().await;
         // Another request may have reloaded the keys while this one waited for the lock.
-        let (key, due) = self.cache().find(id, &self.source);
-        if !due {
+        let Lookup { key, is_reload_due } = self.cache().find(id, &self.source);
+        if !is_reload_due {
             return key;
         }
 
         let set = self.load().await;
+        // A failure becomes a health finding that stops nothing, and a success clears it.
         if let Some(health) = self.health.upgrade() {
             let finding = set.as_ref().err().map(|error| Finding {
                 code: code::TOKEN_KEYS_AWAY,

@@ -9,6 +9,7 @@ use domain_core::identity::OperatorId;
 use serde_json::{Value, json};
 
 impl Tokens {
+    /// The hashed claims by which two steps of an action are attributed to one person or to two.
     pub(super) async fn identity(&self, name: OperatorId, claims: &Claims) -> OperatorIdentity {
         let person = match &self.person_claim {
             Some(path) => claim(claims, path),

@@ -5,7 +5,7 @@ use domain_core::hashing::Sha256Digest;
 use jsonwebtoken::dangerous::insecure_decode;
 use std::time::Duration;
 
-/// Follows a development token in a cookie, before the session's own id.
+/// In a cookie, separates the one token of a development process from the session's own id.
 pub(super) const SEPARATOR: char = '~';
 /// How long an ended session is remembered if its token lives longer, or never expires.
 const MAX_REMEMBERED: Duration = Duration::from_hours(24 * 3_650);

@@ -129,6 +129,7 @@ async fn rejects_invalid_tokens() {
         ("iss", json!("https://login.example.com")),
         ("sub", Value::Null),
         ("sub", json!(" ")),
+        // The prefixes `local:` and `serve:` are reserved for the CLI's users and for processes.
         ("sub", json!("local:root@vm")),
         ("sub", json!("Serve:vm:1")),
         ("sub", json!("")),
@@ -180,6 +181,7 @@ async fn rejects_invalid_tokens() {
 #[tokio::test]
 async fn the_development_token_authenticates_its_owner() {
     let developer = Principal::owner(OperatorId::parse("developer").unwrap());
+    // `drawn` is the only token that this authenticator accepts.
     let auth = Authenticator::for_one("drawn", developer.clone());
     assert_eq!(auth.recognize("drawn").await, Some(developer));
     assert_eq!(auth.recognize("Drawn").await, None);
@@ -217,37 +219,47 @@ async fn tells_the_reasons_for_a_rejection_apart() {
     let test_issuer = TestIssuer::new();
     let authenticator = test_issuer.authenticator();
     let header = json!({ "alg": "ES256", "kid": "k1" });
-    let with = |header: &Value, name: &str, value: Value| {
+    let token_with_claim = |header: &Value, name: &str, value: Value| {
         let mut claims = claims();
         claims[name] = value;
         test_issuer.token(header, &claims)
     };
 
     let other_key = json!({ "alg": "ES256", "kid": "k2" });
+    // Each case has a token, the reason for its rejection, and a part of the logged detail, which
+    // stays short however long the claim is.
     for (token, reason, detail) in [
         (
-            with(&header, "iss", json!("https://login.example.com")),
+            token_with_claim(&header, "iss", json!("https://login.example.com")),
             Reason::WrongIssuer,
             r#"`iss` is "https://login.example.com", but"#,
         ),
-        (with(&other_key, "iss", json!("a\nb")), Reason::WrongIssuer, r#""a\nb""#),
+        (token_with_claim(&other_key, "iss", json!("a\nb")), Reason::WrongIssuer, r#""a\nb""#),
         (
-            with(&header, "aud", json!(["billing"])),
+            token_with_claim(&header, "aud", json!(["billing"])),
             Reason::WrongAudience,
             r#"["billing"], but must include one of ["countersign"]"#,
         ),
-        (with(&header, "aud", Value::Null), Reason::WrongAudience, "`aud` is null"),
-        (with(&header, "exp", json!(1_000_000)), Reason::Expired, "1000000"),
-        (with(&header, "exp", json!("soon")), Reason::Malformed, "`exp`"),
-        (with(&header, "nbf", json!(now() + 3_600)), Reason::NotYetValid, "`nbf`"),
+        (token_with_claim(&header, "aud", Value::Null), Reason::WrongAudience, "`aud` is null"),
+        (token_with_claim(&header, "exp", json!(1_000_000)), Reason::Expired, "1000000"),
+        (token_with_claim(&header, "exp", json!("soon")), Reason::Malformed, "`exp`"),
+        (token_with_claim(&header, "nbf", json!(now() + 3_600)), Reason::NotYetValid, "`nbf`"),
         (
-            with(&header, "roles", json!(["baker"])),
+            token_with_claim(&header, "roles", json!(["baker"])),
             Reason::MissingRoles,
             r#"["baker"], but must include one of ["on-call"]"#,
         ),
-        (with(&header, "roles", json!(vec!["é"; 500])), Reason::MissingRoles, "…"),
-        (with(&header, "sub", json!("local:root")), Reason::InvalidSubject, "local:root"),
-        (with(&header, "groups", json!("x".repeat(TOKEN_BYTES))), Reason::TooLong, "32768"),
+        (token_with_claim(&header, "roles", json!(vec!["é"; 500])), Reason::MissingRoles, "…"),
+        (
+            token_with_claim(&header, "sub", json!("local:root")),
+            Reason::InvalidSubject,
+            "local:root",
+        ),
+        (
+            token_with_claim(&header, "groups", json!("x".repeat(TOKEN_BYTES))),
+            Reason::TooLong,
+            "32768",
+        ),
         (test_issuer.token(&other_key, &claims()), Reason::UnknownKey, r#""k2""#),
         (TestIssuer::new().token(&header, &claims()), Reason::BadSignature, "ES256"),
         ("opaque".to_owned(), Reason::Malformed, "not a signed JWT"),
@@ -258,7 +270,7 @@ async fn tells_the_reasons_for_a_rejection_apart() {
     }
 
     // A large token within the limit is accepted.
-    let long = with(&header, "groups", json!("x".repeat(24_000)));
+    let long = token_with_claim(&header, "groups", json!("x".repeat(24_000)));
     assert!(authenticator.verify(&long, Roles::Required).await.is_ok());
 }
 

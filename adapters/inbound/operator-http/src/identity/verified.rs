@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 /// The ends of the paths that request, approve or start a two-person action.
 const TWO_PERSON_PATHS: [&str; 3] = ["/steps", "/erasures", "/replays"];
+/// Added to a refused approval if the provider gives each client another (*pairwise*) subject.
 const ACROSS_CLIENTS: &str = " If another person has taken the earlier step, your tokens do not prove it: repeat both steps \
                               through the same client, or set `operators.person-claim`.";
 
@@ -26,7 +27,8 @@ pub(crate) struct VerifiedToken {
 }
 
 impl VerifiedToken {
-    /// `None` for a development token.
+    /// The issuer's settings and the token's claims; `None` for a development token. The signature
+    /// has been checked already, so it is not checked again.
     fn claims(&self) -> Option<(&Tokens, Claims)> {
         let Authenticator::Tokens(tokens) = &self.guard.authenticator else {
             return None;
@@ -63,7 +65,8 @@ pub(crate) async fn record_identity(
     Ok(response)
 }
 
-/// Makes `BEYOND_ROLE` name the roles that limit the principal.
+/// Adds the roles that limit the principal to a `BEYOND_ROLE` error, which rejects a request for
+/// destinations or tenants outside those limits.
 pub(crate) async fn name_limiting_roles(request: Request, next: Next) -> Response {
     let token = request.extensions().get::<VerifiedToken>().cloned();
     let mut response = next.run(request).await;
@@ -90,6 +93,7 @@ pub(crate) async fn name_limiting_roles(request: Request, next: Next) -> Respons
     response
 }
 
+/// The message of the response's error, if that has this code.
 fn error_detail(response: &mut Response, code: Code) -> Option<&mut String> {
     let problem = &mut *response.extensions_mut().get_mut::<ApiError>()?.problem;
     (problem.code == code.as_str()).then_some(&mut problem.detail)

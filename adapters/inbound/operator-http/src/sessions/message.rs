@@ -89,6 +89,8 @@ pub(super) fn read(message: &[u8]) -> Result<Received, Findings> {
     })
 }
 
+/// Checks the protocol version, the size and number limits, the schema and the CloudEvents rules,
+/// in that order, and then deserializes the operation.
 fn parse_operation(message: Value) -> Result<Operation, Refusal> {
     let kind = message["type"].as_str();
     if kind.is_some_and(|kind| !kind.starts_with("dasp.v1.")) {
@@ -96,6 +98,7 @@ fn parse_operation(message: Value) -> Result<Operation, Refusal> {
     }
     let invalid = |findings: Findings| Refusal::InvalidMessage(findings.to_string());
     let violations = Findings(payload::violations(&message, MAX_DEPTH));
+    // `or` succeeds if the list of violations is empty.
     violations.or(()).map_err(invalid)?;
     SCHEMA.check(&message).map_err(invalid)?;
     check_attributes(&message).map_err(|rule| Refusal::InvalidMessage(rule.to_owned()))?;

@@ -17,6 +17,7 @@ const FIRST_POLL_BESIDE_WORKER: Duration = Duration::from_millis(250);
 /// The time of a session's next poll.
 pub(super) struct Polls {
     pub(super) due: Instant,
+    /// The delay that follows the next poll.
     pause: Duration,
 }
 
@@ -41,17 +42,18 @@ impl Polls {
         self.due = self.due.min(Instant::now() + pause);
     }
 
+    /// Makes the next poll due at once.
     pub(super) fn read_now(&mut self) {
         self.due = self.due.min(Instant::now());
     }
 
-    /// A poll has reached the session's end.
+    /// Schedules the next poll after one that has read all of the session, and doubles the pause.
     pub(super) fn after_read(&mut self) {
         self.due = Instant::now() + self.pause;
         self.pause = POLL_INTERVAL.min(self.pause * 2);
     }
 
-    /// A local commit has brought the reader to the session's end.
+    /// Restarts the schedule after a commit of this process has brought the reader up to date.
     pub(super) fn after_commit(&mut self, waits_for: WaitsFor) {
         *self = Self::idle();
         self.expect(waits_for);

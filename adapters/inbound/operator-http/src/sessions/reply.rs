@@ -9,7 +9,8 @@ use domain_core::identity::SessionId;
 use library_operator_api::timestamp;
 use serde_json::{Value, json};
 
-/// A saved update. All sessions share `source`, so the event's id includes the session's.
+/// A saved update as a CloudEvent. `source` identifies the store.
+/// All sessions share `source`, so the event's id includes the session's.
 pub(super) fn update(source: &str, session: &SessionId, update: &Update) -> Value {
     let kind = match update.kind {
         UpdateKind::Accepted => "command.accepted",
@@ -58,7 +59,7 @@ pub(super) fn outcome(update: &Update) -> Value {
     json!({ "status": status, "output": output, "error": error })
 }
 
-/// The reply to a request.
+/// The reply to the request with the id `request`. `kind` ends its CloudEvents type.
 pub(super) fn message(source: &str, kind: &str, request: &str, data: &Value) -> Value {
     json!({
         "specversion": "1.0",
@@ -71,7 +72,7 @@ pub(super) fn message(source: &str, kind: &str, request: &str, data: &Value) -> 
     })
 }
 
-/// A refusal as a DASP error.
+/// A refusal as an error of DASP, the session protocol.
 pub(super) fn error(refusal: &Refusal) -> Value {
     payload::error(refusal.code(), &refusal.to_string(), refusal.is_retryable())
 }
@@ -80,6 +81,7 @@ fn name(update: &Update) -> &str {
     update.name.as_ref().map_or("unnamed", |name| name.as_str())
 }
 
+/// The update's saved data, converted to the JSON that the protocol allows.
 fn data(update: &Update) -> Value {
     payload::readable(&update.data)
 }

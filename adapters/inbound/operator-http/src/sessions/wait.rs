@@ -84,11 +84,13 @@ pub(super) async fn answer(
 }
 
 impl Waiter<'_> {
-    /// A command that is not admitted has only its first reply.
+    /// Submits a command, and returns its *receipt*, which says whether it was admitted, followed
+    /// by its outcome. A command that is not admitted has only the first reply.
     async fn receipt_and_outcome(&mut self, command: Received) -> Vec<Value> {
         let receipt = self.endpoint.answer(self.principal, command, None).await.message;
         match receipt["data"]["disposition"].as_str() {
             Some("accepted") => {}
+            // It was admitted earlier, and may have its outcome already.
             Some("duplicate") => self.polls.read_now(),
             _ => return vec![receipt],
         }
@@ -102,6 +104,7 @@ impl Waiter<'_> {
         }
 
         loop {
+            // Without a commit, the store is read: a poll is due, or a commit was not passed on.
             let commit = tokio::select! {
                 biased;
                 () = wait_until(self.polls.due.min(self.deadline)) => None,
@@ -121,7 +124,8 @@ impl Waiter<'_> {
 
             let data = &reply.message["data"];
             let is_empty = data["events"].as_array().is_some_and(Vec::is_empty);
-            if !(is_empty || data["state"] == "pending") || Instant::now() >= self.deadline {
+            let must_wait = is_empty || data["state"] == "pending";
+            if !must_wait || Instant::now() >= self.deadline {
                 return reply;
             }
             self.polls.after_read();
@@ -144,6 +148,7 @@ impl Waiter<'_> {
         }
     }
 
+    /// Whether the commit has the awaited outcome, or the updates directly after the cursor.
     fn is_answered_by(&self, commit: &SessionCommit) -> bool {
         match &self.read {
             Operation::Outcome { command_id, .. } => {

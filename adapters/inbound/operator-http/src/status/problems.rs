@@ -37,7 +37,14 @@ pub(crate) fn section(principal: &Principal, status: &DeploymentStatus) -> Marku
     }
 }
 
-fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
+/// A button that opens an action's form.
+struct Offer {
+    label: String,
+    form_url: String,
+}
+
+/// A problem with its remedy: a link to a console page if there is one, or else its CLI commands.
+fn problem(problem: &StatusProblem, actions: &[Offer]) -> Markup {
     let console_link = console_link(problem);
     let text = match console_link {
         Some(_) => without_commands(&problem.text),
@@ -59,20 +66,19 @@ fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
             @for step in &problem.next { p { (bare_command(&step.command)) " " span.fine { "(" (step.purpose) ")" } } }
         }
         p.offers {
-            @for (label, form) in actions { a.button href=(form) { (label) } " " }
+            @for offer in actions { a.button href=(offer.form_url) { (offer.label) } " " }
             @if let Some((label, to)) = console_link { a href=(to) { (label) } " " }
             span.fine { (runbooks::link(&problem.code)) }
         }
     }
 }
 
-/// The labels and form URLs of the actions that help with a subscription's problem, if the
-/// principal may take them.
+/// The actions that help with a subscription's problem, if the principal may take them.
 fn actions(
     principal: &Principal,
     status: &DeploymentStatus,
     problem: &StatusProblem,
-) -> Vec<(String, String)> {
+) -> Vec<Offer> {
     let Some(name) = problem.subscription.as_deref() else {
         return Vec::new();
     };
@@ -82,8 +88,9 @@ fn actions(
         problem_code,
         code::SUBSCRIPTION_FAILING | code::DELIVERY_RETRIED | code::CONSUMER_WAITS
     );
-    let retry_held = matches!(problem_code, code::SUBSCRIPTION_FAILING | code::RECORDS_HELD);
-    if !is_retrying && !retry_held {
+    let may_have_held_records =
+        matches!(problem_code, code::SUBSCRIPTION_FAILING | code::RECORDS_HELD);
+    if !is_retrying && !may_have_held_records {
         return Vec::new();
     }
 
@@ -102,16 +109,16 @@ fn actions(
     ] {
         let LinkedAction { form_url, action } = prefilled(principal, kind, &[("name", name)]);
         if suits && is_running && action.unavailable.is_none() {
-            actions.push((label, form_url));
+            actions.push(Offer { label, form_url });
         }
     }
 
-    if retry_held
+    if may_have_held_records
         && lines().any(|line| line.held > 0)
         && missing(principal, required_permissions(Resume::Retry)).is_none()
     {
-        let form = url("/console/select-records/retry", &[("subscription", name)]);
-        actions.push(("Retry held records".to_owned(), form));
+        let form_url = url("/console/select-records/retry", &[("subscription", name)]);
+        actions.push(Offer { label: "Retry held records".to_owned(), form_url });
     }
     actions
 }
@@ -124,6 +131,7 @@ fn console_link(problem: &StatusProblem) -> Option<(&'static str, String)> {
     let group = command.split(' ').nth(1)?;
     let subscription = problem.subscription.as_deref().unwrap_or_default();
 
+    // The first arm that matches wins, so a specific code precedes its command group.
     Some(match (problem.code.as_str(), group) {
         // An operator has paused delivery.
         (code::FENCED, _) => match &problem.destination {

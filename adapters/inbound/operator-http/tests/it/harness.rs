@@ -42,12 +42,14 @@ pub(crate) struct ApiHarness {
 
 impl ApiHarness {
     pub(crate) async fn new() -> Self {
-        let store = FakeStore::new(Arc::new(ManualTime::default()), None);
+        let no_injected_bug = None;
+        let store = FakeStore::new(Arc::new(ManualTime::default()), no_injected_bug);
         let mut transaction = store.begin();
         let events =
             ["a"; 3].map(|aggregate| transaction.append(&Append::order(aggregate)).unwrap());
         transaction.commit().unwrap();
 
+        // The only worker leases every lane, which allows it to write to them.
         let worker = ClaimToken::from_random([1; 16]);
         let lease = LeaseRequest {
             worker: "worker-1".to_owned(),
@@ -130,6 +132,7 @@ impl ApiHarness {
         })
     }
 
+    /// The routes for an operator with every permission, limited to one tenant.
     pub(crate) fn for_tenant(&self, tenant: &str) -> Router {
         let tenant = TenantScope::of(&TenantId::parse(tenant).unwrap());
         self.role(Role {
@@ -174,7 +177,8 @@ pub(crate) fn action_body(members: &Value) -> Value {
     body
 }
 
-/// A disposition request for the failed event's initial generation and row version.
+/// The body of a request that applies a *disposition*, such as `HOLD`, to the failed event. It
+/// names the version that the event has after [`ApiHarness::new`], and an approval ticket.
 pub(crate) fn decision(disposition: &str) -> Value {
     action_body(
         &serde_json::json!({ "disposition": disposition, "deliveryGeneration": 1, "rowVersion": 1, "approval": "CHG-1" }),
@@ -188,6 +192,7 @@ pub(crate) fn get(path: &str) -> Request<Body> {
         .unwrap()
 }
 
+/// An authenticated action, with `key` as its idempotency key.
 pub(crate) fn post(path: &str, key: &str, body: &Value) -> Request<Body> {
     Request::post(path)
         .header("authorization", format!("Bearer {TOKEN}"))

@@ -15,12 +15,15 @@ const RECORD: &str = "revenue:shop.events:0:1";
 
 /// Holds event `e-1` for the consumer `revenue`, as after a handler failure. Its row version is 1.
 async fn hold(harness: &ApiHarness) {
-    let inbox = harness.store.inboxes.inbox(&consumer("revenue"), 100);
+    let max_stored_records = 100;
+    let inbox = harness.store.inboxes.inbox(&consumer("revenue"), max_stored_records);
     let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
-    let record = event("e-1", "k", 1).record;
+    let offset = 1;
+    let record = event("e-1", "k", offset).record;
     inbox.hold(&record, &failure).await.unwrap();
 }
 
+/// The body of a request to retry or skip a record that has the row version `version`.
 fn decision(disposition: &str, version: i64) -> Value {
     action_body(&json!({ "disposition": disposition, "rowVersion": version }))
 }
@@ -30,6 +33,8 @@ async fn lists_and_releases_a_held_record() {
     let harness = ApiHarness::new().await;
     hold(&harness).await;
     let router = harness.authenticated();
+
+    // The list and the record's own route describe it alike. `trouble` is its failure.
     let (status, held) = call(&router, get(INBOX)).await;
     assert_eq!(status, StatusCode::OK, "{held}");
 
@@ -82,6 +87,7 @@ async fn skipping_a_record_needs_the_same_permissions_as_an_event() {
         post(&format!("{INBOX}/{RECORD}/dispositions"), "a", &skip)
     };
 
+    // A skip also needs `Destroy`, and a role that is not limited to a destination.
     let read = [Permission::Read];
     let dispose = [Permission::Read, Permission::Dispose];
     for (router, code) in [

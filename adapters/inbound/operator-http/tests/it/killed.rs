@@ -32,6 +32,7 @@ struct ServiceProcess {
 }
 
 impl ServiceProcess {
+    /// Runs this test binary again as a service that blocks at `step`, and waits until it listens.
     fn start(storage: &ServiceStorage, step: &str) -> Self {
         let settings = format!("{} {} {step}", storage.database, storage.folder.display());
         let mut process = Command::new(std::env::current_exe().unwrap())
@@ -71,6 +72,7 @@ async fn serve(settings: &str) {
 
     let storage = ServiceStorage { folder: folder.into(), database: database.to_owned() };
     let service = Service::start(&storage).await;
+    // The gate blocks the store call of this step, and `reached(1)` waits for that call.
     service.gate.close(step);
 
     // When blocking during admission, start no worker: it would dispatch the command before the
@@ -108,6 +110,7 @@ async fn run_admission() {
     }
 
     on_both_stores(async |storage| {
+        // The session's updates after the previous round.
         let mut before = Vec::new();
         for (step, expected_status, expected_prints) in [
             ("admission", "completed", 1),
@@ -132,6 +135,7 @@ async fn run_admission() {
             let is_new = step == "admission";
             assert_eq!(receipt["disposition"], if is_new { "accepted" } else { "duplicate" });
 
+            // The command has added two updates: its admission and its outcome.
             let now = history(next.address, step).await;
             assert_eq!(now[..before.len()], before, "earlier updates are unchanged");
             assert_eq!(now.len(), before.len() + 2, "{step}: admitted once, ended once");

@@ -1,7 +1,7 @@
 //! Remembers the latest events that a subscription's receiver has accepted.
 //!
-//! A log is in the same database as its events, so a failover loses both together. Only the
-//! process that delivered them can notice.
+//! Without a broker, a subscription reads a *log* in the same database as the events, so a failover
+//! loses both together. Only the process that delivered them can notice, by comparing this list.
 
 use crate::sync::lock;
 use application_core::inbox::ports::{DeliveredEvent, FailedAttempt, Received, Webhook};

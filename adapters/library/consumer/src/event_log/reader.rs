@@ -1,4 +1,5 @@
-//! Fills the buffer of a log's partition.
+//! Reads a *log*, a destination's events in PostgreSQL, into the buffer from which the worker of
+//! its only partition takes records. Deleted events leave gaps in the log's offsets.
 //!
 //! Invariant: the offsets of deleted events count as finished only once every record before them
 //! is.
@@ -26,11 +27,16 @@ use tokio::time::timeout;
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// About how much memory a small record takes.
 const SMALL_RECORD_BYTES: usize = 1_024;
+/// The number of the topic check that always counts as passed.
+const NO_CHECK_NEEDED: u64 = 0;
+/// A log has no leader epochs.
+const NO_LEADER_EPOCH: i32 = -1;
 
 pub(super) struct Reader<'a> {
     pub(super) logs: &'a Logs,
     pub(super) destination: &'a str,
     pub(super) shared: &'a Shared,
+    /// Identifies this assignment of the partition.
     pub(super) grant: Grant,
     pub(super) buffer: &'a Mutex<Buffer>,
     /// Tells the worker that the buffer has new records.
@@ -70,7 +76,9 @@ impl Reader<'_> {
         is_in_range && !session.is_paused && lock(self.buffer).bytes < room
     }
 
-    /// Passes the deleted events before `next`, and lets the saved checkpoint stand in for a commit.
+    /// Once the worker has finished every record that was read, marks everything before `next` as
+    /// finished, which includes deleted events. A log has no commits, so it also reports the offset
+    /// that is saved in the database as committed.
     fn record_progress(&self, next: i64) {
         let buffer = lock(self.buffer);
         let taken_to = buffer.is_empty().then_some(buffer.taken_to);
@@ -114,12 +122,19 @@ impl Reader<'_> {
 
         // A log is never recreated, so its records wait for no identity check.
         for record in page.records {
-            let position = Position { offset: record.offset, leader_epoch: -1 };
-            lock(self.buffer).push(Copied::envelope(record), position, 0, false);
+            let position = Position { offset: record.offset, leader_epoch: NO_LEADER_EPOCH };
+            let checks_peers = false;
+            lock(self.buffer).push(
+                Copied::envelope(record),
+                position,
+                NO_CHECK_NEEDED,
+                checks_peers,
+            );
         }
         self.ready.notify_one();
 
-        // The poll's end is from before a failover, which will end the session.
+        // An empty page means that the polled end is from before a failover. That will end the
+        // session, and until then the pause avoids a busy loop.
         if page.next == first {
             Sleep.sleep(RETRY).await;
         }

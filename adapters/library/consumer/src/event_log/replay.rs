@@ -1,4 +1,5 @@
-//! Connects the replay use case to a log. A replay runs in the process that delivers its
+//! Runs *replays*, an operator's requests to consume a range again, on a *log*: a destination's
+//! events in PostgreSQL. A replay runs in the process whose normal (*live*) consumer delivers the
 //! subscription, so that the two share one rate limit.
 
 use super::source::destination_of;
@@ -17,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One read of a count.
+/// The size of one read while a replay's records are counted for its preview.
 const SCAN_LIMIT: ReadLimit = ReadLimit { records: 1_000, bytes: 1 << 20 };
 /// How often a replay checks whether this process delivers its subscription.
 const OWNER_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,6 +51,11 @@ impl ReplayBroker for LogConsumer {
 }
 
 impl LogSession<'_> {
+    /// Whether this process's live consumer has the log's only partition.
+    fn owns_log(&self) -> bool {
+        !self.live.partitions().is_empty()
+    }
+
     async fn read_bounds(&self) -> Result<Bounds, StoreError> {
         let offset_at = |time| self.logs.reader.offset_at(&self.destination, time);
         let optional_offset = async |time: Option<DatabaseInstant>| match time {
@@ -94,20 +100,21 @@ impl Session for LogSession<'_> {
     }
 
     async fn consume(&self, plan: Arc<Plan>, mut stop: Stop<'_>) -> Result<(), BrokerError> {
-        let until_owner_is = async |is_here: bool| {
-            while self.live.partitions().is_empty() == is_here {
+        // Wait until this process owns the log, and consume only while it does.
+        let until_ownership_is = async |wanted: bool| {
+            while self.owns_log() != wanted {
                 Sleep.sleep(OWNER_INTERVAL).await;
             }
         };
         tokio::select! {
             () = &mut stop => return Ok(()),
-            () = until_owner_is(true) => {}
+            () = until_ownership_is(true) => {}
         }
 
         let stop = async {
             tokio::select! {
                 () = stop => {}
-                () = until_owner_is(false) => {}
+                () = until_ownership_is(false) => {}
             }
         };
         let member = Member { replay: Some(plan), ..self.member.clone() };
@@ -126,7 +133,8 @@ impl Session for LogSession<'_> {
             .map_err(|error| BrokerError::caused_by(&error))
     }
 
-    /// Deleting a replay's events cancels it, and erased ones are passed.
+    /// Always 0, so that a replay never reports that its range has left the log. Deleting its
+    /// events cancels it instead, and it passes over erased ones.
     async fn log_start(&self, _: i32) -> Result<i64, BrokerError> {
         Ok(0)
     }

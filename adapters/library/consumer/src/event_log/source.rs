@@ -1,5 +1,6 @@
-//! Runs one session on a log: waits for the lease, and delivers until it is told to stop, the
-//! lease lapses, or it reaches an event that only another process accepts.
+//! Implements [`TopicSource`] for a *log*, a destination's events in PostgreSQL. A session waits
+//! for the lease that lets one process read the log. It then delivers until it is told to stop, the
+//! lease expires, or it reaches an event that only another process (a *peer*) accepts.
 
 use super::lease::Lease;
 use super::reader::Reader;
@@ -116,6 +117,7 @@ impl TopicSource for LogSource {
         Ok(vec![first.map_err(unavailable)?])
     }
 
+    /// A log has no commits.
     async fn commit_start(&self, _: &[i64], _: &str) -> Result<(), SourceError> {
         Ok(())
     }
@@ -131,7 +133,7 @@ impl TopicSource for LogSource {
 
     async fn run(&self, shared: Arc<Shared>, mut stop: Stop<'_>) -> Result<(), ConsumerError> {
         let lease = Lease::new(&*self.logs.leases, &self.group);
-        let end = self.run_with(&lease, &shared, &mut stop).await;
+        let end = self.run_under_lease(&lease, &shared, &mut stop).await;
 
         shared.session.end();
         lease.release().await;
@@ -143,7 +145,8 @@ impl TopicSource for LogSource {
 }
 
 impl LogSource {
-    async fn run_with(
+    /// Acquires the lease, looks up the first offset, and delivers while it renews the lease.
+    async fn run_under_lease(
         &self,
         lease: &Lease<'_>,
         shared: &Arc<Shared>,
@@ -158,10 +161,10 @@ impl LogSource {
             acquired = start => acquired?,
         };
 
-        let mut lapse = pin!(lease.keep(valid_until));
+        let mut lease_lost = pin!(lease.keep(valid_until));
         let first = tokio::select! {
             () = &mut *stop => None,
-            () = &mut lapse => None,
+            () = &mut lease_lost => None,
             first = resume(shared) => first,
         };
         let Some(first) = first else {
@@ -169,7 +172,7 @@ impl LogSource {
         };
 
         tracing::info!(subscription = self.group, offset = first, "reading the log");
-        Ok(self.deliver(shared, first, lapse, stop).await)
+        Ok(self.deliver(shared, first, lease_lost, stop).await)
     }
 
     /// A failover ends the session, so each new one checks that the database still has the events
@@ -206,7 +209,7 @@ impl LogSource {
         &self,
         shared: &Arc<Shared>,
         first: i64,
-        mut lapse: Pin<&mut impl Future<Output = ()>>,
+        mut lease_lost: Pin<&mut impl Future<Output = ()>>,
         stop: &mut Stop<'_>,
     ) -> End {
         let grant = shared.ownership().assign(PARTITION);
@@ -234,6 +237,7 @@ impl LogSource {
                 never = reader.run(first) => match never {},
             };
 
+            // Let the worker finish its requests in flight, and save how far it got.
             let until = Instant::now() + shared.grace_period();
             let stopping = worker.stop();
             let _ = tokio::task::spawn_blocking(move || stopping.wait(until)).await;
@@ -243,7 +247,7 @@ impl LogSource {
 
         let end = tokio::select! {
             biased;
-            () = &mut lapse => {
+            () = &mut lease_lost => {
                 task.abort();
                 tracing::info!(subscription = group, "the lease of the log has lapsed");
                 End::Stopped
@@ -257,6 +261,7 @@ impl LogSource {
     }
 }
 
+/// Completes once the next event has a contract that only another process accepts.
 async fn waits_for_peer(shared: &Shared) {
     loop {
         Sleep.sleep(YIELD_CHECK_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Polls the ends of all logs that a process reads, with one query.
+//! Polls the end offsets of all logs that a process reads, with one query. A *log* has a
+//! destination's events in PostgreSQL, in place of a broker's topic.
 //!
 //! Invariant: an end is reported only while it is recent, so a database that does not answer never
 //! looks like a log without new events.
@@ -36,7 +37,11 @@ pub struct LogWatch {
 
 enum Poll {
     NotStarted,
-    Read { ends: Vec<i64>, valid_until: Instant },
+    /// `ends` is in the order of the destinations.
+    Read {
+        ends: Vec<i64>,
+        valid_until: Instant,
+    },
     Failed(String),
 }
 
@@ -55,6 +60,7 @@ impl LogWatch {
     /// Polls until the future is dropped.
     pub async fn run(&self, store: &dyn EventLog, liveness: &Liveness) -> Infallible {
         let clock = Uptime::start();
+        // This shortens the interval while events keep arriving.
         let mut polls = FastPolls::default();
         loop {
             let started = clock.now();
@@ -78,7 +84,7 @@ impl LogWatch {
         }
     }
 
-    /// Returns whether any end has changed.
+    /// Stores a poll's result, and returns whether any end has changed.
     fn update(&self, ends: Vec<i64>) -> bool {
         let valid_until = Instant::now() + self.fixed_interval.unwrap_or_default() + OVERDUE;
         self.latest.send_if_modified(|latest| {

@@ -30,6 +30,7 @@ pub(crate) struct Prefetched {
 pub struct Buffer {
     records: VecDeque<Prefetched>,
     is_lent: bool,
+    /// The memory of the records, including one that is lent.
     pub bytes: usize,
     /// Set if the offset after these records is not in the log.
     /// The value is the check that must pass to report that.
@@ -57,9 +58,14 @@ impl Buffer {
     }
 
     /// Whether the prefetcher should hear of the records that were taken.
-    /// Waking it for each would be expensive.
+    /// Waking it for each would be expensive, so this holds once they exceed an eighth of the
+    /// buffer, and then restarts the count.
     pub(crate) fn has_freed_enough(&mut self) -> bool {
-        self.freed > self.bytes / 8 && std::mem::take(&mut self.freed) > 0
+        let is_enough = self.freed > self.bytes / 8;
+        if is_enough {
+            self.freed = 0;
+        }
+        is_enough
     }
 
     /// A record that is lent still counts.
@@ -85,26 +91,31 @@ impl Buffer {
     /// Makes every record wait for a later check, which reads the other members' contracts.
     pub(crate) fn await_peers(&mut self, ticket: u64) {
         for record in &mut self.records {
-            (record.ticket, record.checks_peers) = (ticket, true);
+            record.ticket = ticket;
+            record.checks_peers = true;
         }
     }
 
+    /// Hands the lent record to the worker for good, and frees its memory in the buffer.
     pub(crate) fn release(&mut self, first: Prefetched, subscription: &Subscription) -> Record {
         let Prefetched { record, bytes, .. } = first;
         self.is_lent = false;
         let record = record.into_record(subscription);
         self.bytes -= bytes;
         self.freed += bytes;
-        (self.taken_to, self.used_at) = (Some(record.offset + 1), Some(Instant::now()));
+        self.taken_to = Some(record.offset + 1);
+        self.used_at = Some(Instant::now());
         if self.records.len() <= self.records.capacity() / 4 {
             self.records.shrink_to_fit();
         }
         record
     }
 
+    /// Appends a fetched record, which may be used once the check numbered `ticket` has passed.
     pub fn push(&mut self, record: Copied, position: Position, ticket: u64, checks_peers: bool) {
         if self.is_empty() {
-            (self.used_at, self.starving_since) = (Some(Instant::now()), None);
+            self.used_at = Some(Instant::now());
+            self.starving_since = None;
         }
         let bytes = record.memory();
         self.bytes += bytes;
@@ -117,7 +128,7 @@ impl Buffer {
     }
 
     /// Drops the records after the one that reaches `keep` bytes, and returns the position of the
-    /// first of them.
+    /// first of them. It drops nothing while an offset is out of range.
     pub fn truncate(&mut self, keep: usize) -> Option<Position> {
         let mut first = None;
         while self.out_of_range.is_none()

@@ -21,7 +21,7 @@ impl Loan {
     }
 
     /// The bytes that can be borrowed now. Loans let the process read as far ahead as a single
-    /// consumer with the whole budget could.
+    /// consumer with the whole budget could: half of the workers' limit, or 3/16 of the budget.
     pub(crate) fn room(budget: usize) -> usize {
         (budget / 16 * 3).saturating_sub(IN_USE.load(Relaxed))
     }

@@ -72,6 +72,7 @@ impl Share {
         Self { budget: budget.unwrap_or(DEFAULT_BUDGET), sessions: Arc::clone(sessions) }
     }
 
+    /// This many eighths of the share, which shrinks as consumers and sessions start.
     fn eighths(&self, count: usize) -> usize {
         let parts = CONSUMERS.load(Relaxed).max(1) * self.sessions.load(Relaxed);
         (self.budget / parts / 8).max(1) * count
@@ -82,14 +83,17 @@ impl Share {
         self.budget
     }
 
+    /// The bytes for records that wait in the partitions' buffers.
     pub fn prefetched(&self) -> usize {
         self.eighths(4)
     }
 
+    /// The bytes for records that the workers have taken from those buffers.
     pub(crate) fn fetched(&self) -> usize {
         self.eighths(3)
     }
 
+    /// The bytes for records that are read back from the inbox.
     pub(crate) fn stored(&self) -> usize {
         self.eighths(1)
     }

@@ -24,8 +24,14 @@ pub(crate) struct Pool {
     accounts: usize,
     /// The accounts that hold any bytes.
     holders: usize,
-    /// The accounts that hold nothing and were refused, with the time at which they last asked.
-    waiting: VecDeque<(Arc<Notify>, Instant)>,
+    /// The accounts that hold nothing and were refused, in the order of their turns.
+    waiting: VecDeque<Waiter>,
+}
+
+struct Waiter {
+    /// Wakes the account, and also identifies it.
+    ready: Arc<Notify>,
+    asked_at: Instant,
 }
 
 /// One partition's use of a pool.
@@ -37,8 +43,8 @@ pub(crate) struct Account {
 
 impl Pool {
     fn wake_next(&self) {
-        if let Some((next, _)) = self.waiting.front() {
-            next.notify_one();
+        if let Some(next) = self.waiting.front() {
+            next.ready.notify_one();
         }
     }
 }
@@ -75,7 +81,8 @@ impl Account {
         let half = limit / 2;
         let free = limit.saturating_sub(pool.bytes);
         let even = half.div_ceil(pool.accounts).saturating_sub(self.bytes).min(free);
-        // A busy partition holds at most half as much as it leaves free.
+        // A busy partition holds at most half as much as it leaves free. This solves
+        // `2 * (self.bytes + busy) <= half - (pool.bytes + busy)`.
         let busy = half.saturating_sub(pool.bytes + 2 * self.bytes) / 3;
         // Any room admits a whole record, so one byte is enough for the guaranteed holders.
         let is_guaranteed_a_record = self.is_empty() && pool.holders < MIN_HOLDERS;
@@ -87,8 +94,8 @@ impl Account {
     pub(crate) fn request(&self, limit: usize) -> usize {
         let room = self.room(limit);
         let mut pool = lock(&self.pool);
-        pool.waiting.retain(|(_, asked_at)| asked_at.elapsed() < WAITER_TTL);
-        let place = pool.waiting.iter().position(|(other, _)| Arc::ptr_eq(other, &self.ready));
+        pool.waiting.retain(|waiter| waiter.asked_at.elapsed() < WAITER_TTL);
+        let place = pool.waiting.iter().position(|waiter| Arc::ptr_eq(&waiter.ready, &self.ready));
         let is_next = place == Some(0) || pool.waiting.is_empty();
         if room > 0 && is_next {
             pool.waiting.pop_front();
@@ -96,10 +103,10 @@ impl Account {
         }
 
         match place {
-            Some(place) => pool.waiting[place].1 = Instant::now(),
-            None if self.is_empty() => {
-                pool.waiting.push_back((Arc::clone(&self.ready), Instant::now()))
-            }
+            Some(place) => pool.waiting[place].asked_at = Instant::now(),
+            None if self.is_empty() => pool
+                .waiting
+                .push_back(Waiter { ready: Arc::clone(&self.ready), asked_at: Instant::now() }),
             None => {}
         }
         0
@@ -109,6 +116,7 @@ impl Account {
         self.set(self.bytes + bytes);
     }
 
+    /// Sets the bytes that it holds, and wakes the accounts that may have room now.
     pub(crate) fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before == bytes {

@@ -43,12 +43,15 @@ pub(super) struct Bundle {
     documents: Vec<Document>,
     /// Indexes of `documents` by canonical path.
     opened: BTreeMap<PathBuf, usize>,
+    /// The total size of `documents`.
     bytes: usize,
     /// The document whose references are being resolved.
     current: usize,
     /// Definition names by document and fragment.
     definitions: BTreeMap<(usize, String), String>,
+    /// The names in `$defs` that are in use.
     taken: BTreeSet<String>,
+    /// The parts that have yet to be converted, each with the index of its document.
     pending: Vec<(usize, Part)>,
 }
 
@@ -90,6 +93,7 @@ impl Bundle {
         })
     }
 
+    /// Finds a reference's target. One in another file is queued as a new part, unless it is known.
     fn target(&mut self, reference: &str) -> Result<Target, String> {
         let (location, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         let index = self.open(location)?;
@@ -103,7 +107,8 @@ impl Bundle {
         }
 
         let Document { path, schema } = &self.documents[index];
-        let found = match key.1.as_str() {
+        let (_, decoded_fragment) = &key;
+        let found = match decoded_fragment.as_str() {
             pointer if pointer.is_empty() || pointer.starts_with('/') => schema.pointer(pointer),
             anchor => anchored(schema, anchor),
         };
@@ -111,7 +116,7 @@ impl Bundle {
             .filter(|found| found.is_object() || found.is_boolean())
             .ok_or_else(|| format!("{} has no schema at #{fragment}", path.display()))?;
 
-        let name = free_name(path, &key.1, &self.taken);
+        let name = free_name(path, decoded_fragment, &self.taken);
         let dialect =
             schema["$schema"].as_str().or(self.documents[ROOT].schema["$schema"].as_str());
         let mut schema = found.clone();
@@ -134,7 +139,7 @@ impl Bundle {
         Ok(Target::Definition(name))
     }
 
-    /// The document at the part of a reference before `#`.
+    /// The index of the document at the part of a reference before `#`. It reads a new one.
     fn open(&mut self, location: &str) -> Result<usize, String> {
         let from = &self.documents[self.current];
         let id = from.schema["$id"]

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-const INTEGER: &str = "warning: inferred an integer, so a value such as 10.5 will be rejected; for an amount or a \
+const INTEGER_WARNING: &str = "warning: inferred an integer, so a value such as 10.5 will be rejected; for an amount or a \
     measurement, add a sample with a fraction or change the type to `number`";
-const EMPTY: &str = "warning: the object is empty in every sample, so any field in it will be rejected; add a sample \
+const EMPTY_OBJECT_WARNING: &str = "warning: the object is empty in every sample, so any field in it will be rejected; add a sample \
     with its fields, or pass --open";
 
 /// The formats that samples are tested for, each with a schema that applies it to the field `a`.
@@ -32,7 +32,8 @@ struct Inference {
 }
 
 /// Drafts the contract `stem` from sample files of its payload.
-/// A field that is not in all of them is optional.
+/// A field that is not in all of them is optional. `stem` is `NAME.vN`, and with `open`, objects
+/// accept undeclared fields.
 pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Result<Draft, Findings> {
     let mut total = 0;
     let read = |file: &PathBuf| {
@@ -86,7 +87,7 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     } else if are(Value::is_boolean) {
         kind("boolean")
     } else if are(|value| value.is_number() && !value.is_f64()) {
-        inference.notes.add(at, INTEGER);
+        inference.notes.add(at, INTEGER_WARNING);
         kind("integer")
     } else if are(Value::is_number) {
         kind("number")
@@ -102,6 +103,7 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
         };
         object([("type", "array".into()), ("items", items)])
     } else if are(Value::is_object) {
+        // `closed` turns the fields into a schema, and keeps their rule for further properties.
         fields_of(&non_null, at, inference).closed()
     } else {
         cannot_infer("the type, because the sample values have different types")
@@ -109,6 +111,7 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     if non_null.len() == all.len() { schema } else { nullable(schema) }
 }
 
+/// The fields of the sample objects at one JSON pointer. A field that all have is required.
 fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields {
     // In the order of their first appearance.
     let mut names: Vec<&String> = Vec::new();
@@ -122,10 +125,11 @@ fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields 
     }
 
     if names.is_empty() && !inference.open {
-        inference.notes.add(at, EMPTY);
+        inference.notes.add(at, EMPTY_OBJECT_WARNING);
     }
 
     let mut fields = Fields::none();
+    // `further` is the schema's `additionalProperties`.
     fields.further = Json::Bool(inference.open);
     for name in names {
         let values = &by_name[name];

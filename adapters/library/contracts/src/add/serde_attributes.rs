@@ -74,7 +74,8 @@ impl Serde {
         serde
     }
 
-    /// The serialized name of a field, or of a variant, whose words start with capitals.
+    /// The serialized name of a field or variant: its own `rename`, or else its identifier under
+    /// `rule`, the container's `rename_all`.
     pub(super) fn name(&self, ident: &str, rule: Option<&str>, named: Named) -> String {
         if let Some(name) = &self.rename {
             return name.clone();

@@ -52,7 +52,7 @@ impl AdoptFiles {
     /// The file is unreadable or invalid.
     pub fn read_plan(&self, table: &str) -> anyhow::Result<Option<Plan>> {
         let file = self.plan_file(table);
-        let Some(plan) = read::<Plan>(&file)? else {
+        let Some(plan) = read_json::<Plan>(&file)? else {
             return Ok(None);
         };
         ensure!(plan.table == table, "{} is the plan of table {}", file.display(), plan.table);
@@ -77,9 +77,12 @@ impl AdoptFiles {
     ) -> anyhow::Result<Vec<PathBuf>> {
         let mut written = Vec::new();
         let mut profile_additions = String::new();
+        // Tombstones are meant for a compacted topic, so the destination must allow compaction.
         let encoding = plan.mapping.encoding.as_ref();
-        let tombstones = encoding.is_some_and(|encoding| encoding["tombstone"] == true);
+        let sends_tombstones = encoding.is_some_and(|encoding| encoding["tombstone"] == true);
 
+        // Each topic needs a contract, and a destination in the profile. The format `record`
+        // publishes the record that the plan maps from a row, instead of a JSON envelope.
         for (topic, contract) in &plan.mapping.topics {
             let destination = destination_of(contract);
             written.extend(self.write_missing_contract_files(contract, destination)?);
@@ -88,7 +91,7 @@ impl AdoptFiles {
                 profile_additions += &format!(
                     "\n[destinations.{destination}]\ntopic = \"{topic}\"\nformat = \"record\"\n"
                 );
-                if tombstones {
+                if sends_tombstones {
                     profile_additions += "compaction = \"allowed\"\n";
                 }
                 profile_additions
@@ -140,7 +143,7 @@ impl AdoptFiles {
     /// # Errors
     /// The file is unreadable or invalid.
     pub fn read_lists(&self, table: &str) -> anyhow::Result<Option<TableLists>> {
-        read(&self.lists_file(table))
+        read_json(&self.lists_file(table))
     }
 
     pub(super) fn write_lists(&self, table: &str, lists: &TableLists) -> anyhow::Result<PathBuf> {
@@ -154,6 +157,7 @@ impl AdoptFiles {
         self.plan_file(table).with_extension("table-lists.json")
     }
 
+    /// The file is named after the table, without its quotes and special characters.
     fn plan_file(&self, table: &str) -> PathBuf {
         let name = table.replace('"', "");
         let name = name.replace(|letter: char| !letter.is_alphanumeric() && letter != '.', "_");
@@ -176,7 +180,8 @@ impl NewProfile<'_> {
     }
 }
 
-fn read<T: serde::de::DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>> {
+/// Reads a plan or its table lists. `None` if the file does not exist.
+fn read_json<T: serde::de::DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>> {
     let text = match library_input::PLAN.read_to_string(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.with_context(|| format!("cannot read {}", file.display()))?,

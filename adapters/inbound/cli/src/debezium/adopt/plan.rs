@@ -125,6 +125,7 @@ impl AdoptPlan {
         });
         let plan_to_update = request.previous.as_ref().filter(|_| has_settings);
         let view = named_view.or_else(|| plan_to_update?.mapping.view.clone());
+        // The planner consumes the request, and the settings are needed again below.
         let config = request.config.clone();
         let mut draft = match view {
             Some(view) => Planner { tables }.plan_polled(request, view).await?,
@@ -135,6 +136,7 @@ impl AdoptPlan {
         let brokers = &self.brokers;
         let mut written = Vec::new();
         if let Some(plan) = &mut draft.plan {
+            // The connector's table filters are saved beside the plan.
             let lists = TableLists::of(tables, plan, &config, &mut draft.remarks).await?;
 
             plan.table = adopted_as.unwrap_or_else(|| plan.table.clone());
@@ -189,6 +191,7 @@ async fn follow_rename(
     Ok(Some(adopted_as))
 }
 
+/// Applies each `--rename-column OLD=NEW` to the table's existing plan.
 fn rename_columns(request: &mut Request, renames: &[(String, String)]) -> anyhow::Result<()> {
     for (old, new) in renames {
         let plan = request
@@ -310,6 +313,7 @@ fn require_router_prefix(settings: &[(String, String)]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Splits a connector's REST address into the URL of Kafka Connect and the connector's name.
 fn parse_address(address: &str) -> anyhow::Result<Connector> {
     let path = address.trim_end_matches('/');
     let Some((url, name)) = path.rsplit_once("/connectors/") else {

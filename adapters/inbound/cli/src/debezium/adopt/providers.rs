@@ -39,7 +39,7 @@ pub(super) fn resolve(
     syntax: &Syntax,
 ) -> anyhow::Result<Vec<Resolved>> {
     let mut resolved = Vec::new();
-    for (key, text) in config.0.iter_mut().filter(|(key, _)| is_planned(key)) {
+    for (key, text) in config.0.iter_mut().filter(|(key, _)| is_needed_by_plan(key)) {
         let mut values = Vec::new();
         *text = expand(key, text, syntax, &mut values).with_context(|| key.clone())?;
         resolved.extend(values.into_iter().map(|value| Resolved { setting: key.clone(), value }));
@@ -47,8 +47,8 @@ pub(super) fn resolve(
     Ok(resolved)
 }
 
-/// Replaces the placeholders in a part of the setting `key`, and adds what it looked up to
-/// `values`.
+/// Returns `rest`, which is text of the setting `key`, with its placeholders replaced. Each value
+/// that is looked up is added to `values`, which also counts towards [`MAX_LOOKUPS`].
 fn expand(
     key: &str,
     mut rest: &str,
@@ -114,7 +114,7 @@ pub(super) fn annotate(resolved: Vec<Resolved>, remarks: &mut Vec<Remark>) {
 }
 
 /// Whether `adopt plan` needs this setting's value.
-fn is_planned(key: &str) -> bool {
+fn is_needed_by_plan(key: &str) -> bool {
     PLANNED_PREFIXES.split(' ').any(|start| key.starts_with(start))
         || key.ends_with(".converter")
         || key.ends_with(".schemas.enable")
@@ -138,20 +138,22 @@ fn look_up(reference: &str, syntax: &Syntax) -> anyhow::Result<Option<String>> {
                 .or_else(|| file.get(name).cloned());
             value.filter(|value| !value.is_empty()).or(default)
         }
+        // Kafka Connect: a template's variable, or an environment or file config provider.
         (_, None) => environment_variable(reference),
         (_, Some(("env" | "strimzienv", name))) => {
             environment_variable(name.trim_start_matches(':'))
         }
         (_, Some(("file" | "strimzifile", place))) => match place.split_once(':') {
-            Some((path, key)) => property(path, key)?,
+            Some((path, key)) => read_property(path, key)?,
             None => None,
         },
         _ => None,
     })
 }
 
-/// `None` if this machine lacks the file, or the file lacks the key.
-fn property(path: &str, key: &str) -> anyhow::Result<Option<String>> {
+/// Reads one key of a properties file. `None` if the file cannot be opened on this machine, or
+/// lacks the key. A file with invalid content is an error.
+fn read_property(path: &str, key: &str) -> anyhow::Result<Option<String>> {
     match library_input::CONNECTOR.read_to_string(path) {
         Ok(text) => Ok(properties::parse(&text).with_context(|| path.to_owned())?.remove(key)),
         Err(error) if error.kind() == ErrorKind::InvalidData => {

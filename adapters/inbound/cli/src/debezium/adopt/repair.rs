@@ -43,6 +43,12 @@ pub struct Target {
     why: CutoverJustification,
 }
 
+/// The result of a repair, in both output formats.
+struct Report {
+    json: serde_json::Value,
+    text: String,
+}
+
 impl AdoptRepair {
     /// The table as it was typed, and the audit fields.
     pub fn target(&self) -> (&str, &CutoverJustification) {
@@ -52,7 +58,8 @@ impl AdoptRepair {
         (&target.table, &target.why)
     }
 
-    /// Makes the change to the adoption named `table`.
+    /// Makes the repair and prints its result. `table` is the name under which the table was
+    /// adopted, and `action` has the fields for the audit log.
     ///
     /// # Errors
     /// The store or the output fails.
@@ -63,20 +70,21 @@ impl AdoptRepair {
         action: &ActionContext,
         json: bool,
     ) -> anyhow::Result<Exit> {
-        let outcome = match self {
+        // The error is the reason why nothing was changed.
+        let outcome: Result<Report, String> = match self {
             Self::Acknowledge(_) => {
                 store.acknowledge_missed_rows(table, action).await?;
-                Ok((
-                    json!({ "acknowledged": table }),
-                    format!("acknowledged the missed rows of {table}"),
-                ))
+                Ok(Report {
+                    json: json!({ "acknowledged": table }),
+                    text: format!("acknowledged the missed rows of {table}"),
+                })
             }
             Self::CaptureMode { mode, .. } => {
                 match store.set_capture_mode(table, mode, action).await? {
-                    Lock::Acquired => Ok((
-                        json!({ "updated": table, "captureMode": mode }),
-                        format!("the capture mode of {table} is {mode}"),
-                    )),
+                    Lock::Acquired => Ok(Report {
+                        json: json!({ "updated": table, "captureMode": mode }),
+                        text: format!("the capture mode of {table} is {mode}"),
+                    }),
                     Lock::Busy => {
                         Err(format!("an open transaction holds a lock on {table}; try again"))
                     }
@@ -87,19 +95,19 @@ impl AdoptRepair {
                     0 => Err(format!(
                         "no queued row of {table} has a column {from} instead of {to}; see `countersign adopt status`"
                     )),
-                    rows => Ok((
-                        json!({ "updated": table, "rows": rows }),
-                        format!(
+                    rows => Ok(Report {
+                        json: json!({ "updated": table, "rows": rows }),
+                        text: format!(
                             "repaired and queued {rows} rows; check them with `countersign adopt status`"
                         ),
-                    )),
+                    }),
                 }
             }
         };
 
         match outcome {
-            Ok((result, _)) if json => print_line(result)?,
-            Ok((_, text)) => print_line(text)?,
+            Ok(report) if json => print_line(report.json)?,
+            Ok(report) => print_line(report.text)?,
             Err(reason) => {
                 print_stderr(format_args!("nothing was changed, because {reason}"));
                 return Ok(Exit::Rejected);

@@ -64,6 +64,7 @@ pub async fn retry_quarantined(
     mut action: ActionContext,
     json: bool,
 ) -> anyhow::Result<Exit> {
+    // The audit log records this permission, which is that of resolving failed events.
     action.permission = Permission::Dispose.as_str();
     let rows = store.retry(table, &action).await?;
     if json {
@@ -92,6 +93,7 @@ pub async fn discard_quarantined(
         return Ok(Exit::Rejected);
     }
 
+    // The audit log records this permission, which is that of actions that lose data.
     action.permission = Permission::Destroy.as_str();
     let discarded = store.discard(table, ids, &action).await?;
     if json {

@@ -38,6 +38,7 @@ impl CutoverObserver for CutoverPrinter {
         let _ = writeln!(
             io::stderr(),
             "{}",
+            // Adds this command's `--profile` and `--database` to any command in the text.
             crate::operator::suggestion::aimed_message(&line.to_string())
         );
     }
@@ -46,16 +47,17 @@ impl CutoverObserver for CutoverPrinter {
 /// Every step, followed by the summary.
 pub(super) fn status(cutover: &Cutover) -> String {
     let steps = cutover.steps.iter().enumerate().map(|(index, step)| {
+        // `done` is the number of completed steps.
         let mark = match index {
             _ if index < cutover.done => "done",
             _ if index == cutover.done && cutover.state == CutoverState::Running => "next",
             _ => "",
         };
-        let last = if step.point_of_no_return { " (point of no return)" } else { "" };
+        let irreversible_note = if step.point_of_no_return { " (point of no return)" } else { "" };
         let number = index + 1;
         let name = &step.name;
         let description = &step.description;
-        format!("{mark:<4} {number:>2}. {name}: {description}{last}")
+        format!("{mark:<4} {number:>2}. {name}: {description}{irreversible_note}")
     });
     let mut lines: Vec<_> = steps.collect();
     lines.push(format!("parameters: {}", cutover.parameters));

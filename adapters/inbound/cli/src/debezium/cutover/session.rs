@@ -68,6 +68,7 @@ impl CutoverSession {
         })
     }
 
+    /// Prints the result of a cutover command, and returns its exit code.
     pub(super) async fn conclude(&self, result: Result<Cutover, Error>) -> anyhow::Result<Exit> {
         match result {
             Ok(cutover) if self.json => print_line(serde_json::to_string(&cutover)?)?,
@@ -82,7 +83,9 @@ impl CutoverSession {
             Err(Error::Store(error)) => return Err(error.into()),
             Err(error) => {
                 print_stderr(error);
-                match self.runner.store.find(None).await {
+                // A failed step can leave appends frozen, so the latest cutover's state is shown.
+                let latest = self.runner.store.find(None).await;
+                match latest {
                     Ok(Some(cutover)) => print_stderr(render::summary(&cutover)),
                     _ => print_stderr("appends may be frozen; run `countersign cutover status`"),
                 }

@@ -47,7 +47,8 @@ pub(crate) struct Action {
     pub(crate) destructive: bool,
     /// Whether the form asks for an approval ticket.
     pub(crate) approval: bool,
-    /// The version that the operator saw: an event's generation and row version, or the epoch.
+    /// The version of the target that the operator saw. The form keeps it in a hidden field, so
+    /// that the action is rejected if the target has changed meanwhile.
     pub(crate) seen: String,
     /// The API route.
     pub(crate) path: String,
@@ -137,7 +138,7 @@ impl Field {
     }
 }
 
-/// A required text field.
+/// A required text field. `option` is its CLI flag; see [`Field`] for the other arguments.
 pub(crate) const fn field(
     name: &'static str,
     label: &'static str,
@@ -220,6 +221,7 @@ impl Action {
     pub(crate) fn request(&self, params: &Params) -> Value {
         let mut request = self.body.clone();
         request["reasonCode"] = "OPERATOR".into();
+        // The API always requires the audit fields, so those that are optional get a default.
         for field in self.justification().iter().filter(|field| field.optional) {
             request[field.name] = DEFAULT_JUSTIFICATION.into();
         }

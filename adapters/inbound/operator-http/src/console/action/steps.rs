@@ -22,7 +22,7 @@ pub(crate) struct Steps<'c> {
     pub(crate) needed: &'c [Permission],
     /// Whether one operator must approve it, and another start it.
     pub(crate) needs_approver: bool,
-    /// Whether it came to need that approval after it started.
+    /// Whether it can be approved while paused, because it came to need approval after it started.
     pub(crate) approves_when_paused: bool,
     /// The operator who requested it, if the approval rule forbids them to approve it.
     pub(crate) requester: Option<&'c str>,
@@ -57,6 +57,7 @@ impl Steps<'_> {
         BulkStep::ALL.iter().map(|step| self.action(principal, *step)).collect()
     }
 
+    /// Whether the current state allows the step, whoever takes it.
     fn allows(&self, step: BulkStep) -> bool {
         let state = BulkState::from_name(self.state);
         let is_next = state.and_then(|state| state.after(step)).is_some();
@@ -67,7 +68,10 @@ impl Steps<'_> {
         }
     }
 
+    /// Describes one step's button and form.
     fn action(&self, principal: &Principal, step: BulkStep) -> Action {
+        // The arguments are the URL segment and CLI subcommand, the button's label, the text beside
+        // it, and the message after success.
         let described = |word, name, effect: &str, confirmation| Action {
             word,
             name,

@@ -91,6 +91,7 @@ pub(crate) async fn erasure(
     PathId(id): PathId<CommandId>,
 ) -> Result<Json<Erasure>, ApiError> {
     let erasure = api.history.erasure(&principal, &id).await?;
+    // The reason is stored only in the audit log's row for the request.
     let reason = api.erasure_request(&principal, &id).await?.and_then(|row| row.entry.reason);
     Ok(Json(Erasure { reason, ..erasure.into() }))
 }
@@ -110,6 +111,7 @@ pub(crate) async fn erasure_offsets(
     Ok(Json(ErasureOffsets::new(records, limit)))
 }
 
+/// The aggregate or tenant that a request asks to erase.
 fn subject(request: EraseRequest) -> Result<ErasureSubject, ApiError> {
     let aggregate = optional("aggregate", request.aggregate.map(AggregateId::parse))?;
     let aggregate_type =
@@ -131,6 +133,7 @@ fn subject(request: EraseRequest) -> Result<ErasureSubject, ApiError> {
     }
 }
 
+/// The API error for a refused step, which says what to do next.
 fn rejection(refusal: ErasureRefusal) -> ApiError {
     let state = match refusal {
         ErasureRefusal::Step(StepError::State(state)) => state,

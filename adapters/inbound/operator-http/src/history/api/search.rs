@@ -43,6 +43,8 @@ pub(crate) async fn search(
     let has_type = |name: &str| aggregate_type.as_ref().is_none_or(|wanted| wanted == name);
     found.events.retain(|event| has_type(&event.aggregate_type));
 
+    // Add what each subscription did with the events. A position is an event's number in the
+    // outbox.
     let positions: Vec<_> = found.events.iter().map(|event| event.position).collect();
     let outcomes = api.history.consumer_outcomes(&principal, &positions).await?;
     // Only the first page lists scheduled events and erasures.
@@ -51,13 +53,14 @@ pub(crate) async fn search(
     }
 
     let mut scheduled = scheduled(&api, &principal, &filter).await?;
+    // A scheduled event names its aggregate as `TYPE ID`.
     scheduled.retain(|event| event.aggregate.split(' ').next().is_some_and(has_type));
     let erased = api.history.erased_events(&principal, filter).await?;
     Ok(Json(HistoryPage { scheduled, ..HistoryPage::new(found, &outcomes, erased) }))
 }
 
-/// The scheduled events of the query's aggregate. They have neither a state in the outbox nor a time
-/// of append, so a query with those has none.
+/// The aggregate's *scheduled* events, which enter the outbox when they are due. They have neither
+/// a state in the outbox nor a time of append, so a query with those has none.
 async fn scheduled(
     api: &Api,
     principal: &Principal,
@@ -128,6 +131,7 @@ pub(crate) async fn missing_event(
         return ApiError::detailed(Code::NOT_FOUND, detail);
     }
 
+    // With `or_event_id`, the value of `aggregate` also matches an event's id.
     let query = EventQuery {
         aggregate: Some(event_id.to_string()),
         or_event_id: true,
@@ -147,6 +151,7 @@ pub(crate) async fn missing_event(
     ApiError::detailed(Code::NOT_FOUND, detail)
 }
 
+/// Converts the query parameters to the store's query. `id` matches an aggregate or an event.
 fn filter(query: HistoryQuery) -> Result<EventQuery, ApiError> {
     if query.id.is_some() && query.aggregate.is_some() {
         let message = "/id: cannot be combined with `aggregate`; pass one of them";
@@ -167,7 +172,7 @@ fn filter(query: HistoryQuery) -> Result<EventQuery, ApiError> {
     })
 }
 
-/// A store without event search reports it as not found.
+/// Explains `Denial::Unknown`, which a store without event search returns for every search.
 fn unsupported(denial: Denial) -> ApiError {
     match denial {
         Denial::Unknown => ApiError::detailed(

@@ -10,6 +10,7 @@ use domain_core::permission::Permission;
 use library_operator_api::erasure::Erasure;
 use serde_json::json;
 
+/// The permissions that every step of an erasure requires.
 const NEEDED: &[Permission] = &[Permission::Dispose, Permission::Destroy];
 
 /// Previews a new erasure.
@@ -66,6 +67,8 @@ pub(crate) fn offered_steps(principal: &Principal, erasure: &Erasure) -> Vec<Act
 /// although the first submission has changed the state.
 pub(crate) fn erasure_steps(principal: &Principal, erasure: &Erasure) -> Vec<Action> {
     let id = &erasure.erasure_id;
+    // `word` ends the form's URL, and is the CLI subcommand and, in capitals, the API's step.
+    // `name` labels the button, `effect` explains it, and `confirmation` follows its success.
     let step = |word: &'static str, name, effect: &str, confirmation| Action {
         word,
         name,

@@ -43,6 +43,7 @@ fn row(erasure: &Erasure) -> Markup {
     }
 }
 
+/// What has been erased, or before the start what would be.
 fn counts(erasure: &Erasure) -> &ErasureCounts {
     if has_started(erasure) { &erasure.erased } else { &erasure.preview }
 }
@@ -67,6 +68,7 @@ fn target(erasure: &Erasure) -> String {
     parts.join(" of ")
 }
 
+/// Shows the form that requests an erasure or, if it was submitted, creates the preview.
 pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
     let actions = vec![erasure_preview(&context.who)];
     // The form's idempotency key becomes the erasure's id.
@@ -75,6 +77,7 @@ pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, Er
     serve_form(&context, actions, "preview", form, placement).await
 }
 
+/// One erasure, with its next steps and the Kafka records that it cannot delete.
 pub(crate) async fn show(
     context: Context,
     Path(id): Path<String>,
@@ -103,6 +106,8 @@ pub(crate) async fn show(
     Ok(page(&context, "Erasure", &body))
 }
 
+/// Shows the form of the step named `word`, such as `approve`, or takes the step if it was
+/// submitted. The ticket and reason stay in the URL, to prefill the next step's form.
 pub(crate) async fn step(
     context: Context,
     Path((id, word)): Path<(String, String)>,
@@ -129,7 +134,7 @@ fn summary(erasure: &Erasure) -> Markup {
         }
         dl.facts {
             @if erasure.state != "COUNTING" {
-                dt { @if started { "Erased" } @else { "Preview" } } dd { (extent(counts)) }
+                dt { @if started { "Erased" } @else { "Preview" } } dd { (counts_in_words(counts)) }
             }
             @if !erasure.matches.is_empty() {
                 dt { "Matches" } dd { @for item in &erasure.matches {
@@ -146,7 +151,7 @@ fn summary(erasure: &Erasure) -> Markup {
     }
 }
 
-fn extent(counts: &ErasureCounts) -> Markup {
+fn counts_in_words(counts: &ErasureCounts) -> Markup {
     html! {
         (quantity(&count(counts.events), "events")) " (" (count(counts.undelivered)) " undelivered), "
         (quantity(&count(counts.held_records), "stored consumer records"))

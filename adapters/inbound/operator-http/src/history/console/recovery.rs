@@ -15,6 +15,7 @@ use library_operator_api::status::DeploymentStatus;
 use library_operator_api::verification::{Verification, VerificationItems, VerificationList};
 use maud::{Markup, html};
 
+/// The Recovery page: its actions, the findings of the background check, and the verifications.
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let reconciliation = super::reconciliation::section(&context, &params).await?;
     let list: VerificationList = context.get("/verifications").await?;
@@ -37,7 +38,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
 }
 
 /// Whether a destination has a topic to verify. A destination that keeps its events in a log in
-/// PostgreSQL has none.
+/// PostgreSQL has none, and the console of `countersign dev` offers no verification.
 async fn has_topic(context: &Context) -> Result<bool, ErrorPage> {
     let DeploymentStatus { destinations, .. } = context.get("/status").await?;
     let are_logs = !destinations.is_empty()
@@ -61,6 +62,7 @@ fn row(report: &Verification) -> Markup {
     }
 }
 
+/// Shows or submits the form of the action named `word`, which is `verify` or `republish`.
 pub(crate) async fn start(
     context: Context,
     Path(word): Path<String>,
@@ -78,6 +80,7 @@ pub(crate) async fn start(
     serve_form(&context, actions, &word, form, placement).await
 }
 
+/// One verification's result, with the missing and different events and a button to republish them.
 pub(crate) async fn report(
     context: Context,
     Path(id): Path<String>,
@@ -109,6 +112,7 @@ pub(crate) async fn report(
 
 fn summary(report: &Verification) -> Markup {
     let done = report.state == "DONE";
+    // Each has a label, a count and whether it is alarming, which `data-still` highlights.
     let figures = [
         ("Found", report.found, false),
         ("Missing", report.missing, report.missing > 0),

@@ -1,5 +1,8 @@
-//! Starting a verification, and previewing a republish.
-//! The later steps of a republish are those of a bulk action.
+//! Describes two console forms. A *verification* compares a topic with the events recorded as
+//! delivered to it, and a *republish* sends delivered events again. The form only previews the
+//! republish; its later steps are those of a bulk action.
+//!
+//! A field is given by its name in the API request, its label, its hint and its CLI flag.
 
 use crate::console::action::{Action, Field, PREVIEWED, TIME_HINT, field, missing};
 use crate::console::suggestions::Known;
@@ -55,6 +58,7 @@ pub(crate) fn republish_preview(principal: &Principal) -> Action {
         filter("since", "Appended at or after", TIME_HINT, "--since"),
         filter("until", "Appended before", "", "--until"),
     ];
+    // These fields limit the rate, and pause after a trial batch.
     fields.extend(pacing());
 
     Action {

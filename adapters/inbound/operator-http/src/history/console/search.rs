@@ -14,7 +14,7 @@ use library_operator_api::history::{ErasureNote, HistoryLine, HistoryPage, Subsc
 use maud::{Markup, html};
 
 /// The filters, as the API and the CLI name them.
-const FILTER: [&str; 8] =
+const FILTER_NAMES: [&str; 8] =
     ["aggregate", "aggregateType", "contract", "state", "destination", "tenant", "since", "until"];
 
 const FIELDS: &[Filter] = &[
@@ -35,8 +35,8 @@ const FIELDS: &[Filter] = &[
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let aggregate = params.get("aggregate");
-    // An aggregate reads best from its start.
-    // Anything else is a live tail, because the page refreshes.
+    // `first` is the sort order. An aggregate's events start with the oldest. Any other list starts
+    // with the newest, so that the page's automatic refresh shows new events.
     let first = params.get("first").unwrap_or(aggregate.map_or("newest", |_| "oldest"));
     let query = params.with("first", Some(first)).query();
     let found = context
@@ -44,8 +44,8 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
         .await
         .map_err(|error| label_filter_errors(error, FIELDS));
 
-    let other = if first == "newest" { "oldest" } else { "newest" };
-    let reversed = params.with("cursor", None).with("first", Some(other));
+    let reversed_order = if first == "newest" { "oldest" } else { "newest" };
+    let reversed = params.with("cursor", None).with("first", Some(reversed_order));
 
     let body = html! {
         p.fine {
@@ -53,7 +53,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
                 Some(id) => { "Stored events of aggregate " strong { (id) } }
                 None => "Stored events in all states",
             }
-            ", " (first) " first. " a href={ "?" (reversed.query()) } { "Show " (other) " first" }
+            ", " (first) " first. " a href={ "?" (reversed.query()) } { "Show " (reversed_order) " first" }
         }
         (table::filter("/console/history", &params, FIELDS))
         @match &found {
@@ -77,7 +77,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
                 }
             }
         }
-        (command(&match options(&params, &FILTER) {
+        (command(&match options(&params, &FILTER_NAMES) {
             options if options.is_empty() => "countersign events tail".to_owned(),
             options => format!("countersign events history{options}"),
         }))
@@ -90,7 +90,7 @@ fn actions(context: &Context, params: &Params) -> Markup {
     // The filter as a query string, if it is set and uses only these names.
     let only = |names: &[&str]| {
         let query = params.only(names).query();
-        (!query.is_empty() && query == params.only(&FILTER).query()).then_some(query)
+        (!query.is_empty() && query == params.only(&FILTER_NAMES).query()).then_some(query)
     };
     let republish = only(&["aggregate", "destination", "tenant", "since", "until"]);
     html! { div.toolbar { div {
@@ -127,7 +127,8 @@ fn rows(events: &[HistoryLine]) -> Markup {
     table("History", &head, &body)
 }
 
-/// The cell that says what has become of an event.
+/// The cell that says what has become of an event: the event with which an operator replaced it,
+/// or else its failure, or else its state at each subscription.
 fn outcomes(event: &HistoryLine) -> Markup {
     let failure =
         event.failure.as_ref().filter(|_| event.state != State::DeliveryRecorded.as_str());

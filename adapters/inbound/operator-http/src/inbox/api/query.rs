@@ -1,4 +1,5 @@
-//! Validates the query of a list of held or retrying records.
+//! Validates the query of a list of records that a consumer could not apply: *held* ones, which
+//! wait for an operator, or *retrying* ones.
 
 use crate::api::problem::ApiError;
 use crate::api::request::{optional, variant};
@@ -8,7 +9,9 @@ use domain_core::inbox::TroubleClass;
 use library_operator_api::inbox::HeldRecords;
 use library_operator_api::records::RecordQuery;
 
+/// Converts the query parameters to the store's search. A malformed cursor starts at the beginning.
 pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
+    // The search takes these filters as text, so they are only validated.
     optional("subscription", query.subscription.clone().map(ConsumerId::parse))?;
     for (name, text) in [("contract", &query.contract), ("record", &query.record)] {
         if text.iter().any(|text| text.contains(char::is_control)) {
@@ -40,6 +43,7 @@ pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
     })
 }
 
+/// Formats a position in the list as the `cursor` parameter that [`search`] parses.
 pub(super) fn cursor(RecordCursor { since, serial }: RecordCursor) -> String {
     format!("{since}-{serial}")
 }

@@ -43,7 +43,8 @@ pub(crate) async fn record(
     Who(principal): Who,
     PathId(record): PathId<HeldRecord>,
 ) -> Result<Json<HeldLine>, ApiError> {
-    let held = api.held(&principal, Some(&record), 1).await?;
+    let limit = 1;
+    let held = api.held(&principal, Some(&record), limit).await?;
     let held = with_details(&api, &principal, held).await?.pop();
     match held {
         Some(held) => Ok(Json(held)),
@@ -66,6 +67,7 @@ fn not_held(event: Option<EventId>) -> ApiError {
     error
 }
 
+/// Adds each record's aggregate, contract and failed attempts.
 async fn with_details(
     api: &Api,
     principal: &Principal,

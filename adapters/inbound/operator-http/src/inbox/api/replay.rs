@@ -30,12 +30,14 @@ pub(crate) async fn replays(
     Who(principal): Who,
 ) -> Result<Json<Replays>, ApiError> {
     let mut replays = api.replays(&principal, None, MAX_LISTED).await?;
+    // A replay that reprocesses events waits for approval, so it stays listed however old it is.
     let mut older = api.view.unstarted_reprocessing(MAX_LISTED).await.map_err(Denial::from)?;
     older.retain(|replay| replays.iter().all(|listed| listed.id != replay.id));
     replays.extend(older);
     Ok(Json(Replays { replays: with_requests(&api, &principal, replays).await? }))
 }
 
+/// Adds each replay's request and approvals from the audit log.
 async fn with_requests(
     api: &Api,
     principal: &Principal,
@@ -57,7 +59,8 @@ pub(crate) async fn status(
     Who(principal): Who,
     PathId(replay): PathId<CommandId>,
 ) -> Result<Json<ReplayLine>, ApiError> {
-    let found = api.replays(&principal, Some(&replay), 1).await?;
+    let limit = 1;
+    let found = api.replays(&principal, Some(&replay), limit).await?;
     Ok(Json(with_requests(&api, &principal, found).await?.pop().ok_or(Code::NOT_FOUND)?))
 }
 

@@ -57,8 +57,9 @@ fn check_ranges(request: &ReplayRequest) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The consumer's own topic, which a destination's name also stands for. Dead-letter topics are not
-/// stored, so a consumer of Kafka may have any other topic that no destination uses.
+/// Resolves the topic that the operator `entered`. That is a topic which the consumer has
+/// `subscribed` to, or the name of the *destination* that publishes to it. Dead-letter topics are
+/// not stored, so for a consumer of Kafka any topic that no destination uses is accepted too.
 fn topic(
     entered: &str,
     subscribed: &[&SubscriptionStatus],
@@ -76,6 +77,7 @@ fn topic(
     }
 
     let is_log = |topic: &str| LogTopic::parse(topic).is_some();
+    // None of these can be a dead-letter topic.
     if destination.is_some()
         || is_log(entered)
         || subscribed.iter().all(|known| is_log(&known.topic))
@@ -89,6 +91,8 @@ fn topic(
     Ok(entered.to_owned())
 }
 
+/// Rejects a partition beyond the highest count that the subscription or a destination knows for
+/// the topic. A count of 0 means that none is known.
 fn check_partition(
     partition: Option<i32>,
     subscription: &SubscriptionStatus,
@@ -104,8 +108,8 @@ fn check_partition(
     Ok(())
 }
 
-/// Splits `NAME.vN`, as lists print a contract. Any name and version is valid, because other
-/// producers may write to the topic.
+/// Splits a contract that is entered as `NAME.vN`, as lists print it, into its name and payload
+/// version. Any name and version is valid, because other producers may write to the topic.
 fn with_split_contract(mut request: ReplayRequest, deployment: &DeploymentStatus) -> ReplayRequest {
     let Some(entered) = request.contract.clone() else {
         return request;

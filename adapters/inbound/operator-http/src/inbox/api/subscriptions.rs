@@ -1,4 +1,4 @@
-//! Subscriptions: state and lag.
+//! The route that lists *subscriptions*, the named consumers of topics, with their state and lag.
 
 pub(crate) use library_operator_api::subscriptions::*;
 
@@ -17,6 +17,9 @@ pub(crate) async fn subscriptions(
     Who(principal): Who,
 ) -> Result<Json<SubscriptionList>, ApiError> {
     let statuses = api.subscriptions(&principal).await?;
+
+    // Fetch what the statuses lack: the failed attempts of their oldest retries, the number of
+    // records that each filter left out, and their health, which not every store has.
     let retries = statuses.iter().flat_map(|status| &status.oldest_retries);
     let records: Vec<_> = retries.map(|retry| retry.record.clone()).collect();
     let mut details = api.retry_details(&principal, &records).await?;
@@ -28,14 +31,15 @@ pub(crate) async fn subscriptions(
 
     let mut list = SubscriptionList::from(statuses);
     for subscription in &mut list.subscriptions {
-        let key = (subscription.name.clone(), subscription.topic.clone());
+        let name_and_topic = (subscription.name.clone(), subscription.topic.clone());
         subscription.add_health(&health);
-        subscription.filtered = filtered.remove(&key);
+        subscription.filtered = filtered.remove(&name_and_topic);
         for retry in &mut subscription.oldest_retries {
             retry.details = details.remove(&retry.record).map(Into::into);
         }
     }
 
+    // These consumers read their topics themselves, and only record receipts to discard duplicates.
     let receive_only = api.receive_only_consumers(&principal).await?;
     list.receive_only = receive_only.into_iter().map(Into::into).collect();
     Ok(Json(list))

@@ -25,6 +25,7 @@ use domain_core::severity::code;
 use library_operator_api::attempts::{RecordDetails, RetryList};
 use maud::{Markup, html};
 
+/// The Consumers page: the subscriptions, and their held and retrying records.
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let held: HeldRecords = context.get(&HELD.path(&params)).await?;
     let retrying: RetryList = context.get(&RETRYING.path(&params)).await?;
@@ -102,6 +103,7 @@ struct Failed {
 
 /// Looks for the record among the retrying ones, and then among the held ones.
 async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
+    // `HeldRecord` is the id of any stored record, and the list of retries rejects a malformed one.
     if id.parse::<HeldRecord>().is_ok() {
         let mut list: RetryList = context.get(&url("/inbox/retries", &[("record", id)])).await?;
         if let Some(retry) = list.records.pop() {
@@ -133,6 +135,7 @@ pub(super) async fn details(context: &Context, id: &str) -> RecordDetails {
     find(context, id).await.map(|failed| failed.details).unwrap_or_default()
 }
 
+/// The page of one failed record, with its attempts and actions.
 pub(crate) async fn record(
     context: Context,
     Path(id): Path<String>,

@@ -17,7 +17,7 @@ use domain_core::permission::Permission;
 use serde_json::Value;
 
 /// Reprocessing needs the same permissions as skipping an event.
-fn needed(reprocess: bool) -> &'static [Permission] {
+fn required_permissions(reprocess: bool) -> &'static [Permission] {
     Permission::of(if reprocess { Disposition::Skip } else { Disposition::Requeue })
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn replay_preview(principal: &Principal, params: &Params) -> Action {
         effect: "The consumer counts the matching events without applying them. \
                  You can then start or cancel the replay."
             .to_owned(),
-        unavailable: missing(principal, needed(reprocess)),
+        unavailable: missing(principal, required_permissions(reprocess)),
         confirmation: PREVIEWED,
         path: "/replays".to_owned(),
         fields: preview_fields(),
@@ -48,6 +48,8 @@ pub(crate) fn replay_preview(principal: &Principal, params: &Params) -> Action {
     }
 }
 
+/// Each field has its name in the API request, its label, its hint and its CLI flag. The flag is
+/// empty for those that [`replay_preview`] puts into the command itself.
 fn preview_fields() -> Vec<Field> {
     vec![
         field("consumer", "Consumer", "Its name in the profile.", "")
@@ -78,6 +80,7 @@ fn preview_fields() -> Vec<Field> {
                 ("", "Ignore them; apply only missing events"),
                 ("true", "Reprocess them; needs a second operator's approval"),
             ]),
+            // A blank choice is not sent, so any value means yes.
             read: |_| Value::Bool(true),
             ..field("anew", "Events that were already applied", "", "").optional()
         },
@@ -101,7 +104,7 @@ pub(crate) fn replay_steps(replay: &ReplayLine) -> Steps<'_> {
     Steps {
         id: &replay.id,
         state: &replay.state,
-        needed: needed(reprocess),
+        needed: required_permissions(reprocess),
         needs_approver: reprocess,
         approves_when_paused: false,
         requester: replay.requested_by.as_deref(),

@@ -1,5 +1,8 @@
 //! The console's tables of subscriptions, and of consumers that read Kafka themselves and only
 //! deduplicate here.
+//!
+//! A subscription's lag is its *unread* records and those *stored* in the database. A stored record
+//! that failed is *retrying* automatically, or *held* until an operator acts.
 
 use super::filters::{HELD, RETRYING};
 use crate::console::action::LinkedAction;
@@ -32,6 +35,7 @@ pub(crate) fn section(principal: &Principal, subscriptions: &[SubscriptionLine])
 }
 
 fn row(principal: &Principal, subscription: &SubscriptionLine) -> Markup {
+    // Any other state links to the runbook of its own name, if there is one.
     let runbook = match subscription.state.as_str() {
         "STALLED" => code::CONSUMER_WAITS,
         "PAUSED" | "PAUSE_PENDING" => code::SUBSCRIPTION_PAUSED,
@@ -72,6 +76,7 @@ fn records_url(subscription: &SubscriptionLine) -> String {
 /// Links to the actions that suit a subscription's state and the principal's roles.
 fn actions(principal: &Principal, subscription: &SubscriptionLine) -> Markup {
     let is_paused = subscription.paused_seconds.is_some();
+    // Each has a link's label, its action, and whether it suits the subscription's state.
     let offers = [
         ("Retry all now", ActionKind::RetryNow, subscription.retrying > 0 && !is_paused),
         ("Pause subscription", ActionKind::PauseSubscription, !is_paused),

@@ -1,4 +1,6 @@
-//! Actions on events and on the outbox.
+//! The routes of operator actions on events and on the outbox, and the helpers with which every
+//! action route responds. A *disposition* changes an event's state, as a requeue or a skip does.
+//!
 //! Repeating a request returns the same response and changes nothing.
 
 use crate::api::Api;
@@ -80,6 +82,7 @@ pub(crate) async fn pause(
     let pause = super::pauses::target(&api, &principal, &request).await?;
     let paused = request.paused;
     let action = request.into_action(key, OperatorAction::Pause { pause, paused })?;
+    // An unpause that changes nothing explains that each target is paused separately.
     perform(&api, &principal, action).await.map_err(|mut error| {
         if error.problem.code == Code::UNCHANGED.as_str() && !paused {
             super::pauses::NOT_PAUSED.clone_into(&mut error.problem.detail);
@@ -142,8 +145,8 @@ pub(crate) async fn epoch(
     perform(&api, &principal, request.into_action(key, action)?).await
 }
 
-/// Executes an action and builds its response. A requeue that is rejected in `HOLD` would fail
-/// again, and gets a message that says so.
+/// Executes an action and builds its response. A requeue of an event in `HOLD` is rejected only if
+/// its payload is invalid, so that error says that sending the same bytes cannot help.
 pub(crate) async fn perform(
     api: &Api,
     principal: &Principal,
@@ -167,6 +170,7 @@ pub(crate) async fn perform(
     Ok(respond(outcome?))
 }
 
+/// The response with an action's stored JSON `outcome`. `again` is set for a repeated request.
 pub(crate) fn respond(ActionOutcome { outcome, again }: ActionOutcome) -> Response {
     let headers = [(CONTENT_TYPE, "application/json")];
     // A repeated request gets the same body, so only this header identifies it.
@@ -174,6 +178,7 @@ pub(crate) fn respond(ActionOutcome { outcome, again }: ActionOutcome) -> Respon
     (headers, replayed, outcome).into_response()
 }
 
+/// The API error for an action that the store has rejected.
 pub(crate) fn rejected(rejection: Rejection) -> ApiError {
     match rejection {
         Rejection::NotFound(detail) => ApiError::detailed(Code::NOT_FOUND, detail),

@@ -16,8 +16,8 @@ use library_operator_api::audit::AuditPage;
 
 const DEFAULT_LIMIT: u32 = 100;
 
-/// An action's name in the audit log, and the commands for it. The other actions declare their
-/// command in a *descriptor*.
+/// An action's name in the audit log, and the CLI subcommands and aliases that perform it. Actions
+/// of an [`ActionKind`] are not listed, because their *descriptor* declares both names.
 const COMMANDS: &[(&str, &[&str])] = &[
     ("remediate_and_requeue", &["requeue", "retry", "unhold"]),
     ("skip_with_gap", &["skip"]),
@@ -82,8 +82,8 @@ pub(crate) async fn audit(
     }))
 }
 
-/// The values of `act` that a filter means: its own text, and the actions of the commands with that
-/// name.
+/// The names in the audit log that a filter means: its own text, and the actions of the subcommands
+/// with that name. A name that the log never uses is harmless, because it matches no row.
 fn stored_names(action: &str) -> Vec<String> {
     let action = action.to_lowercase();
     if EXACT.contains(&action.as_str()) {
@@ -97,7 +97,10 @@ fn stored_names(action: &str) -> Vec<String> {
     let described = ActionKind::ALL
         .iter()
         .map(|kind| kind.descriptor())
-        .filter(|descriptor| descriptor.command[1] == action)
+        .filter(|descriptor| {
+            let [_group, subcommand] = descriptor.command;
+            subcommand == action
+        })
         .map(|descriptor| descriptor.name);
 
     let mut names: Vec<_> = listed.chain(described).map(str::to_owned).collect();

@@ -22,6 +22,7 @@ use utoipa::openapi::{ContentBuilder, ObjectBuilder, Ref, RefOr, Required, Respo
 use utoipa::{PartialSchema as _, ToSchema as _};
 use utoipa_axum::router::UtoipaMethodRouter;
 
+/// An action's POST route, with its OpenAPI schema and operation.
 pub(crate) fn route(kind: ActionKind) -> UtoipaMethodRouter<Api> {
     let descriptor = kind.descriptor();
     let schemas = vec![(schema_name(descriptor), body_schema(descriptor))];
@@ -32,6 +33,8 @@ pub(crate) fn route(kind: ActionKind) -> UtoipaMethodRouter<Api> {
     (schemas, paths, handler)
 }
 
+/// Validates a request against the action's descriptor, and executes the action. The extractors are
+/// called by hand, because only the descriptor knows whether the path has a subject.
 async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response, ApiError> {
     let descriptor = kind.descriptor();
     let (mut parts, body) = request.into_parts();
@@ -50,6 +53,7 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
     let schema = validate::compiled(descriptor.name, || json!(body_schema(descriptor)));
     let body = validate::checked(&schema, &body)?;
 
+    // An argument's value comes from the path if it is the subject, and otherwise from the body.
     let argument = |name: &str| match &subject {
         Some((parameter, value)) if *parameter == name => Some(value.as_str()),
         _ => body[name].as_str(),
@@ -68,6 +72,7 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
     outcome.map(respond).map_err(rejected)
 }
 
+/// The action's OpenAPI operation.
 fn operation(descriptor: &Descriptor) -> Operation {
     let json =
         |schema: &str| ContentBuilder::new().schema(Some(Ref::from_schema_name(schema))).build();
@@ -89,7 +94,8 @@ fn operation(descriptor: &Descriptor) -> Operation {
     });
 
     let tag = if descriptor.route.starts_with("/subscriptions/") { "inbox" } else { "outbox" };
-    // Released ids are bare verbs, which are not unique across command groups.
+    // Operation ids that were already released are bare verbs, and must stay. Verbs are not unique
+    // across command groups, so these two groups use the action's full name.
     let id = match descriptor.command {
         ["contracts" | "scheduled", _] => descriptor.name.to_owned(),
         [_, verb] => verb.replace('-', "_"),
@@ -130,6 +136,7 @@ fn body_schema(descriptor: &Descriptor) -> RefOr<Schema> {
     schema
 }
 
+/// Every option is sent as a string, whose pattern depends on its format.
 fn option_schema(option: &Parameter) -> RefOr<Schema> {
     let text = ObjectBuilder::new().schema_type(Type::String).description(Some(option.help));
     let (pattern, max_length) = match option.format {

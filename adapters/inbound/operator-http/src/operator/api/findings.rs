@@ -20,6 +20,7 @@ pub type Findings = Arc<dyn Fn() -> Vec<(About, Finding)> + Send + Sync>;
 /// The findings that a principal may see.
 pub(crate) fn visible_to(principal: &Principal, findings: &Findings) -> Vec<Finding> {
     let visible = findings().into_iter().filter(|(about, finding)| match about {
+        // Some global findings count the events or tables of all destinations.
         About::Whole(_) => !principal.is_limited() || !mixes_destinations(&finding.code),
         About::Destination(destination) => principal.destinations.covers(destination),
         // A subscription's topic mixes destinations and tenants.

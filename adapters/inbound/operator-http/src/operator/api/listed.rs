@@ -25,13 +25,13 @@ pub(crate) async fn select_listed(
     Key(key): Key,
     Body(request): Body<ListedRequest>,
 ) -> Result<Response, ApiError> {
-    let (items, allowed) = match (&request.events[..], &request.records[..]) {
+    let (items, allowed_dispositions) = match (&request.events[..], &request.records[..]) {
         (events @ [_, ..], []) => {
-            let events = parse_all("events", "EVENT_ID@GENERATION.VERSION", events, event)?;
+            let events = parse_all("events", "EVENT_ID@GENERATION.VERSION", events, parse_event)?;
             (ListedItems::Events(events), Disposition::ALL)
         }
         ([], records @ [_, ..]) => {
-            let records = parse_all("records", "RECORD@VERSION", records, record)?;
+            let records = parse_all("records", "RECORD@VERSION", records, parse_record)?;
             (ListedItems::HeldRecords(records), &[Disposition::Skip][..])
         }
         _ => {
@@ -41,13 +41,14 @@ pub(crate) async fn select_listed(
 
     let selection = ListedSelection {
         items,
-        disposition: variant("disposition", allowed, &request.disposition)?,
+        disposition: variant("disposition", allowed_dispositions, &request.disposition)?,
         filter: Filter::default(),
     };
     let outcome = api.select_listed(&principal, &key, request.why()?, selection).await?;
     outcome.map(respond).map_err(rejected)
 }
 
+/// Parses each entry of the request's list `member`. An error names the expected `syntax`.
 fn parse_all<T>(
     member: &str,
     syntax: &str,
@@ -61,7 +62,8 @@ fn parse_all<T>(
     parsed.collect()
 }
 
-fn event(target: &str) -> Option<ListedEvent> {
+/// Parses `EVENT_ID@GENERATION.VERSION`.
+fn parse_event(target: &str) -> Option<ListedEvent> {
     let (id, version) = target.rsplit_once('@')?;
     let (generation, version) = version.split_once('.')?;
     Some(ListedEvent {
@@ -71,7 +73,8 @@ fn event(target: &str) -> Option<ListedEvent> {
     })
 }
 
-fn record(target: &str) -> Option<(HeldRecord, i64)> {
+/// Parses `RECORD@VERSION` into the record's id and its row version.
+fn parse_record(target: &str) -> Option<(HeldRecord, i64)> {
     let (record, version) = target.rsplit_once('@')?;
     Some((record.parse().ok()?, version.parse().ok()?))
 }

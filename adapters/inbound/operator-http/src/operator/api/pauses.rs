@@ -1,4 +1,5 @@
-//! Translates between aggregates and the ordering keys under which their pauses are stored.
+//! Translates between *aggregates*, the entities that events are about, and the *ordering keys*
+//! under which their pauses are stored. Operators know an aggregate by its type and id.
 
 use crate::api::Api;
 use crate::api::problem::ApiError;
@@ -19,6 +20,7 @@ pub(super) async fn target(
     principal: &Principal,
     request: &PauseRequest,
 ) -> Result<PauseTarget, ApiError> {
+    // This accepts the whole outbox, a destination's name, and an ordering key.
     if let Some(target) = PauseTarget::from_parts(&request.kind, &request.name) {
         return Ok(target);
     }
@@ -67,6 +69,7 @@ async fn keys_of(
     let mut page = PageRequest { cursor: None, newest_first: true, limit: 1_000 };
     loop {
         let found = match api.history.search_events(principal, query.clone(), page).await {
+            // The store has no event search.
             Err(Denial::Unknown) => return Ok(Vec::new()),
             found => found?,
         };
@@ -82,6 +85,7 @@ async fn keys_of(
         }
     }
 
+    // Search results lack the ordering key, so `seen` loads the details of each sample.
     let mut keys = Vec::new();
     for event in samples.values() {
         let details = api.seen(principal, event).await?;

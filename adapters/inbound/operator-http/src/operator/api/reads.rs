@@ -27,7 +27,8 @@ pub(crate) async fn events(
 ) -> Result<Json<Events>, ApiError> {
     let after = filter.cursor.as_ref().and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
     let limit = filter.limit.unwrap_or(DEFAULT_LIMIT);
-    let filter = super::bulk::filter("", filter.into())?;
+    let no_field_prefix = "";
+    let filter = super::bulk::filter(no_field_prefix, filter.into())?;
     Ok(Json(api.events(&principal, filter, after, limit).await?.into()))
 }
 
@@ -63,6 +64,10 @@ pub(crate) async fn event_details(
         Err(Denial::Unknown) => return Err(missing_event(&api, &principal, &event_id).await),
         found => found?,
     };
+
+    // Gather the rest of the timeline: the approvals of operator actions, each subscription's
+    // outcome and failed attempts, the legal hold and past failures (`notes`), and the events that
+    // replace this one or that it replaces (`compensations`).
     let approvals: Vec<_> =
         api.approvals(&principal, &history.decisions).await?.into_iter().map(Into::into).collect();
     let outcomes = api.history.consumer_outcomes(&principal, &[details.position]).await?;
@@ -82,6 +87,8 @@ pub(crate) async fn event_details(
         failed_attempts,
     )
     .with_compensations(compensations);
+
+    // Where a published schema can still be edited, an invalid payload has a simpler remedy.
     if class == Some(FailureClass::InvalidPayload) && api.view.has_editable_schemas().await? {
         event.advice = event.advice.map(|_| DEVELOPMENT_PAYLOAD_ADVICE.to_owned());
     }

@@ -62,7 +62,8 @@ pub(crate) fn aggregate_pause_url(word: &str, record_key: &str) -> String {
     pause_url(word, "SCOPE", record_key)
 }
 
-/// The same for any target.
+/// The URL of the form that pauses (`fence`) or unpauses (`lift`) a target. `kind` is `EVERYTHING`,
+/// `DESTINATION` or `SCOPE`, and `name` is empty, the destination or the ordering key.
 pub(crate) fn pause_url(word: &str, kind: &str, name: &str) -> String {
     url(&format!("/console/outbox/{word}"), &[("kind", kind), ("name", name)])
 }

@@ -1,4 +1,5 @@
-//! The overview's list of two-person actions that have not started.
+//! The overview's list of actions that wait for one operator to approve them, or for another to
+//! start them: destructive bulk actions, erasures, and replays that apply events a second time.
 
 use crate::console::context::{Context, segment};
 use crate::console::page::{ErrorPage, count, quantity};
@@ -10,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
     let mut items = Vec::new();
-    let bulks: Option<BulkList> = visible(context, "/bulk").await?;
+    let bulks: Option<BulkList> = list_if_visible(context, "/bulk").await?;
     for bulk in bulks.iter().flat_map(|list| &list.selections) {
         // A republish can come to need an approval after it has started, and is then paused.
         let waits =
@@ -25,7 +26,7 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
         }
     }
 
-    let erasures: Option<ErasureList> = visible(context, "/erasures").await?;
+    let erasures: Option<ErasureList> = list_if_visible(context, "/erasures").await?;
     for erasure in erasures.iter().flat_map(|list| &list.erasures) {
         if matches!(erasure.state.as_str(), "PREVIEWED" | "APPROVED") {
             let title = format!("Erasure for {}", erasure.reference);
@@ -38,7 +39,7 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
         }
     }
 
-    let replays: Option<Replays> = visible(context, "/replays").await?;
+    let replays: Option<Replays> = list_if_visible(context, "/replays").await?;
     for replay in replays.map(|list| list.replays).unwrap_or_default() {
         if replay.state == "PREVIEWED" && replay.reprocesses() {
             let title = format!("Reprocess {} in {}", replay.topic, replay.consumer);
@@ -57,7 +58,7 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
 }
 
 /// `None` if the principal may not read the list, or the store has no such actions.
-async fn visible<T: DeserializeOwned>(
+async fn list_if_visible<T: DeserializeOwned>(
     context: &Context,
     path: &str,
 ) -> Result<Option<T>, ErrorPage> {
@@ -67,6 +68,7 @@ async fn visible<T: DeserializeOwned>(
     }
 }
 
+/// A link to an action's page. `kind` is the path segment of such pages below `/console/`.
 fn item(kind: &str, id: &str, title: &str, approver: Option<&str>) -> Markup {
     html! {
         li { div.first {

@@ -1,7 +1,8 @@
 //! The console's pages that preview, list and show *bulk actions*: one operator action, such as a
 //! requeue, on all the events or held records that match a filter.
 //!
-//! The idempotency key of the form that creates one becomes its id.
+//! The idempotency key of the form that creates one becomes its id. `word`, the last segment of a
+//! form's URL, names the action or step. A *republish* sends delivered events again.
 
 use crate::console::action::steps::request_facts;
 use crate::console::action::{
@@ -31,10 +32,11 @@ pub(crate) async fn select(
     Path(word): Path<String>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let actions = actions_on_matching_events(&context.who, &form.params, |_| true);
-    let chosen = FILTER.iter().filter_map(|name| Some((name, form.params.get(name)?)));
+    let offer_all = |_| true;
+    let actions = actions_on_matching_events(&context.who, &form.params, offer_all);
+    let set_filters = FILTER.iter().filter_map(|name| Some((name, form.params.get(name)?)));
     let subject = html! {
-        p.subject { "All events that need an operator" @for (name, text) in chosen { ", " (name) " " code { (text) } } }
+        p.subject { "All events that need an operator" @for (name, text) in set_filters { ", " (name) " " code { (text) } } }
     };
     let list = format!("/console/events?{}", form.params.only(&FILTER).query());
     let done = format!("/console/bulk/{}?{}", form.key, form.params.reasons());
@@ -42,8 +44,8 @@ pub(crate) async fn select(
     serve_form(&context, actions, &word, form, placement).await
 }
 
-/// The form is the preview: records that are held after it was shown are left out. A retry needs no
-/// second operator, so submitting the form also starts it.
+/// The form of a bulk retry or skip of held records. It is also the preview: records that are held
+/// after it was shown are left out. A retry needs no second operator, so submitting it starts it.
 pub(crate) async fn select_records(
     context: Context,
     Path(word): Path<String>,
@@ -77,6 +79,7 @@ pub(crate) async fn select_records(
     let done = format!("/console/bulk/{id}?{}", params.reasons());
     let placement = Placement { subject: &subject, back: &list, done: Some(&done) };
     let response = serve_form(&context, actions, &word, form, placement).await?;
+    // The form redirects only after it has created the bulk action.
     if word == "retry" && response.status().is_redirection() {
         start_retry(&context, &id, &params).await?;
     }
@@ -118,12 +121,12 @@ pub(super) fn verb(bulk: &BulkProgress) -> String {
 }
 
 fn row(bulk: &BulkProgress) -> Markup {
-    let chosen = bulk.filter();
+    let filter_in_words = bulk.filter();
     html! {
         tr {
             td.name { a href={ "/console/bulk/" (segment(&bulk.bulk_id)) } { (verb(bulk)) " " (quantity(&count(bulk.matched), bulk.noun())) } }
             td { (badge(&bulk.state)) }
-            td.line title=(chosen) { (chosen) }
+            td.line title=(filter_in_words) { (filter_in_words) }
             td.number data-label=(bulk.result()) { (count(bulk.applied)) }
             td.people { @if let Some(request) = &bulk.requested { "by " (person(&request.by)) " for " (request.reference) } }
             td.people { @if let Some(approver) = &bulk.approver { "approved by " (person(approver)) } }
@@ -131,6 +134,7 @@ fn row(bulk: &BulkProgress) -> Markup {
     }
 }
 
+/// The page of one bulk action, with its next steps and the items that it could not change.
 pub(crate) async fn progress(
     context: Context,
     Path(id): Path<String>,
@@ -154,6 +158,7 @@ pub(crate) async fn progress(
     Ok(page(&context, "Bulk action", &body))
 }
 
+/// Shows the form of a step, such as `approve`, or takes the step if the form was submitted.
 pub(crate) async fn step(
     context: Context,
     Path((id, word)): Path<(String, String)>,
@@ -167,10 +172,12 @@ pub(crate) async fn step(
     serve_form(&context, actions, &word, form, placement).await
 }
 
+/// A bulk action's state, selection and counts. `listed` is set if the operator picked its items
+/// one by one instead of by a filter.
 fn summary(bulk: &BulkProgress) -> Markup {
     let republish = bulk.republish.as_ref();
     let processed = bulk.applied + bulk.conflicted + bulk.failed;
-    let chosen = bulk.filter();
+    let filter_in_words = bulk.filter();
 
     html! {
         p.subject { strong { (verb(bulk)) } " " (badge(&bulk.state))
@@ -182,7 +189,7 @@ fn summary(bulk: &BulkProgress) -> Markup {
             (request_facts(bulk.requested.as_ref(), &bulk.approvals))
             dt { "Selected" } dd { (quantity(&count(bulk.matched), bulk.noun())) " of " (quantity(&count(bulk.aggregates), "aggregates")) ": "
                 @if bulk.listed.is_some() { "those listed below" }
-                @else if chosen.is_empty() { "all that needed an operator" } @else { (chosen) } }
+                @else if filter_in_words.is_empty() { "all that needed an operator" } @else { (filter_in_words) } }
             @if let Some(republish) = republish {
                 dt { "Matching the filter" } dd { (count(republish.selected))
                     @if bulk.matched > republish.selected { "; later events of their aggregates follow" } }

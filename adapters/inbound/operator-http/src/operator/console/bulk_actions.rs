@@ -108,10 +108,11 @@ pub(crate) fn actions_on_matching_events(
     all.map(action).collect()
 }
 
-/// The bulk actions for the held records that match the filter, and that were held before the time
-/// in `seen`.
+/// The bulk actions for the held records that match the filter. The parameter `seen` is the time at
+/// which the form was first shown, and records that were held later are left out.
 pub(crate) fn actions_on_matching_records(principal: &Principal, params: &Params) -> Vec<Action> {
     let filter = params.only(&RECORD_FILTER).with("before", params.get("seen"));
+    // The empty prefix selects every parameter.
     let records =
         Map::from_iter(filter.with_prefix("").map(|(name, text)| (name.to_owned(), text.into())));
     let action = |Button { word, name, effect, decision }: Button<Resume>| Action {
@@ -152,6 +153,8 @@ pub(crate) fn bulk_steps(progress: &BulkProgress) -> Steps<'_> {
     let unapproved = progress.needs_approval() && progress.approver.is_none();
 
     let items = quantity(&count(progress.matched), progress.noun());
+    // A *republish* sends delivered events again, and a *compensation* replaces failed events with
+    // new ones. The texts explain the Approve and the Start button.
     let (approve_effect, start_effect) = match progress.republish {
         Some(_) => (
             "Approves sending events that are past their requeue horizon. Inboxes may have forgotten their ids and apply them twice.",

@@ -22,6 +22,7 @@ const MAX_LATENCY_MS: u64 = 86_400_000;
 /// of deliveries.
 const LEAST_FAILED: f64 = 0.04;
 
+/// The charts of delivered events and of their latency. `minutes` starts with the oldest.
 pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
     let peak_events = minutes.iter().map(|minute| minute.sent).max().unwrap_or(0);
     let event_bars = Vec::from_iter(minutes.iter().map(|minute| Bar {
@@ -110,6 +111,7 @@ fn chart(name: &str, peak: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup 
     }
 }
 
+/// Draws the bars, and a grid line for each latency in `marks`.
 /// Horizontal positions are relative, so that the chart can stretch without scaling its text.
 fn plot(name: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
     let every_ten =

@@ -15,6 +15,7 @@ use maud::html;
 pub(crate) const URL: &str = "/console/controls";
 
 pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
+    // `/standing` is the API's route for the status of the outbox.
     let status: OutboxStatus = context.get("/standing").await?;
     let body = html! {
         h2 { "Whole outbox" }

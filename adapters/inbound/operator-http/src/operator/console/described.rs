@@ -65,7 +65,8 @@ pub(crate) async fn form(
     Ok(form_page(&context, &action, refused.as_ref(), &body))
 }
 
-/// Returns to the page on which the action began. A result that needs a review gets its own page.
+/// Returns to the page on which the action began, with a confirmation. The result gets its own page
+/// if it is a bulk action to review, or if its message is too long for the confirmation's cookie.
 fn result(context: &Context, descriptor: &Descriptor, form: &Form, outcome: &Value) -> Response {
     let subject = subject(descriptor, &form.params).unwrap_or("outbox");
     let message = (descriptor.success)(subject, outcome);
@@ -94,7 +95,9 @@ fn input(descriptor: &Descriptor, parameter: &Parameter) -> Input {
     match (parameter.format, parameter.name) {
         (Format::Flag, _) => Input::Flag,
         (Format::Destination, _) => Input::Name(Known::Destination),
+        // An action on a subscription calls its subject `name`.
         (_, "name" | "subscription") => Input::Name(Known::Subscription),
+        // The `contracts` commands act on one version, and other actions filter by name.
         (_, "contract") if descriptor.command[0] == "contracts" => {
             Input::Name(Known::ContractVersion)
         }
@@ -111,7 +114,7 @@ fn subject<'p>(descriptor: &Descriptor, params: &'p Params) -> Option<&'p str> {
     params.get(descriptor.subject.as_ref()?.name)
 }
 
-/// The action, with the subject that `params` has.
+/// Builds an action's form fields, API route and CLI command, for the subject that `params` has.
 pub(crate) fn action(
     descriptor: &'static Descriptor,
     principal: &Principal,

@@ -38,7 +38,7 @@ pub(crate) async fn action_form(
         p.subject { a href={ "/console/events/" (id) } { (id) } " " (badge(&event.state))
             @if let Some(failure) = &event.failure { " " (failure) } }
     };
-    let actions = all_actions(&context, &event, &form.params).await?;
+    let actions = actions_checking_legal_hold(&context, &event, &form.params).await?;
     let back = format!("/console/events/{id}");
     // On the event's own page, the fragment highlights the newest history entry.
     let latest = (form.origin_or(&back) == back).then(|| format!("{back}#latest"));
@@ -46,6 +46,7 @@ pub(crate) async fn action_form(
     serve_form(&context, actions, &word, form, placement).await
 }
 
+/// The event's page.
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
     let event: EventDetails = match context.get(&format!("/outbox/{}", segment(&id))).await {
         // An event that is not in the outbox may still be scheduled.
@@ -57,14 +58,14 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         }
         found => found?,
     };
-    let mut actions = all_actions(&context, &event, &Params::default()).await?;
+    let mut actions = actions_checking_legal_hold(&context, &event, &Params::default()).await?;
     // Accepting applies only to unverified events.
     actions.retain(|action| {
         action.word != "accept" || event.state == State::LegacyRecordedUnverified.as_str()
     });
 
     let development_sections = development::sections(&event).await?;
-    let timeline = grouped(&event.timeline);
+    let timeline = group_repeated_entries(&event.timeline);
 
     // A form returns to `#latest`. The relay may have added entries after the operator's by then.
     let latest = timeline.iter().rposition(|group| group[0].stage == "operator");
@@ -154,8 +155,9 @@ fn action_sections(principal: &Principal, event: &EventDetails, on_event: Vec<Ac
 }
 
 /// Groups the repeated steps of the relay or of one subscription, also where those of several
-/// alternate. An operator action ends every group.
-fn grouped(timeline: &[TimelineEntry]) -> Vec<Vec<&TimelineEntry>> {
+/// alternate. An operator action ends every group. An entry's source is its `stage`, such as
+/// `operator` or `subscription`, together with the name in `by`, and its step is `what`.
+fn group_repeated_entries(timeline: &[TimelineEntry]) -> Vec<Vec<&TimelineEntry>> {
     let mut groups: Vec<Vec<&TimelineEntry>> = Vec::new();
     for entry in timeline {
         // The entry joins the latest group of its source, if that is about the same step.
@@ -185,8 +187,8 @@ pub(crate) async fn actions(
     Ok(actions)
 }
 
-/// Like [`actions`], and with only the change of the legal hold that can succeed.
-async fn all_actions(
+/// Like [`actions`], but a change of the legal hold that would have no effect is unavailable.
+async fn actions_checking_legal_hold(
     context: &Context,
     event: &EventDetails,
     params: &Params,
@@ -204,6 +206,7 @@ async fn all_actions(
 }
 
 fn facts(principal: &Principal, event: &EventDetails) -> Markup {
+    // `SCOPE` is the API's name for an aggregate, and `system` stands for no tenant.
     let is_paused = event.paused_by.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
     let has_tenant = event.tenant != "system";
     let can_pause = !is_paused && missing_or_limited(principal, &[Permission::Control]).is_none();
@@ -230,6 +233,8 @@ fn facts(principal: &Principal, event: &EventDetails) -> Markup {
     }
 }
 
+/// One line of the timeline for a group of repeated entries. The `latest` one gets the anchor to
+/// which forms return.
 fn timeline_entry(group: &[&TimelineEntry], latest: bool) -> Markup {
     let entry = group[0];
     html! {

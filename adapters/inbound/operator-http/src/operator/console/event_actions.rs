@@ -17,6 +17,8 @@ use serde_json::json;
 /// The API stops counting parked events at this number.
 const COUNT_LIMIT: u64 = 1_000;
 
+/// Every action on the event, including those that are unavailable now. A submitted form's `params`
+/// have the version that was shown; otherwise the event's current version is used.
 pub(crate) fn actions_on_event(
     principal: &Principal,
     event: &EventDetails,
@@ -78,7 +80,7 @@ fn state_change(
     decision: Disposition,
     seen: &str,
 ) -> Action {
-    let behind = match event.blocks {
+    let releases_parked = match event.blocks {
         0 => String::new(),
         1 => " and releases the event parked behind it".to_owned(),
         parked => {
@@ -90,7 +92,9 @@ fn state_change(
         Disposition::Requeue => (
             "requeue",
             "Requeue",
-            format!("Sends the same event again{behind}. Consumers may receive a duplicate."),
+            format!(
+                "Sends the same event again{releases_parked}. Consumers may receive a duplicate."
+            ),
         ),
         Disposition::Hold => (
             "hold",
@@ -98,10 +102,14 @@ fn state_change(
             "Stops this event and the later events of its aggregate until an operator resolves it."
                 .to_owned(),
         ),
-        Disposition::Skip => ("skip", "Skip", format!("Abandons this event permanently{behind}.")),
-        Disposition::Compensate => {
-            ("compensate", "Compensate", format!("Replaces this event with another{behind}."))
+        Disposition::Skip => {
+            ("skip", "Skip", format!("Abandons this event permanently{releases_parked}."))
         }
+        Disposition::Compensate => (
+            "compensate",
+            "Compensate",
+            format!("Replaces this event with another{releases_parked}."),
+        ),
         Disposition::AcceptLegacy => (
             "accept",
             "Accept",

@@ -96,7 +96,9 @@ struct Tab {
     needs_operator: bool,
 }
 
+/// Counts the events in each state that this page can list.
 async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
+    // `/standing` is the API's route for the status of the outbox.
     let status: OutboxStatus = context.get("/standing").await?;
     let mut counts = Vec::new();
     for state in LISTED {
@@ -116,12 +118,12 @@ async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
 
 /// A link for each state, with its count. The counts ignore the filter, and so do the links.
 fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
-    let open = || counts.iter().filter(|count| count.state.needs_operator());
+    let unresolved = || counts.iter().filter(|count| count.state.needs_operator());
     let mut tabs = vec![Tab {
         label: "Needs an operator",
         state: None,
-        events: open().map(|count| count.events).sum(),
-        more: open().any(|count| count.more),
+        events: unresolved().map(|count| count.events).sum(),
+        more: unresolved().any(|count| count.more),
         needs_operator: true,
     }];
 
@@ -167,6 +169,7 @@ fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
 
     let body = html! { @for event in &page.events { (row(event, selectable)) } };
     let runbooks = distinct(page.events.iter().map(runbook));
+    // Notices that offer to append failed events again, instead of skipping them.
     let failed = page.events.iter().filter(|event| applies(event, Disposition::Compensate));
     let remedies = distinct(failed.filter_map(|event| {
         keep_events(&context.who, params, &event.contract, event.failure.as_deref())
@@ -184,6 +187,7 @@ fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
     }
 }
 
+/// Sorts fragments by their HTML, and removes duplicates.
 fn distinct(all: impl Iterator<Item = Markup>) -> Vec<Markup> {
     let mut all: Vec<_> = all.collect();
     all.sort_by(|left, right| left.0.cmp(&right.0));
@@ -195,12 +199,14 @@ fn runbook(event: &EventLine) -> Markup {
     runbooks::link_for_event(&event.state, event.failure.as_deref())
 }
 
+/// Whether the event's state allows the disposition, and it is no requeue that must fail again.
 fn applies(event: &EventLine, disposition: Disposition) -> bool {
     State::from_name(&event.state).is_some_and(|state| state.after(disposition).is_some())
         && !is_futile(disposition, event.failure.as_deref())
 }
 
 fn row(event: &EventLine, selectable: bool) -> Markup {
+    // The checkbox submits the version that was shown, so that a changed event is left alone.
     let seen = format!("{}.{}", event.delivery_generation, event.row_version);
     html! {
         tr {

@@ -30,6 +30,7 @@ pub(crate) fn action(principal: &Principal, id: &str) -> Action {
     }
 }
 
+/// Shows the export form of the bulk action `id` or, if it was submitted, sends the file.
 pub(crate) async fn form(
     context: Context,
     Path(id): Path<String>,
@@ -51,6 +52,8 @@ pub(crate) async fn form(
     Ok(form_page(&context, &action, refused.as_ref(), &body))
 }
 
+/// Fetches every page, and responds with a file of JSON lines. If that would be too large, it shows
+/// the CLI command instead.
 async fn download(context: &Context, action: &Action, form: &Form) -> Result<Response, ErrorPage> {
     let mut request = action.request(&form.params);
     let mut lines = String::new();

@@ -3,7 +3,8 @@
 //! *authority* is the system that publishes, and each switch of it starts a new *epoch*.
 //!
 //! Form URLs and request members use the API's names: `fence` and `lift` pause and unpause,
-//! and `resume` unfreezes.
+//! `raised` means paused, `SCOPE` is an aggregate, `admission` is the route of a freeze, and
+//! `resume` unfreezes. A field has its name in the request, its label, its hint and its CLI flag.
 
 use crate::console::action::{Action, Field, Input, field, missing, missing_or_limited};
 use crate::console::context::Params;
@@ -76,6 +77,7 @@ fn pause(principal: &Principal, params: &Params) -> Action {
 
 /// Its form lists the active pauses, each as `KIND:NAME`. A link selects one by `kind` and `name`.
 fn unpause(principal: &Principal, status: &OutboxStatus, params: &Params) -> Action {
+    // The pause to remove is the submitted one, or else the linked one, or else the first.
     let linked = params.get("kind").map(|kind| (kind, params.get("name").unwrap_or_default()));
     let first = status.pauses.first().map(|pause| (&*pause.kind, &*pause.name));
     let chosen = params.get("pause").and_then(|value| value.split_once(':')).or(linked).or(first);
@@ -109,6 +111,7 @@ fn unpause(principal: &Principal, status: &OutboxStatus, params: &Params) -> Act
     }
 }
 
+/// The target of a pause, from which its CLI commands are built.
 fn target(kind: &str, name: &str) -> PauseLine {
     PauseLine { kind: kind.to_owned(), name: name.to_owned(), aggregate: None }
 }

@@ -1,4 +1,5 @@
-//! The overview: current problems, key figures and the status of the outbox.
+//! The console's start page: current problems, key figures and the status of the outbox, which the
+//! API serves under `/standing`.
 
 use super::aggregates::pause_url;
 use super::chart::{deliveries, last_hour};
@@ -28,6 +29,7 @@ const ALARMING_AGE_SECONDS: u64 = 60;
 
 pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
     let deployment: DeploymentStatus = context.get("/status").await?;
+    // If only the problems could be read, there are no figures to show.
     if deployment.is_unknown() {
         let problems = crate::status::problems::section(&context.who, &deployment);
         return Ok(page(&context, "Overview", &problems));
@@ -110,6 +112,7 @@ fn figures(status: &OutboxStatus) -> Markup {
 fn cause(cause: &Cause) -> Markup {
     let class = cause.failure.as_deref().and_then(FailureClass::from_name);
     let advised = class.map(advice);
+    // A group without a failure class has the events that an operator has put on hold.
     let failure_filter = match &cause.failure {
         Some(failure) => ("failure", failure.as_str()),
         None => ("state", "HOLD"),

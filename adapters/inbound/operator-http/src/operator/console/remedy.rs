@@ -7,8 +7,9 @@ use domain_core::failure::FailureClass;
 use domain_core::permission::Permission;
 use maud::{Markup, html};
 
-/// A link to the bulk compensation of a contract's events, if that suits the failure, which starts
-/// with its class. It keeps the list's filter.
+/// A notice that links to a bulk *compensation*, which replaces a contract's failed events with new
+/// ones. The link keeps the list's `filter`. `failure` has the form `CLASS: reason`, and the result
+/// is `None` if a compensation does not suit that class.
 pub(super) fn keep_events(
     principal: &Principal,
     filter: &Params,
@@ -16,7 +17,7 @@ pub(super) fn keep_events(
     failure: Option<&str>,
 ) -> Option<Markup> {
     let class = FailureClass::from_name(failure?.split(':').next()?)?;
-    let when = match class {
+    let first_step = match class {
         FailureClass::InvalidPayload => {
             "publish a contract version that accepts their payloads, then "
         }
@@ -30,7 +31,7 @@ pub(super) fn keep_events(
 
     Some(html! {
         p.notice {
-            strong { "To keep the events of " (contract) ": " } (when)
+            strong { "To keep the events of " (contract) ": " } (first_step)
             @if principal.may(Permission::Destroy) && !principal.is_limited() {
                 a href=(form) { "re-append them in order" } "."
             } @else {

@@ -60,6 +60,8 @@ struct Source {
     head: Markup,
 }
 
+/// Shows or submits the form of the action named `word` for the selected events. An event's version
+/// is `GENERATION.ROW_VERSION`.
 pub(crate) async fn events(
     context: Context,
     Path(word): Path<String>,
@@ -83,6 +85,7 @@ pub(crate) async fn events(
             (event.delivery_generation, event.row_version) == (generation, row_version)
         });
 
+        // An unchanged event is left out if its own page would not offer the action.
         let mut excluded = None;
         if let Some(event) = unchanged {
             let possible = super::event::actions(&context, event, &Params::default()).await?;
@@ -113,6 +116,7 @@ pub(crate) async fn events(
     handle(&context, action, &form, &source, rows).await
 }
 
+/// Shows or submits the form of the action named `word` for the selected held records.
 pub(crate) async fn records(
     context: Context,
     Path(word): Path<String>,
@@ -182,6 +186,7 @@ async fn handle(
     mut rows: Vec<Row>,
 ) -> Result<Response, ErrorPage> {
     let is_bulk = action.destructive && rows.len() > 1;
+    // The API rejects a whole bulk action if one of its rows has changed.
     for row in rows.iter_mut().filter(|row| is_bulk && !row.current) {
         row.excluded = Some("it has changed since you selected it".to_owned());
     }
@@ -269,7 +274,8 @@ async fn preview(context: &Context, action: &Action, form: &Form) -> Result<Resp
     Ok(confirmation::redirect(&bulk, PREVIEWED))
 }
 
-/// The result for each row. Fails, having changed nothing, if the API rejects the form's own
+/// Sends one request per row, and returns each row's result.
+/// Fails, having changed nothing, if the API rejects the form's own
 /// fields.
 async fn apply(
     context: &Context,
@@ -302,10 +308,12 @@ async fn apply(
     Ok(results)
 }
 
+/// Whether the error concerns the entered fields, so that every row would get it.
 fn is_about_form(error: &ErrorPage) -> bool {
     error.0.status == 400 || error.0.code == Code::NO_APPROVAL.as_str()
 }
 
+/// The table of results, with the rows that were not changed first.
 fn report(source: &Source, rows: &[Row], results: &[RowResult]) -> Markup {
     let applied = results.iter().filter(|result| result.is_ok()).count();
     let mut outcomes: Vec<_> = rows.iter().zip(results).collect();

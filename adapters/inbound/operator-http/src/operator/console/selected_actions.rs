@@ -1,6 +1,8 @@
-//! Actions on the rows that an operator has selected in a list.
+//! Describes the console's actions on the events or held records that an operator has selected in a
+//! list.
 //!
-//! `path` is the collection that the rows belong to, and `command` lacks their ids.
+//! These descriptions are incomplete: an action's `path` is only the API collection that the rows
+//! belong to, and its CLI `command` lacks their ids. The module `selected` adds both for each row.
 
 use crate::console::action::{Action, Button, missing};
 use crate::inbox::console::record_actions;

@@ -30,7 +30,8 @@ async fn post_for_code(router: &Router, path: &str, key: &str, members: &Value) 
     body["code"].as_str().unwrap_or("OK").to_owned()
 }
 
-/// Takes a step of the bulk action or erasure at `path`.
+/// Takes a step of the bulk action, erasure or replay at `path`, and returns its error code or
+/// `OK`.
 async fn step(database: &OperatorDatabase, operator: &str, path: &str, step: &str) -> String {
     let (router, key) = (database.operator(operator), uuid::Uuid::new_v4().to_string());
     post_for_code(&router, &format!("{path}/steps"), &key, &json!({ "step": step })).await
@@ -73,11 +74,13 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         assert!(page.contains("the action applies to 2"), "{page}");
         assert!(!page.contains("name=\"approval\""), "{page}");
 
+        // Ada cannot start it without an approval, so the events stay on hold.
         submit_selection(&ada, form).await;
         assert_eq!(step(database, "ada", "/bulk/k", "APPLY").await, "NO_APPROVAL");
         database.finish_bulk_actions().await;
         assert_eq!(state(database, "e-1").await, "HOLD");
 
+        // Bob sees who requested what, and approves. Only the two valid selections are skipped.
         let review = get_page(&database.operator("bob"), "/console/bulk/k").await;
         for part in
             ["Requested</dt><dd>by <strong>ada", "/console/events/e-1\"", "/console/events/e-2\""]
@@ -116,6 +119,7 @@ async fn skipping_several_selected_records_needs_a_second_operator() {
         database.finish_bulk_actions().await;
         assert_eq!(database.audited("skip_held_record").await.len(), 2);
 
+        // Only the record that was not selected still waits for an operator.
         let held = database.read("/inbox").await;
         let held = held["records"].as_array().unwrap().iter();
         let held: Vec<_> = held.filter(|one| one["released"] == false).collect();
@@ -173,6 +177,7 @@ async fn a_local_user_on_two_hosts_cannot_approve_and_apply_a_bulk_skip() {
         assert_eq!(step(database, approver, "/bulk/b", "APPLY").await, "NO_APPROVAL");
         assert_eq!(step(database, approver, "/bulk/b", "APPROVE").await, "OK");
 
+        // The approver cannot start it under another name, and each attempt is audited.
         let same_person = ["local:ada@two", "Ada@example.com"];
         for operator in same_person {
             assert_eq!(step(database, operator, "/bulk/b", "APPLY").await, "NO_APPROVAL");
@@ -204,6 +209,9 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
 
         let denial = self_approval("local:ada@two", "x", "approve_erasure", "local:ada@one");
         assert_eq!(database.audited("denied").await, [denial]);
+
+        // No background job runs, so finish the preview in SQL. The console then offers the
+        // approval only to another person.
         database
             .execute("UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'")
             .await
@@ -238,6 +246,7 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
 #[tokio::test]
 async fn the_console_offers_a_replays_steps_only_to_operators_who_may_take_them() {
     with_database(async |database| {
+        // `anew` asks to reprocess events, which needs an approval.
         let replay = json!({ "consumer": "billing", "topic": "shop.events", "anew": true });
         assert_eq!(post_for_code(&database.operator("ada"), "/replays", "r", &replay).await, "OK");
         // No consumer runs, so store the count of records that a replay needs for its approval.

@@ -24,6 +24,11 @@ async fn step(router: &Router, id: &str, step: &str, key: &str) -> (StatusCode, 
     call(router, post(&path, key, &action_body(&json!({ "step": step })))).await
 }
 
+/// Does the work of the background job, ten events at a time, until none is left.
+async fn finish_bulk_actions(harness: &ApiHarness) {
+    while harness.store.advance(10).await.unwrap() > 0 {}
+}
+
 async fn get_json(router: &Router, path: &str) -> Value {
     let (status, body) = call(router, get(&format!("{BASE}{path}"))).await;
     assert_eq!(status, StatusCode::OK, "{path}: {body}");
@@ -37,6 +42,7 @@ async fn a_cause_has_a_runbook_and_a_filter_for_its_events() {
     let cause = &causes["causes"][0];
     assert_eq!(causes["more"], false);
     assert_eq!(causes["causes"].as_array().unwrap().len(), 1);
+    // `blocks` counts the events that are recorded as parked behind the cause's failed events.
     assert_eq!((&cause["events"], &cause["blocks"]), (&json!(1), &json!(0)));
     assert_eq!(cause["runbook"], "runbooks/RECORD_TOO_LARGE.md");
 
@@ -79,6 +85,7 @@ async fn previews_and_applies_a_bulk_requeue() {
         (StatusCode::FORBIDDEN, &json!("outbox:disposition"))
     );
 
+    // It starts once: the same idempotency key succeeds again, and a new one conflicts.
     assert_eq!(step(&on_call, "one", "APPLY", "two").await.0, StatusCode::OK);
     assert_eq!(
         step(&on_call, "one", "APPLY", "two").await.0,
@@ -88,7 +95,8 @@ async fn previews_and_applies_a_bulk_requeue() {
 
     let (status, problem) = step(&on_call, "one", "APPLY", "three").await;
     assert_eq!((status, &problem["current"]["state"]), (StatusCode::CONFLICT, &json!("RUNNING")));
-    while harness.store.advance(10).await.unwrap() > 0 {}
+
+    finish_bulk_actions(&harness).await;
     let progress = get_json(&on_call, "/bulk/one").await;
     assert_eq!((&progress["state"], &progress["applied"]), (&json!("DONE"), &json!(1)));
 }
@@ -117,11 +125,12 @@ async fn a_bulk_skip_needs_a_second_operators_approval() {
         assert_eq!(response["code"].as_str().unwrap_or_default(), code, "{response}");
     }
 
-    while harness.store.advance(10).await.unwrap() > 0 {}
+    finish_bulk_actions(&harness).await;
     let details = get_json(&ada, &format!("/outbox/{}", harness.event)).await;
     assert_eq!(details["state"], "SKIPPED");
     assert!(details["history"].to_string().contains("approved by eve"), "{details}");
 
+    // The audit log finds the skip by its ticket, with its approver. Other filters find nothing.
     let skips = get_json(&ada, "/audit?action=skip&reference=INC-1").await;
     let number = &skips["rows"][0]["number"];
     assert_eq!(skips["approvals"], json!([{ "number": number, "approvedBy": "eve" }]));
@@ -145,7 +154,9 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
         assert_eq!(call(&reader, post(&path, &key, &freeze(true))).await.0, StatusCode::FORBIDDEN);
     }
 
-    let (mut check, mut next) = (AuditCheck::default(), Some("0".to_owned()));
+    // Verify the hash chain. `None` means that there is no older export to compare the rows with.
+    let mut check = AuditCheck::default();
+    let mut next = Some("0".to_owned());
     while let Some(cursor) = next {
         let page = get_json(&ada, &format!("/audit?limit=3&cursor={cursor}")).await;
         let page: AuditPage = serde_json::from_value(page).unwrap();
@@ -159,6 +170,8 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
     // The tenth row is the reader's, so Ada's newest is the ninth.
     let last = get_json(&ada, "/audit?first=newest&operator=ada&subject=outbox&limit=1").await;
     assert_eq!(last["rows"][0]["number"], 9);
+
+    // Reading the log needs its own permission, and a role without limits.
     for (router, code) in [
         (&reader, "MISSING_PERMISSION"),
         (&harness.with_permissions(Permission::ALL, Some("shop-events")), "BEYOND_ROLE"),

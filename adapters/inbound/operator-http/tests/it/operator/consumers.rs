@@ -25,6 +25,8 @@ async fn responses_need_the_payload_permission_and_are_audited() {
         let (page, form) =
             (format!("/console/inbox/{RECORD}"), format!("/console/inbox/{RECORD}/responses"));
         let (owner, reader) = (database.operator("ada"), database.role(&[Permission::Read], None));
+
+        // Both see the attempt's reason, but only the owner may read its response.
         for (router, allowed) in [(&owner, true), (&reader, false)] {
             let shown = get_page(router, &page).await;
             assert_eq!(shown.contains(&format!("href=\"{form}\"")), allowed, "{shown}");
@@ -41,6 +43,7 @@ async fn responses_need_the_payload_permission_and_are_audited() {
             assert_eq!(read.headers()["cache-control"], "no-store");
         }
 
+        // Only the successful read is audited as one, and no other route quotes the response.
         assert_eq!(
             database.audited("read_failed_attempts").await,
             ["ada revenue:shop.events:0:1 {}"]
@@ -57,6 +60,7 @@ async fn responses_need_the_payload_permission_and_are_audited() {
 async fn a_held_record_without_headers_takes_its_aggregate_and_contract_from_the_outbox() {
     with_database(async |database| {
         database.hold_record(1).await;
+        // Remove everything from which the record itself could tell its aggregate and contract.
         let plain = "UPDATE countersign.inbox_hold \
                      SET record_value = '{}', contract_id = NULL, payload_version = NULL";
         database.execute(&format!("{plain}; {RECORD_TWO_FAILED_ATTEMPTS}")).await.unwrap();
@@ -67,6 +71,7 @@ async fn a_held_record_without_headers_takes_its_aggregate_and_contract_from_the
         let page = get_page(&database.operator("ada"), "/console/inbox").await;
         assert!(!page.contains("/console/events/e-1"), "{page}");
 
+        // Once the outbox has an event with the record's id, the details come from there.
         let append = "SELECT countersign.append('shop.order.placed', 'a', '{}'::text, event_id \
                       => 'e-1')";
         database.execute(append).await.unwrap();

@@ -26,13 +26,14 @@ pub(super) struct OperatorDatabase {
     pub(super) store: Arc<PostgresStore>,
 }
 
+/// Runs a test on a new, migrated database that has the fixture's destinations and contracts.
 pub(super) async fn with_database(test: impl AsyncFnOnce(&OperatorDatabase)) {
     let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().unwrap();
     let name = format!("operators_{}", uuid::Uuid::new_v4().simple());
     testkit::postgres::create_empty(&name).await;
     let owner = server.database(&name);
-    publish(&store(owner.clone())).await;
+    migrate_and_publish(&store(owner.clone())).await;
     let operator = owner.clone().options([("role", "countersign_operator")]);
     let store = Arc::new(store(operator));
     test(&OperatorDatabase { owner, store }).await;
@@ -40,10 +41,12 @@ pub(super) async fn with_database(test: impl AsyncFnOnce(&OperatorDatabase)) {
 }
 
 fn store(options: PgConnectOptions) -> PostgresStore {
-    PostgresStore::with_deadline(options, 4, Duration::from_mins(1))
+    let connections = 4;
+    PostgresStore::with_deadline(options, connections, Duration::from_mins(1))
 }
 
-async fn publish(store: &PostgresStore) {
+/// Creates the schema, and stores the fixture's destinations and contracts.
+async fn migrate_and_publish(store: &PostgresStore) {
     store.migrate().await.unwrap();
     let destinations = DESTINATIONS.map(|(name, partitions)| Destination {
         name: name.to_owned(),
@@ -124,16 +127,25 @@ impl OperatorDatabase {
     pub(super) async fn hold_record(&self, offset: i64) {
         let handler: Handler<Transaction<'static, Postgres>> =
             Arc::new(|tx, _| Box::pin(async move { Ok(tx) }));
-        let inbox = store(self.owner.clone()).inbox(consumer("revenue"), handler, 4, 100);
+        let connections = 4;
+        let max_stored_records = 100;
+        let inbox = store(self.owner.clone()).inbox(
+            consumer("revenue"),
+            handler,
+            connections,
+            max_stored_records,
+        );
         let record = event(&format!("e-{offset}"), &format!("k-{offset}"), offset).record;
         let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
         inbox.hold(&record, &failure).await.unwrap();
     }
 
+    /// Does the work of the background job, 100 items at a time, until none is left.
     pub(super) async fn finish_bulk_actions(&self) {
         while self.store.advance(100).await.unwrap() > 0 {}
     }
 
+    /// Reads an API route with every permission, and asserts that it succeeds.
     pub(super) async fn read(&self, path: &str) -> Value {
         let (status, body) = call(&self.operator("reader"), get(&format!("{BASE}{path}"))).await;
         assert!(status.is_success(), "{path}: {body}");

@@ -51,6 +51,8 @@ async fn checks_the_descriptors_permission_and_the_subjects_destination() {
 #[tokio::test]
 async fn a_key_from_the_released_call_deduplicates_the_described_action() {
     with_database(async |database| {
+        // The destination `shop-events` waits for the consumer group `billing`. The other values
+        // are the revision of its binding, its topic, and its former number of partitions.
         database
             .execute(
                 "INSERT INTO countersign.outbox_handover \
@@ -59,6 +61,8 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
             .await
             .unwrap();
 
+        // Force the handover through the Rust API, under the key `k`. The closure supplies the
+        // action's only argument, the destination.
         let operators = inbound_operator_http::Api::new(&database.store);
         let justification = Justification {
             reason_code: "OPERATOR".parse().unwrap(),
@@ -70,6 +74,7 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
         let action = Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap();
         operators.invoke(&ada, &key, justification, &action).await.unwrap().unwrap();
 
+        // In the console, the same key repeats that success, and a new one finds nothing to do.
         let router = database.operator("ada");
         for (key, expected) in [("k", "no+longer+waits+for+consumers"), ("new", "UNCHANGED")] {
             let form = format!("key={key}&destination=shop-events&reference=INC-1&reason=retired");

@@ -17,6 +17,8 @@ async fn the_status_has_only_the_failed_events_that_the_role_can_see() {
             })
         };
 
+        // The event is on hold for `shop-events`, and has no tenant, for which `system` stands.
+        // `TROUBLE` is the problem code for failed events, and `/standing` is the outbox's status.
         for (router, failed) in [
             (of_destination("shop-events"), 1),
             (of_destination("customer-events"), 0),

@@ -52,6 +52,8 @@ impl Provider {
         Self(issuer)
     }
 
+    /// Trusts this provider for the clients `cli` and `console`. The role `admin` has no limits,
+    /// and `shop` and `other` are limited to one destination.
     fn authenticator(&self, person_claim: Option<&str>) -> Authenticator {
         let role = |destinations| Role {
             permissions: Permission::ALL.iter().copied().collect(),
@@ -128,8 +130,8 @@ async fn approve_and_apply_skip(
 ) -> String {
     let id = uuid::Uuid::new_v4().to_string();
     database.fail_event(&id).await;
-    let approve_and_apply_skip = json!({ "disposition": "SKIP_WITH_GAP", "events": {} });
-    assert_eq!(post_action(router, starter, "/bulk", &id, approve_and_apply_skip).await, "OK");
+    let skip_all = json!({ "disposition": "SKIP_WITH_GAP", "events": {} });
+    assert_eq!(post_action(router, starter, "/bulk", &id, skip_all).await, "OK");
     let approve = Request::post(format!("/console/bulk/{id}/approve"))
         .header("cookie", format!("countersign={approver}"))
         .header("sec-fetch-site", "same-origin");
@@ -164,6 +166,7 @@ async fn one_person_with_two_subjects_cannot_take_both_steps() {
         for (kind, request) in [("erasures", erasure), ("replays", replay)] {
             let ada = &entra.token(json!({ "aud": "console", "sub": kind, "oid": "ada" }));
             let bob_again = &entra.token(json!({ "aud": "console", "sub": "s4", "oid": "bob" }));
+            // `kind` also serves as the idempotency key, which becomes the new action's id.
             assert_eq!(post_action(router, ada, &format!("/{kind}"), kind, request).await, "OK");
 
             // No background job runs, so finish the previews in SQL.
@@ -210,6 +213,8 @@ async fn pairwise_subjects_need_one_client_or_a_person_claim() {
     };
 
     with_database(async |database| {
+        // Without a person claim, tokens of two clients do not prove that there are two people.
+        // That is not audited as a self-approval, and two people on one client succeed.
         let authenticator = provider.authenticator(None);
         assert!(authenticator.approval_warning().await.is_some());
         let (router, ada) = (&database.with_authenticator(authenticator), &token("console", "ada"));
@@ -224,6 +229,7 @@ async fn pairwise_subjects_need_one_client_or_a_person_claim() {
             "OK"
         );
 
+        // With the claim `staff`, Bob may use another client, and Ada may not.
         let authenticator = provider.authenticator(Some("staff"));
         assert_eq!(authenticator.approval_warning().await, None);
         let router = &database.with_authenticator(authenticator);
@@ -252,6 +258,7 @@ async fn correcting_the_person_claim_separates_colleagues() {
             approve_and_apply_skip(database, router, ada, bob).await.starts_with("NO_APPROVAL")
         );
 
+        // Ada requests an erasure while `oid` still identifies people. SQL finishes its preview.
         let request = json!({ "aggregate": "a" });
         assert_eq!(post_action(router, ada, "/erasures", "e", request).await, "OK");
         let counted = "UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'";
@@ -260,9 +267,9 @@ async fn correcting_the_person_claim_separates_colleagues() {
         // Values of two different claims do not prove that there are two people.
         let router = &database.with_authenticator(provider.authenticator(Some("staff")));
         let ada_again = &token("cli", "ada");
-        let own = step(router, ada_again, "/erasures/e", "APPROVE").await;
+        let own_approval = step(router, ada_again, "/erasures/e", "APPROVE").await;
         assert_eq!(approve_and_apply_skip(database, router, ada, bob).await, "OK");
-        assert!(own.starts_with("NO_APPROVAL"), "{own}");
+        assert!(own_approval.starts_with("NO_APPROVAL"), "{own_approval}");
         assert!(
             approve_and_apply_skip(database, router, ada, ada_again)
                 .await

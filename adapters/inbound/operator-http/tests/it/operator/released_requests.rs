@@ -10,17 +10,22 @@ use application_core::operator::actions::{ActionKind, Invocation};
 use application_core::operator::{Justification, Principal};
 use serde_json::json;
 
+/// Gives each action something to do. The subscription `billing` has stopped, because it found the
+/// Kafka cluster `new` instead of `old`, and a reset accepts that. The destination `shop-events`
+/// waits for that consumer group in a *handover*, and forcing the handover ends the wait.
 const STOPPED_SUBSCRIPTION_AND_HANDOVER: &str = "
     INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id, cluster_id, found_cluster_id)
     VALUES ('billing', 'shop.events', 'billing', 'old', 'new');
     INSERT INTO countersign.outbox_handover VALUES ('shop-events', 1, 'shop.events', 6, '{billing}')";
 
+/// The actions' audit rows, followed by the updates that stream them to clients.
 const STORED_ROWS: &str = "
     (SELECT concat_ws(' ', command_id, operator, permission, reason_code, reason, reference, approval, act, subject, details)
        FROM countersign.outbox_audit WHERE command_id IS NOT NULL ORDER BY number)
     UNION ALL
     (SELECT concat_ws(' ', command_id, session, kind, name, data) FROM countersign.command_update ORDER BY sequence)";
 
+/// The recording has a line for each response, and then one for each of the [`STORED_ROWS`].
 async fn assert_matches_recording(database: &OperatorDatabase, responses: Vec<String>) {
     let recorded: Vec<_> = include_str!("released_requests.txt").lines().collect();
     assert_eq!([responses, database.texts(STORED_ROWS).await].concat(), recorded);
@@ -58,6 +63,7 @@ async fn the_rust_api_returns_and_stores_the_released_bytes() {
         };
 
         let mut responses = Vec::new();
+        // Each closure supplies its action's only argument: the subscription or the destination.
         for (key, action) in [
             ("k1", Invocation::new(ActionKind::ResetSubscription, |_| Some("billing")).unwrap()),
             ("k2", Invocation::new(ActionKind::ForceHandover, |_| Some("shop-events")).unwrap()),

@@ -20,6 +20,7 @@ async fn schedule(database: &OperatorDatabase, tenant: &str) -> String {
     database.texts(&schedule).await.remove(0)
 }
 
+/// Requests an action on the scheduled event `id`, and returns the result or the error document.
 async fn post_action(router: &Router, id: &str, action: &str) -> Value {
     let (path, key) = (format!("{BASE}/scheduled/{id}/{action}"), uuid::Uuid::new_v4().to_string());
     call(router, post(&path, &key, &action_body(&json!({})))).await.1
@@ -30,6 +31,8 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
     with_database(async |database| {
         let (own, other) = (schedule(database, "acme").await, schedule(database, "globex").await);
         let acme = database.role(Permission::ALL, Some("acme"));
+
+        // A key must match exactly, and a tenant's role finds only that tenant's event.
         let by_key = "/scheduled?scheduleKey=remind+ada%40example.org";
         assert_eq!(database.read(by_key).await["count"], 2);
         assert_eq!(database.read("/scheduled?scheduleKey=remind").await["count"], 0);
@@ -37,6 +40,7 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         let (_, found) = call(&acme, get(&format!("{BASE}{by_key}"))).await;
         assert_eq!(found["events"], json!([database.read(&format!("/scheduled/{own}")).await]));
 
+        // That role can neither read nor send the other tenant's event.
         assert_eq!(
             call(&acme, get(&format!("{BASE}/scheduled/{other}"))).await.1["code"],
             "NOT_FOUND"
@@ -44,6 +48,7 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         assert_eq!(post_action(&acme, &other, "payload").await["code"], "NOT_FOUND");
         assert_eq!(post_action(&acme, &other, "send-now").await["code"], "BEYOND_ROLE");
 
+        // Each action needs its own permission, and also the one to read.
         let reader = database.role(&[Permission::Read], None);
         for (action, permission) in
             [("payload", "outbox:payload"), ("send-now", "outbox:disposition")]
@@ -57,6 +62,8 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         }
         assert_eq!(post_action(&acme, &own, "payload").await["payload"], PAYLOAD);
 
+        // The audit log has the read, by the role's operator `grace`, and the send, but neither the
+        // key nor the payload.
         let audited = database.audited("read_payload").await;
         assert!(
             matches!(&audited[..], [row] if row.starts_with(&format!("grace {own} "))),
@@ -93,25 +100,28 @@ async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_
             database.texts(&read).await
         };
 
-        let offered = async |id| {
+        let offers_send_now = async |id| {
             get_page(&router, &format!("/console/scheduled/{id}")).await.contains("/send-now\"")
         };
+
+        // The first send makes the event due, and a second changes nothing.
         let before = envelopes("outbox_scheduled").await;
-        assert!(offered(&sent).await);
+        assert!(offers_send_now(&sent).await);
         assert_eq!(
             post_action(&router, &sent, "send-now").await["contract"],
             "shop.order.placed.v1"
         );
-        assert!(!offered(&sent).await);
+        assert!(!offers_send_now(&sent).await);
         assert_eq!(post_action(&router, &sent, "send-now").await["code"], "UNCHANGED");
 
+        // It enters the outbox with the same bytes, and is then no longer scheduled.
         database.execute(RELEASE).await.unwrap();
         assert_eq!(envelopes("outbox_event").await, before[..1]);
         assert_eq!(post_action(&router, &sent, "send-now").await["code"], "NOT_FOUND");
 
         // Detaching the outbox suspends the events that are still scheduled.
         database.execute("SELECT countersign.detach_outbox()").await.unwrap();
-        assert!(!offered(&suspended).await);
+        assert!(!offers_send_now(&suspended).await);
         assert_eq!(post_action(&router, &suspended, "send-now").await["code"], "NO_SUCH_STEP");
 
         let event = database.read(&format!("/scheduled/{suspended}")).await;

@@ -14,6 +14,7 @@ async fn fail(database: &OperatorDatabase, reason: &str) {
     let statement = include_str!(
         "../../../../../outbound/persistence-postgres/src/relay/sql/write_failure.sql"
     );
+    // The statement's first two arguments locate the event: its lane and its position.
     let pending = "SELECT lane || ', ' || position FROM countersign.outbox_waiting";
     let pending = database.texts(pending).await.remove(0);
     let fail = format!(
@@ -23,6 +24,7 @@ async fn fail(database: &OperatorDatabase, reason: &str) {
     database.execute(&fail).await.unwrap();
 }
 
+/// Applies an operator action, such as `HOLD`, to the current version of the event `e`.
 async fn dispose(database: &OperatorDatabase, disposition: &str) {
     let event = database.read("/outbox/e").await;
     let request = action_body(&json!({
@@ -72,11 +74,13 @@ async fn keeps_the_latest_fifty_failures() {
     with_database(async |database| {
         database.execute(APPEND).await.unwrap();
         fail(database, "1").await;
+        // Each update stands for a requeue and a further failure, with the reasons 2 to 60.
         let again = "DO $$ BEGIN FOR n IN 2..60 LOOP
             UPDATE countersign.outbox_delivery SET delivery_generation = n, row_version = n, reason = n, written_at = clock_timestamp();
         END LOOP; END $$";
         database.execute(again).await.unwrap();
         let entries = timeline(database).await;
+        // The first entry is the append. Each of the others ends with its failure's reason.
         let reasons = entries[1..].iter().map(|entry| entry["what"].as_str().unwrap().rsplit(' ').next().unwrap());
         assert_eq!(Vec::from_iter(reasons), Vec::from_iter((11..=60).map(|n| n.to_string())));
     })
@@ -88,6 +92,8 @@ async fn offers_only_the_change_of_a_legal_hold_that_can_succeed() {
     with_database(async |database| {
         database.execute(APPEND).await.unwrap();
         let router = database.operator("ada");
+        // `keep` is the form that places a legal hold, and `release` the one that removes it. Each
+        // round ends by switching the hold.
         for held in [false, true] {
             let page = get_page(&router, "/console/events/e").await;
             let offers = |word| page.contains(&format!("href=\"/console/events/e/{word}\""));

@@ -2,6 +2,9 @@
 //! made *portable*, that is, converted to the JSON that the protocol allows. For example, a
 //! fraction becomes a string. The test printer returns a fraction for 15 pages, and an array, which
 //! is invalid, for 16.
+//!
+//! A session numbers its updates from 1: each command gets one when it is admitted, and one with
+//! its outcome. `service.work` runs one command, and `service.gate` is the service's store.
 
 use crate::sessions::client::{
     Events, call, caller, message, open, outcome, page, print, submit, with_member,
@@ -25,6 +28,7 @@ async fn replies_and_updates_share_the_source_of_their_store() {
         let source = reply["source"].as_str().unwrap();
         assert!(source.starts_with("urn:countersign:host:"), "{source}");
 
+        // Another process on the same store gives every session's updates the same source.
         let address = second.address();
         call(address, "session.open", open("copies")).await;
         for session in ["printing", "copies"] {
@@ -36,6 +40,7 @@ async fn replies_and_updates_share_the_source_of_their_store() {
         sources.lock().unwrap().insert(source.to_owned());
     })
     .await;
+    // The two stores have different sources.
     assert_eq!(sources.into_inner().unwrap().len(), 2);
 }
 
@@ -85,6 +90,8 @@ async fn pages_with_unportable_saved_outcomes_are_readable() {
         let address = service.address();
         call(address, "session.open", open("printing")).await;
 
+        // Save outcomes as that release did: a fraction, text that is not JSON, and an error with
+        // an invalid code and an oversized message.
         let long =
             json!({ "code": "PAPER JAM", "message": "x".repeat(70_000), "retryable": false });
         let (session, worker) = ("printing".parse().unwrap(), ClaimToken::from_random([1; 16]));
@@ -100,6 +107,7 @@ async fn pages_with_unportable_saved_outcomes_are_readable() {
         }
 
         let events = call(address, "updates.read", page(0, 100)).await.1["events"].take();
+        // Admissions and outcomes alternate, so the outcomes have the indexes 1, 3 and 5.
         let payload = |index: usize| &events[index]["data"]["payload"];
         assert_eq!(payload(1)["output"], json!({ "price": "1.5" }));
         assert_eq!(payload(3)["output"], json!({ "unportable_json": "done" }));

@@ -3,7 +3,8 @@
 //! DASP, the session protocol.
 //!
 //! A command produces one update when it is admitted, and one with its outcome once `service.work`
-//! has run it. Updates are numbered from 1, and a *cursor* is such a number.
+//! has run it. Updates are numbered from 1, and a *cursor* is such a number. `print(id, pages)` is
+//! a command, `page(after, limit)` reads updates, and `Events::of` streams those after a cursor.
 
 use crate::harness::action_body;
 use crate::sessions::client::{
@@ -123,6 +124,7 @@ async fn run_live_open() {
         service.work().await;
         assert_eq!(client.call("session.open", open("printing")).await["cursor"], 2);
 
+        // A rejected open does not end the subscription: c1's two updates and c2's first arrive.
         let other = with_member(open("printing"), "actor_id", json!("scanner"));
         assert_eq!(client.call("session.open", other).await["error"]["code"], "conflict");
         client.call("command", print("c2", 1)).await;
@@ -180,6 +182,7 @@ async fn run_live_polling() {
         assert_eq!(call(address, "session.open", open).await.0, "session.opened");
 
         let mut events = Events::of(address, "operators", 0).await;
+        // Two operator actions: pause the whole outbox, and unpause it.
         for (key, raised) in [("k1", true), ("k2", false)] {
             let fence = action_body(&json!({ "kind": "EVERYTHING", "raised": raised }));
             let path = format!("{BASE}/fences");

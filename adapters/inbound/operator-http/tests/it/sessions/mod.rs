@@ -8,7 +8,8 @@
 //!
 //! `submit` returns a command's disposition (`accepted`, `duplicate` or `rejected`) with its
 //! sequence or error code. A session numbers its updates from 1: each command gets one when it is
-//! admitted, and one with its outcome.
+//! admitted, and one with its outcome. `print(id, pages)` is a command, `page(after, limit)` reads
+//! updates, and `Events::of` streams those after a number. `service.work` runs one command.
 
 pub(crate) mod client;
 mod envelopes;
@@ -238,6 +239,7 @@ async fn run_uncertain() {
             submit(address, print(id, pages)).await;
         }
 
+        // Updates 1 and 2 are the admissions. c1 ends last, when its lease has expired.
         let mut events = Events::of(address, "printing", 2).await;
         for (id, status) in [("c2", "completed"), ("c1", "uncertain")] {
             let ended = events.next().await.unwrap();
@@ -276,6 +278,8 @@ async fn run_auth() {
 
         call(owner_address, "session.open", open("printing")).await;
         submit(owner_address, print("c1", 1)).await;
+        // The session `operators` needs the audit permission, `printing` needs the one to read, and
+        // `other` does not exist.
         assert_hidden(reader.address(), "operators").await;
         assert_hidden(auditor.address(), "printing").await;
         assert_hidden(owner_address, "other").await;
@@ -319,6 +323,7 @@ async fn run_capacity() {
         }
         assert_eq!(submit(address, copy("c3")).await.1, "limit_exceeded");
 
+        // The last of the four updates is c2's outcome.
         let mut events = Events::of(address, "copies", 3).await;
         assert_eq!(events.next().await.unwrap()["data"]["command_id"], "c2");
     })

@@ -4,8 +4,8 @@
 //!
 //! The harness has one failed event, `harness.event`. Its destination is `shop-events`, and it has
 //! no tenant, so a role for the destination `mail` or the tenant `acme` cannot see it. The second
-//! argument of `post` is the idempotency key. The API calls a pause a *fence*, an aggregate a
-//! *scope*, and an operator's action on an event a *disposition*.
+//! argument of `post` is the idempotency key, and `path` builds an event's route with a suffix. The
+//! API calls a pause a *fence*, an aggregate a *scope*, and an action on an event a *disposition*.
 
 use super::path;
 use crate::harness::{
@@ -60,6 +60,8 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
     let harness = ApiHarness::new().await;
     let dispositions = path(&harness.event, "/dispositions");
     let dispose = |disposition: &str| post(&dispositions, "k", &decision(disposition));
+
+    // A role that can see the event learns which permission it lacks.
     let reader = harness.with_permissions(&[Permission::Read], None);
     let (status, problem) = call(&reader, dispose("HOLD")).await;
     assert_eq!(
@@ -89,6 +91,7 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
         }
     }
 
+    // Such a role lists no events, and may filter by a destination outside its limits.
     let other = harness.with_permissions(everything, Some("mail"));
     let (_, events) = call(&other, get(OUTBOX)).await;
     assert_eq!(events["events"], json!([]));
@@ -118,6 +121,7 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
     let read = |body: &Value| post(&path(&event, "/payload"), "k", body);
     let reason = action_body(&json!({}));
 
+    // Without the permission the read is forbidden. A role that cannot see the event gets a 404.
     let on_call = harness.with_permissions(&[Permission::Read, Permission::Dispose], None);
     let (status, problem) = call(&on_call, read(&reason)).await;
     assert_eq!((status, &problem["permission"]), (StatusCode::FORBIDDEN, &json!("outbox:payload")));
@@ -128,10 +132,12 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
         assert_eq!(call(&unauthorized, read(&reason)).await.0, StatusCode::NOT_FOUND);
     }
 
+    // The reason and the reference are required.
     let owner = harness.owner("ada");
     let (_, problem) = call(&owner, read(&json!({ "reasonCode": "TEST" }))).await;
     assert_eq!(problem["code"], "INVALID_REQUEST");
 
+    // Each read adds an audit row, even with the same idempotency key.
     let action_count = harness.store.acts();
     for times in 1..3 {
         let response = respond(&owner, read(&reason)).await;
@@ -142,6 +148,7 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
         assert_eq!(harness.store.acts(), action_count + times);
     }
 
+    // No other route has the payload. The event's details and the audit log mention its reads.
     for other in [path(&event, ""), format!("{BASE}/audit"), OUTBOX.to_owned()] {
         let (_, body) = call(&owner, get(&other)).await;
         assert!(!body.to_string().contains("hunter2"), "{body}");
@@ -200,6 +207,7 @@ async fn rejects_a_compensating_event_that_the_role_cannot_see() {
     let other = transaction.append(&append).unwrap();
     transaction.commit().unwrap();
 
+    // The replacement is an unknown event, one outside the tenant, and then the tenant's own.
     let acme = harness.for_tenant("acme");
     let mut codes = Vec::new();
     for compensating in ["nobody", &harness.event, &other] {

@@ -1,5 +1,9 @@
 //! The console's lists and search. An action applies only to the selected rows, in the versions
 //! that were displayed: `row.ID=1.7` selects an event at delivery generation 1 and row version 7.
+//!
+//! The harness has one failed event, of the aggregate `order a`, in version `1.1`. `FORM` is a form
+//! body with the idempotency key `k`, the ticket `INC-1` and the reason `it is a test`. A held
+//! record's id is `CONSUMER:TOPIC:PARTITION:OFFSET`.
 
 use super::{FORM, get_page, respond, signed_in};
 use crate::harness::ApiHarness;
@@ -65,6 +69,7 @@ async fn applies_an_action_once_to_the_selected_events_only() {
     let page = get_page(&router, &form).await;
     assert!(page.contains(&format!(" {}@1.1", harness.event)), "{page}");
 
+    // Both submissions report the same: one row changed, one in another version, and one unknown.
     for _ in 0..2 {
         let page = respond(&router, signed_in(Request::post(&form)), FORM).await.into_body();
         for part in ["Changed 1 of 3 events", "CHANGED", "NOT_FOUND"] {
@@ -107,13 +112,15 @@ async fn rejects_an_empty_or_oversized_selection() {
 async fn pages_held_records_and_retries_the_selected_ones() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
-    let inbox = harness.store.inboxes.inbox(&consumer("revenue"), 1_000);
+    let max_stored_records = 1_000;
+    let inbox = harness.store.inboxes.inbox(&consumer("revenue"), max_stored_records);
     let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
     for offset in 1..=101 {
         let record = event(&format!("e-{offset}"), &format!("k-{offset}"), offset).record;
         inbox.hold(&record, &failure).await.unwrap();
     }
 
+    // A page has 100 rows, and the cursor `0-100` leads to the second. A name must match exactly.
     for (query, rows) in
         [("", 100), ("cursor=0-100", 1), ("subscription=revenue", 100), ("subscription=rev", 0)]
     {
@@ -138,6 +145,7 @@ async fn search_opens_the_only_match_and_lists_several() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
     let event = &harness.event;
+    // This creates the bulk action `k`, and an audit row with the ticket `INC-1`.
     let preview = signed_in(Request::post("/console/select/requeue"));
     respond(&router, preview, FORM).await;
 
@@ -157,10 +165,12 @@ async fn search_opens_the_only_match_and_lists_several() {
         assert_eq!(found.headers()["location"], page, "{text}");
     }
 
+    // Now `k` is also an aggregate's id.
     fail_another(&harness, "k").await;
     let several = get_page(&router, "/console/search?q=k").await;
     assert!(several.contains(">Aggregate</a>") && several.contains(">Bulk action</a>"));
 
+    // A route's name, markup, a relative path, a NUL and an overlong id all match nothing.
     for text in ["retries", "%3Cb%3E", "..%2Faudit", "%00", &"x".repeat(2_000)] {
         let page = get_page(&router, &format!("/console/search?q={text}")).await;
         assert!(page.contains("Nothing has the id") && !page.contains("<b>"), "{page}");

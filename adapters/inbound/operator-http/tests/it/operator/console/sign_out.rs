@@ -12,14 +12,17 @@ use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
 use testkit::postgres;
 
+/// The routes of one process on the database, for which [`TOKEN`] has every permission.
 fn replica(url: &str) -> Router {
-    let store = Arc::new(PostgresStore::new(url.parse().unwrap(), 2));
+    let connections = 2;
+    let store = Arc::new(PostgresStore::new(url.parse().unwrap(), connections));
     let host = Host::new(store.clone(), [sessions::operators()]);
     let operators = inbound_operator_http::Api::new(&store);
     let ada = Principal::owner(OperatorId::parse("ada").unwrap());
     surface(operators, host, Authenticator::for_one(TOKEN, ada), Arc::new(Vec::new))
 }
 
+/// Begins a new session, and returns its cookie as `countersign=VALUE`.
 async fn sign_in(router: &Router) -> String {
     let link = Request::get(format!("/console/sign-in?token={TOKEN}"));
     let response = respond(router, link, "").await;
@@ -48,6 +51,7 @@ async fn the_old_cookie_works_on_no_replica() {
         assert_eq!(status(replica, page(), &ended).await, StatusCode::UNAUTHORIZED);
         assert_eq!(status(replica, page(), &other).await, StatusCode::OK);
 
+        // The API does not accept the ended session's token either.
         let bearer = ended.replace("countersign=", "Bearer ");
         let api = Request::get(format!("{BASE}/audit")).header("authorization", bearer);
         assert_eq!(status(replica, api, "").await, StatusCode::UNAUTHORIZED);

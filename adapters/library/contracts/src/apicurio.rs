@@ -3,6 +3,12 @@
 
 use application_core::wire::{Captured, DecodeError};
 
+/// The magic byte 0 and the upper half of an eight-byte schema id, which Confluent's framing would
+/// read as the schema id 0.
+const LONG_ID_PREFIX: [u8; 5] = [0; 5];
+/// The length of the magic byte and an eight-byte schema id.
+const LONG_ID_FRAME_BYTES: usize = 9;
+
 /// Explains why `bytes` are unreadable, if Apicurio's framing is the cause.
 /// `part` is `key` or `value`.
 pub(crate) fn explain(
@@ -15,8 +21,9 @@ pub(crate) fn explain(
         ["globalId", "contentId"].into_iter().map(|id| format!("apicurio.{part}.{id}"));
     let place = match (&error, headers.find(|name| record.header(name).is_some())) {
         (DecodeError::Unreadable(_), Some(name)) => format!("in the header {name}"),
-        // After the magic byte, the upper half of the id reads as Confluent's schema id 0.
-        (DecodeError::Unreadable(_), None) if bytes.len() >= 9 && bytes.starts_with(&[0; 5]) => {
+        (DecodeError::Unreadable(_), None)
+            if bytes.len() >= LONG_ID_FRAME_BYTES && bytes.starts_with(&LONG_ID_PREFIX) =>
+        {
             "in eight bytes".to_owned()
         }
         _ => return error,

@@ -1,7 +1,11 @@
 //! Recognizes a consumed record's wire format, and *packs* its headers, original value and content
-//! into the value of a [`Record`], so that a held record can be read again without the broker. The
-//! content is a rebuilt envelope, or the payload of a *foreign* record, which no Countersign outbox
-//! wrote. A plain envelope normally stays unpacked.
+//! into the value of a [`Record`]. A record that a consumer cannot apply is *held* in its database,
+//! and the packed form lets it be read again without the broker.
+//!
+//! The content is one of these:
+//! - The *envelope* of an outbox event: the JSON document with its payload and metadata. It is
+//!   rebuilt if the metadata was sent in another form. A plain envelope normally stays unpacked.
+//! - The payload of a *foreign* record, which no Countersign outbox wrote.
 //!
 //! Invariant: the result depends only on the record, and its hash on nothing that differs between
 //! two deliveries of one event, such as the offset, the timestamp or the trace context.
@@ -22,8 +26,8 @@ use std::collections::BTreeMap;
 
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Stands for an encoded payload, so that erasure can read the envelope of a record that was never
-/// decoded.
+/// The placeholder for a payload in a schema registry's encoding, so that the erasure of personal
+/// data can read the envelope of a record that was never decoded.
 pub(crate) const ENCODED_PAYLOAD: &[u8] = br#""encoded""#;
 
 /// The stored content of another producer's record that has not been read.
@@ -31,21 +35,24 @@ pub(crate) const ENCODED_PAYLOAD: &[u8] = br#""encoded""#;
 const NOT_READ: &str = "the record was not written by an outbox; upgrade the consumer to read it";
 
 /// Completes a record that was copied from the broker with its original `headers`.
-/// An envelope is returned unchanged.
+/// An envelope is returned unchanged. `is_null` says that the Kafka value was null (a tombstone).
 pub fn capture(record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
     pack(record, headers, is_null, &Mapping::default())
 }
 
 /// Like [`capture`], with a subscription's `mapping`, which decides only which headers are kept.
-/// The *origin* header holds the record's place in its topic, from which an id can be derived, so a
-/// record with its own id loses it. An envelope is packed only if it has a header to forward.
+/// An envelope is packed only if it has a header to forward.
 pub(crate) fn pack(
     mut record: Record,
     mut headers: Vec<RawHeader<'_>>,
     is_null: bool,
     mapping: &Mapping,
 ) -> Record {
+    // The consumer stores its own results in these headers, so a producer must not supply them.
     headers.retain(|(name, _)| DERIVED_HEADERS.iter().all(|derived| derived.as_bytes() != *name));
+
+    // The consumer appends the origin header: the record's place in its topic, from which an id can
+    // be derived. It is dropped from a record that is identified by an id of its own.
     let mut keeps_origin = false;
     let mut captured = Captured {
         sha256: Sha256Digest::OF_NOTHING,
@@ -56,58 +63,52 @@ pub(crate) fn pack(
         content: Content::Malformed(NOT_READ),
     };
 
+    // These are declared here because `captured.content` borrows them until it is packed.
     let (rebuilt_envelope, payload);
     let is_encoded = SchemaId::split(&captured).is_some();
+    let json_value = if is_encoded { Some(ENCODED_PAYLOAD) } else { captured.value };
 
-    // The branches are: an outbox event whose metadata must be rebuilt into an envelope, a plain
-    // envelope, a foreign JSON record with an `id` header, and anything else.
-    if let Some(envelope) =
-        rebuild(&captured, if is_encoded { Some(ENCODED_PAYLOAD) } else { captured.value })
-    {
+    if let Some(envelope) = rebuild(&captured, json_value) {
+        // An outbox event whose metadata was sent in another form than an envelope.
         rebuilt_envelope = envelope;
         // An encoded payload is only a placeholder in the envelope, so hash the original value.
-        let document = rebuilt_envelope
-            .as_ref()
-            .ok()
-            .filter(|_| !is_encoded)
-            .map_or(&record.value[..], String::as_bytes);
+        let document = match &rebuilt_envelope {
+            Ok(envelope) if !is_encoded => envelope.as_bytes(),
+            _ => &record.value[..],
+        };
         captured.sha256 = envelope_sha256(document);
         captured.content = match &rebuilt_envelope {
             Ok(envelope) => Content::Envelope(envelope.as_bytes()),
             Err(reason) => Content::Malformed(reason),
         };
 
-        // Holds and replays identify a record by these headers, which `CloudEvents` do not have.
-        if let Some(envelope) =
-            rebuilt_envelope.as_deref().ok().and_then(|text| Envelope::read(text).ok())
-        {
-            record.headers.id = EventId::parse(envelope.event_id).ok().map(|id| id.to_string());
-            record.headers.contract_id =
-                ContractId::parse(envelope.contract_id).ok().map(|id| id.to_string());
-            record.headers.payload_version = Some(envelope.payload_version.to_string());
+        if let Ok(envelope) = &rebuilt_envelope {
+            copy_identity(envelope, &mut record.headers);
         }
     } else if is_envelope(&record) && !Captured::is_packed(&record.value) {
-        let mut forwarded = mapping.forwarded_headers.iter();
-        // Erasure expects a packed envelope in the relay's layout.
-        if !forwarded.any(|name| captured.header_in_any_case(name).is_some())
-            || !std::str::from_utf8(&record.value).is_ok_and(|text| Envelope::read(text).is_ok())
-        {
+        // A plain envelope. Erasure reads a packed one with `Envelope::read`, which accepts only
+        // the exact layout that an outbox writes, so one in another layout stays unpacked.
+        let has_header_to_forward = mapping
+            .forwarded_headers
+            .iter()
+            .any(|name| captured.header_in_any_case(name).is_some());
+        let should_pack = has_header_to_forward
+            && std::str::from_utf8(&record.value).is_ok_and(|text| Envelope::read(text).is_ok());
+        if !should_pack {
             return record;
         }
         captured.sha256 = envelope_sha256(&record.value);
         captured.content = Content::Envelope(&record.value);
     } else if let Some((id, unwrapped)) = foreign(&captured) {
+        // Another producer's JSON record with an `id` header.
         payload = unwrapped;
-        let kind = TYPE_HEADERS.iter().find_map(|name| captured.header(name));
-        captured.sha256 = CanonicalHasher::new("countersign.foreign-record.v1")
-            .part(&key_text(record.key.as_deref().unwrap_or_default()))
-            .part(&key_text(kind.unwrap_or_default()))
-            .part(payload.as_bytes())
-            .finish();
+        let key = record.key.as_deref().unwrap_or_default();
+        captured.sha256 = foreign_hash(key, &captured, &payload);
         captured.content = Content::Foreign(payload.as_bytes());
         record.headers.id = Some(id);
         keeps_origin = mapping.ignores_id_header;
     } else {
+        // Any other record. Its content is left unread, and it may need an id from its origin.
         keeps_origin = true;
         captured.sha256 = envelope_sha256(&record.value);
     }
@@ -120,14 +121,36 @@ pub(crate) fn pack(
     record
 }
 
+/// Copies an envelope's event id, contract and version into the headers by which held and replayed
+/// records are identified. `CloudEvents` do not have these headers.
+fn copy_identity(envelope: &str, headers: &mut Headers) {
+    if let Ok(envelope) = Envelope::read(envelope) {
+        headers.id = EventId::parse(envelope.event_id).ok().map(|id| id.to_string());
+        headers.contract_id = ContractId::parse(envelope.contract_id).ok().map(|id| id.to_string());
+        headers.payload_version = Some(envelope.payload_version.to_string());
+    }
+}
+
+/// Hashes a foreign record's key, event type and payload.
+fn foreign_hash(key: &[u8], record: &Captured<'_>, payload: &str) -> Sha256Digest {
+    let event_type = TYPE_HEADERS.iter().find_map(|name| record.header(name));
+    CanonicalHasher::new("countersign.foreign-record.v1")
+        .part(&key_text(key))
+        .part(&key_text(event_type.unwrap_or_default()))
+        .part(payload.as_bytes())
+        .finish()
+}
+
 /// Whether a record's value is meant as an envelope, valid or not.
 pub(crate) fn is_envelope(record: &Record) -> bool {
-    let marked = record.value.strip_prefix(br#"{"envelopeVersion""#);
-    if names_contract(&record.headers) || marked.is_some_and(|rest| rest.starts_with(b":1,")) {
+    let after_version_key = record.value.strip_prefix(br#"{"envelopeVersion""#);
+    if names_contract(&record.headers)
+        || after_version_key.is_some_and(|rest| rest.starts_with(b":1,"))
+    {
         return true;
     }
     let Ok(members) = serde_json::from_slice::<Members<'_>>(&record.value) else {
-        return marked.is_some();
+        return after_version_key.is_some();
     };
 
     // Other producers have envelopes with versions such as "2.0". Our other members identify one
@@ -180,13 +203,15 @@ pub(crate) fn rebuild(
         return Some(envelope(attribute, |field| field.attribute, value));
     }
 
-    // An adopted table may have headers of its own with some of these names.
+    // An application's existing outbox table, which Countersign has adopted, may have headers of
+    // its own with some of these names, so their syntax is checked too.
     if [metadata::CONTRACT_ID, metadata::SEQUENCE].into_iter().all(|field| header(field).is_some())
         && has_outbox_syntax(header)
     {
         return Some(envelope(header, |field| field.header, value));
     }
 
+    // Only a structured `CloudEvent` remains, whose attributes are members of the value.
     text(CONTENT_TYPE).filter(|kind| kind.starts_with(STRUCTURED))?;
     let members: Members<'_> = serde_json::from_slice(value?).ok()?;
     let member = |field: Field| -> Option<String> {
@@ -210,6 +235,7 @@ fn is_outbox_event(get: impl Fn(Field) -> Option<String>) -> bool {
 }
 
 /// Writes the envelope. Its fields are validated later, when it is decoded.
+/// `get` reads a field from the record, and `name` gives its name there, for error messages.
 fn envelope(
     get: impl Fn(Field) -> Option<String>,
     name: fn(Field) -> &'static str,

@@ -18,13 +18,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub(crate) const NOT_JSON: &str = "the record's value is not JSON";
+/// The forms of an [`IdRule`], for error messages.
 const RULES: &str = r#""json:/POINTER", "header:NAME" or "offset""#;
 
 /// Where a record has its id, if it has no `id` header and is not a `CloudEvent`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum IdRule {
+    /// A string or number in the payload.
     Json(Pointer),
+    /// The header with this name.
     Header(String),
+    /// The record's place in its topic. The consumer adds it to the record as [`ORIGIN_HEADER`].
     Offset,
 }
 
@@ -52,6 +56,8 @@ impl IdRule {
         rule.ok_or_else(|| format!("the id rule must be {RULES}"))
     }
 
+    /// The event id that this rule gives a record, if any. `captured` has the record's original
+    /// headers and position, and `payload` is its JSON payload.
     pub(crate) fn id_of(
         &self,
         record: &Record,
@@ -66,7 +72,9 @@ impl IdRule {
             Self::Header(name) => event_id(&key_text(captured.header(name)?)),
             Self::Offset => match captured.header(ORIGIN_HEADER) {
                 Some(origin) => event_id(origin),
-                // A record that was held while its `id` header still counted has no origin.
+                // A record with an `id` header loses its origin header when it is stored, unless
+                // the subscription already ignores `id` headers. If that setting came later, the
+                // record's place is rebuilt here. No other record gets an id this way.
                 None => {
                     let offset = captured.offset;
                     let time = captured.timestamp;
@@ -89,10 +97,12 @@ impl fmt::Display for IdRule {
 }
 
 impl<'a> CloudEvent<'a> {
+    /// Reads the record as a `CloudEvent`. The binary mode takes precedence.
     pub(crate) fn of(record: &Captured<'a>) -> Option<Self> {
         Self::binary(record).or_else(|| Self::structured(record.value?))
     }
 
+    /// Whether the record is a `CloudEvent` with its attributes in the value, not in headers.
     pub(crate) fn is_structured(record: &Captured<'a>) -> bool {
         Self::binary(record).is_none() && Self::of(record).is_some()
     }
@@ -122,7 +132,8 @@ impl<'a> CloudEvent<'a> {
     }
 }
 
-/// The JSON object in a record's value, or nothing for a tombstone.
+/// The JSON object in a record's value, or the empty string for a tombstone. For a structured
+/// `CloudEvent` it is the `data` member.
 pub(crate) fn payload(record: &Captured<'_>) -> Result<String, &'static str> {
     let value = record.value.unwrap_or(b"null");
     let payload =
@@ -144,25 +155,29 @@ pub(crate) fn payload(record: &Captured<'_>) -> Result<String, &'static str> {
 /// A value without the wrappers of Kafka Connect's `JsonConverter`. Null becomes the empty text.
 pub(crate) fn unwrap_payload(value: &RawValue) -> String {
     let value = unwrap_converter(value).get();
-    // Unless the router expands the payload, `JsonConverter` writes its text as a JSON string.
+    // Unless Debezium's outbox event router expands the payload, `JsonConverter` writes its text as
+    // a JSON string.
     let inner = serde_json::from_str::<String>(value).ok();
     let inner = inner.as_deref().and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
     let payload = Some(inner.map_or(value, RawValue::get)).filter(|payload| *payload != "null");
     payload.unwrap_or_default().to_owned()
 }
 
-/// The record inside a payload that was decoded from an Avro union.
+/// The record inside a payload that was decoded from an Avro union. The decoder writes such a
+/// payload as `{"TYPE": record}`, and marks it with [`UNION_HEADER`].
 pub(crate) fn union_branch<'p>(record: &Captured<'_>, payload: &'p str) -> Option<&'p str> {
     record.header(UNION_HEADER)?;
     let mut wrapper: BTreeMap<String, &RawValue> = serde_json::from_str(payload).ok()?;
     wrapper.remove(record.schema_type()?).map(RawValue::get)
 }
 
+/// The event id from the `id` header. `key_text` removes what `JsonConverter` wraps around it.
 pub(crate) fn header_id(record: &Captured<'_>) -> Option<String> {
     event_id(&key_text(record.header(metadata::ID.header)?))
 }
 
-/// A `CloudEvent`'s id is unique only within its source.
+/// The event id of a `CloudEvent`: a hash of its source and its id, which is unique only within
+/// that source.
 pub(crate) fn cloud_event_id(record: &Captured<'_>) -> Option<String> {
     let event = CloudEvent::of(record).filter(|event| !event.id.is_empty())?;
     Some(
@@ -174,11 +189,12 @@ pub(crate) fn cloud_event_id(record: &Captured<'_>) -> Option<String> {
     )
 }
 
+/// The failure that the inbox stores for a record that cannot be read.
 pub(crate) fn unreadable(reason: impl fmt::Display) -> Trouble {
     Trouble::new(TroubleClass::Unreadable, reason.to_string())
 }
 
-/// Why a record without an id is held.
+/// Why a record without an id is *held*: stored unapplied until an operator retries or skips it.
 pub(crate) fn missing_id(rule: Option<&IdRule>) -> String {
     match rule {
         None => format!(
@@ -190,7 +206,7 @@ pub(crate) fn missing_id(rule: Option<&IdRule>) -> String {
     }
 }
 
-/// The text itself if it is a valid event id, and otherwise its hash.
+/// The text itself if it is a valid event id, and otherwise its hash. Empty text gives no id.
 fn event_id(text: &[u8]) -> Option<String> {
     let valid = std::str::from_utf8(text).ok().filter(|text| EventId::parse(*text).is_ok());
     (!text.is_empty()).then(|| valid.map_or_else(|| Sha256Digest::of(text).to_hex(), str::to_owned))

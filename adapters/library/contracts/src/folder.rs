@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+/// The ending of a version's settings file. Its *stem*, `NAME.vN`, precedes each of these endings.
 pub(crate) const TERMS: &str = ".toml";
 pub(crate) const SCHEMA: &str = ".schema.json";
+/// The ending of the optional copy of the schema registry's schema.
 pub(crate) const REGISTRY: &str = ".registry.json";
 
 /// Reads every contract of the folder, in the order of their names.
@@ -33,11 +35,11 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
         }
     }
 
-    // The record key depends on both, so changing either would break an aggregate's order across
-    // versions.
-    let mut firsts = BTreeMap::new();
+    // The record key depends on the aggregate type and the destination, so changing either would
+    // break an aggregate's order across versions.
+    let mut first_by_id = BTreeMap::new();
     for contract in &contracts {
-        let first = *firsts.entry(contract.id.as_str()).or_insert(contract);
+        let first = *first_by_id.entry(contract.id.as_str()).or_insert(contract);
         for (what, ours, theirs) in [
             ("aggregate", contract.aggregate.as_str(), first.aggregate.as_str()),
             ("destination", contract.destination.as_str(), first.destination.as_str()),
@@ -101,6 +103,7 @@ pub fn registry_schema(
     })
 }
 
+/// The wire settings in a contract's settings file, or the defaults if it has no file.
 pub(crate) fn format(folder: &Path, contract: &Contract) -> Result<ContractFormat, Findings> {
     let stem = contract.stem();
     if !folder.join(format!("{stem}{TERMS}")).exists() {
@@ -109,6 +112,7 @@ pub(crate) fn format(folder: &Path, contract: &Contract) -> Result<ContractForma
     Ok(read_format(&read(folder, &stem, TERMS)?))
 }
 
+/// Reads one file of a contract version, within the size limit for its kind.
 pub(crate) fn read(folder: &Path, stem: &str, ending: &str) -> Result<String, String> {
     let name = format!("{stem}{ending}");
     let limit = match ending {

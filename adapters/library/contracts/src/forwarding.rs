@@ -45,15 +45,17 @@ pub(crate) fn check_name(name: &str, listed: &[String]) -> Result<(), &'static s
     }
 }
 
-/// Gives a captured record the first valid trace context among its headers and its `CloudEvents`
-/// attributes, or none.
+/// Sets a record's trace context to the first valid one among its original Kafka headers, its
+/// stored context and its `CloudEvents` attributes, or clears it. A record is left unchanged unless
+/// it is *captured*, that is, has its original headers packed into its value.
 pub(crate) fn adopt_trace_context(record: &mut Record) {
     let Some(captured) = record.captured() else {
         return;
     };
 
     let names = [TRACEPARENT.header, TRACESTATE.header];
-    let own = &record.headers;
+    let stored = &record.headers;
+    // `normalize` drops invalid values. A context without a valid `traceparent` does not count.
     let valid = |[parent, state]: [Option<String>; 2]| {
         Some(normalize(parent.as_deref(), state.as_deref())).filter(|(parent, _)| parent.is_some())
     };
@@ -63,7 +65,7 @@ pub(crate) fn adopt_trace_context(record: &mut Record) {
     };
     let context = valid(names.map(header))
         // An earlier release may have stored the record without its other headers.
-        .or_else(|| valid([own.traceparent.clone(), own.tracestate.clone()]))
+        .or_else(|| valid([stored.traceparent.clone(), stored.tracestate.clone()]))
         .or_else(|| {
             let mut attributes = captured.cloud_event_attributes();
             valid(names.map(|name| attributes.remove(name)))

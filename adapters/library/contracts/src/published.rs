@@ -16,16 +16,16 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 impl From<&Contract> for PublishedContract {
-    fn from(one: &Contract) -> Self {
+    fn from(contract: &Contract) -> Self {
         Self {
-            name: one.id.to_string(),
-            version: one.version.value(),
-            destination: one.destination.to_string(),
-            aggregate: one.aggregate.to_string(),
-            ordered: one.ordered,
-            requeue_horizon: one.requeue_horizon,
-            sensitivity: one.sensitivity.as_str().to_owned(),
-            schema: one.schema.clone(),
+            name: contract.id.to_string(),
+            version: contract.version.value(),
+            destination: contract.destination.to_string(),
+            aggregate: contract.aggregate.to_string(),
+            ordered: contract.ordered,
+            requeue_horizon: contract.requeue_horizon,
+            sensitivity: contract.sensitivity.as_str().to_owned(),
+            schema: contract.schema.clone(),
         }
     }
 }
@@ -41,7 +41,9 @@ pub struct Published {
     known: RwLock<HashMap<u32, HashMap<String, Arc<Known>>>>,
 }
 
+/// One cached contract version.
 struct Known {
+    /// How long after its append an event may be sent again.
     requeue_horizon: Duration,
     schema: String,
     compiled: OnceLock<Result<Schema, Findings>>,
@@ -89,8 +91,8 @@ impl Contracts for Published {
         let published = (self.source)().await?;
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         for contract in published {
-            let versions = known.entry(contract.version).or_default();
-            versions.entry(contract.name).or_insert_with(|| {
+            let by_name = known.entry(contract.version).or_default();
+            by_name.entry(contract.name).or_insert_with(|| {
                 Arc::new(Known {
                     requeue_horizon: contract.requeue_horizon,
                     schema: contract.schema,

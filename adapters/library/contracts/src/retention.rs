@@ -44,15 +44,16 @@ pub fn aggregate_locks(
     read_each(folder, contracts, read_aggregate_lock)
 }
 
+/// Reads one setting from the `.toml` file (`TERMS`) of each contract that has one.
 fn read_each<T>(
     folder: &Path,
     contracts: &[Contract],
-    term: fn(&str) -> T,
+    read_setting: fn(&str) -> T,
 ) -> Result<BTreeMap<(String, u32), T>, Findings> {
     let has_file =
         |contract: &&Contract| folder.join(format!("{}{TERMS}", contract.stem())).exists();
     let entry = |contract: &Contract| {
-        let value = term(&read(folder, &contract.stem(), TERMS)?);
+        let value = read_setting(&read(folder, &contract.stem(), TERMS)?);
         Ok(((contract.id.to_string(), contract.version.value()), value))
     };
     contracts.iter().filter(has_file).map(entry).collect()

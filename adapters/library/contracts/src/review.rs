@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 pub(crate) const DIALECT: &str = "https://json-schema.org/draft/2020-12/schema";
 
-/// Keywords whose value is a schema, a list of schemas, or schemas by name.
+/// Keywords whose value is one schema.
 pub(crate) const ONE: [&str; 11] = [
     "additionalProperties",
     "contains",
@@ -22,7 +22,9 @@ pub(crate) const ONE: [&str; 11] = [
     "unevaluatedItems",
     "unevaluatedProperties",
 ];
+/// Keywords whose value is a list of schemas.
 pub(crate) const LIST: [&str; 4] = ["allOf", "anyOf", "oneOf", "prefixItems"];
+/// Keywords whose value is an object of schemas by name.
 pub(crate) const NAMED: [&str; 4] =
     ["$defs", "dependentSchemas", "patternProperties", "properties"];
 /// All others of Draft 2020-12.
@@ -50,12 +52,13 @@ pub(crate) fn review(document: &str) -> Result<(), Findings> {
     }
 
     // A schema that closes a composed object as a whole must leave its parts open.
-    let composed = document.contains("\"unevaluatedProperties\"");
-    walk(&schema, "", composed, &mut found);
+    let allows_open_objects = document.contains("\"unevaluatedProperties\"");
+    walk(&schema, "", allows_open_objects, &mut found);
     Findings(found).or(())
 }
 
-fn walk(schema: &Value, at: &str, composed: bool, found: &mut Vec<String>) {
+/// Adds the mistakes in a schema and its subschemas to `found`. `at` is the schema's JSON pointer.
+fn walk(schema: &Value, at: &str, allows_open_objects: bool, found: &mut Vec<String>) {
     let Value::Object(keywords) = schema else {
         return;
     };
@@ -66,7 +69,7 @@ fn walk(schema: &Value, at: &str, composed: bool, found: &mut Vec<String>) {
         ));
     }
 
-    if !composed && is_open(keywords) {
+    if !allows_open_objects && is_open(keywords) {
         let place = if at.is_empty() { "top level" } else { at };
         found.push(format!(
             "{place}: the object accepts undeclared properties; add `\"additionalProperties\": false`, or for a map \
@@ -79,14 +82,14 @@ fn walk(schema: &Value, at: &str, composed: bool, found: &mut Vec<String>) {
         let name = keyword.as_str();
 
         if ONE.contains(&name) {
-            walk(value, &below, composed, found);
+            walk(value, &below, allows_open_objects, found);
         } else if LIST.contains(&name) {
             for (index, one) in value.as_array().into_iter().flatten().enumerate() {
-                walk(one, &format!("{below}/{index}"), composed, found);
+                walk(one, &format!("{below}/{index}"), allows_open_objects, found);
             }
         } else if NAMED.contains(&name) {
             for (member, one) in value.as_object().into_iter().flatten() {
-                walk(one, &format!("{below}/{member}"), composed, found);
+                walk(one, &format!("{below}/{member}"), allows_open_objects, found);
             }
         } else if !is_known(name) {
             let fix = nearest_keyword(name).map_or_else(
@@ -123,10 +126,12 @@ fn keywords() -> impl Iterator<Item = &'static str> {
     PLAIN.split(' ').chain(ONE).chain(LIST).chain(NAMED)
 }
 
+/// Whether a schema describes an object and does not restrict its undeclared properties.
 fn is_open(keywords: &Map<String, Value>) -> bool {
     let object = keywords.contains_key("properties")
         || keywords.get("type").is_some_and(|kind| kind == "object");
-    // With these keywords, each alternative or target is checked separately.
+    // `additionalProperties` decides the matter. With the others, each alternative or target is
+    // checked separately.
     let settled = ["additionalProperties", "oneOf", "anyOf", "$ref"];
     object && !settled.iter().any(|keyword| keywords.contains_key(*keyword))
 }

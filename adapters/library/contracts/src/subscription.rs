@@ -1,5 +1,7 @@
 //! The contracts that a consumer subscribes to, and its settings for other producers' records.
 //!
+//! Such records name no contract, so a [`Mapping`] assigns them one.
+//!
 //! Invariant: every mapped contract is also subscribed to.
 
 use crate::capture::pack;
@@ -17,6 +19,7 @@ pub type Check = Arc<dyn Fn(&Value) -> Result<(), Findings> + Send + Sync>;
 /// The contracts that a consumer accepts.
 pub struct Subscription {
     pub(crate) max_bytes: usize,
+    /// By contract id and version. A contract without versions is accepted in any, unvalidated.
     contracts: BTreeMap<String, BTreeMap<u32, Check>>,
     pub(crate) mapping: Mapping,
     pub(crate) decoder: Option<Arc<dyn Decoder>>,
@@ -61,6 +64,7 @@ impl Subscription {
             let versions = self.versions(id);
             versions.is_some_and(|versions| versions.is_empty() || versions.contains_key(&version))
         })?;
+        // Without a mapping of its own, a subscription may still accept `external.record`.
         self.mapping = mapping.or_external(|id| self.accepts(id));
         Ok(())
     }
@@ -100,6 +104,7 @@ impl Subscription {
         !self.mapping.forwarded_headers.is_empty()
     }
 
+    /// The accepted versions of a contract: empty if all are, and `None` if it is not accepted.
     pub(crate) fn versions(&self, contract_id: &str) -> Option<&BTreeMap<u32, Check>> {
         self.contracts.get(contract_id).or_else(|| self.contracts.get(Self::ANY))
     }
@@ -110,7 +115,7 @@ impl Subscription {
     }
 
     /// Like [`capture`](crate::capture), but keeps the headers that this subscription forwards or
-    /// may need for an id.
+    /// may need for an id. `is_null` says that the record's Kafka value was null.
     pub fn capture(&self, record: Record, headers: Vec<RawHeader<'_>>, is_null: bool) -> Record {
         pack(record, headers, is_null, &self.mapping)
     }
@@ -141,13 +146,15 @@ mod tests {
 
     #[test]
     fn only_a_payload_with_a_schema_must_be_strict() {
+        // Strict JSON has no NUL and no unpaired surrogate.
         for payload in [r#"{"a":"\u0000"}"#, r#"{"a":"\ud800"}"#] {
             let read = |subscription: &mut Subscription| {
                 let mapping = Mapping::default().default_contract("pay.paid");
                 subscription.set_mapping(mapping).unwrap();
                 let mut plain = record("", 1, "");
                 plain.value = payload.into();
-                subscription.read(subscription.capture(plain, vec![(b"id", Some(b"1"))], false))
+                let is_null = false;
+                subscription.read(subscription.capture(plain, vec![(b"id", Some(b"1"))], is_null))
             };
 
             let (mut unchecked, mut checked) = (Subscription::new(99), Subscription::new(99));
@@ -179,11 +186,11 @@ mod tests {
         let other = subscription.read(record("shop.order.paid", 1, "{}"));
         assert!(matches!(other, Reading::NotSubscribed(_)), "{other:?}");
 
-        let mut lying = good.clone();
-        lying.headers.id = Some("e-2".to_owned());
+        let mut contradicting_id_header = good.clone();
+        contradicting_id_header.headers.id = Some("e-2".to_owned());
 
-        let mut torn = good.clone();
-        torn.value.truncate(100);
+        let mut truncated = good.clone();
+        truncated.value.truncate(100);
 
         for (record, class) in [
             (record("shop.order.placed", 2, "{}"), TroubleClass::UnknownContract),
@@ -192,8 +199,8 @@ mod tests {
                 record("shop.order.placed", 1, &format!("{{\"a\":\"{}\"}}", "x".repeat(2_000))),
                 TroubleClass::Unreadable,
             ),
-            (lying, TroubleClass::Unreadable),
-            (torn, TroubleClass::Unreadable),
+            (contradicting_id_header, TroubleClass::Unreadable),
+            (truncated, TroubleClass::Unreadable),
         ] {
             let read = subscription.read(record);
             assert!(

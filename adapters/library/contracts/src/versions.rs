@@ -39,7 +39,9 @@ impl std::fmt::Display for Verdict {
     }
 }
 
-/// Both verdicts on every version that has a predecessor, by `NAME.vN`.
+/// Both verdicts on every version that has a predecessor, by `NAME.vN`. A version is *backward*
+/// compatible if it accepts all payloads of its predecessor, and *forward* compatible if the
+/// reverse holds. `rules` also apply if both versions were derived from registry schemas.
 pub(crate) fn compare(
     folder: &Path,
     contracts: &[Contract],

@@ -42,8 +42,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
-/// In TLS 1.3, a server rejects a client certificate only after the client has finished its
-/// handshake.
+/// How long a trial handshake waits for an alert. In TLS 1.3, a server rejects a client certificate
+/// only after the client has finished its handshake.
 const ALERT_WAIT: Duration = Duration::from_millis(500);
 
 /// A request extension: the server may safely receive this request twice, although its method does
@@ -115,13 +115,14 @@ impl Client {
     /// # Errors
     /// [`Error::Connect`] or [`Error::CertificateRequested`].
     pub async fn handshake(&self, url: &Uri, time_limit: Duration) -> Result<(), Error> {
-        let request = Arc::<tls::CertificateRequest>::default();
-        let connector = self.pool.connector(Arc::clone(&request));
+        // This is set if the server asks for a client certificate and the client has none.
+        let certificate_request = Arc::<tls::CertificateRequest>::default();
+        let connector = self.pool.connector(Arc::clone(&certificate_request));
         let connected = timeout(time_limit, connector.oneshot(url.clone())).await;
         let stream = connected.map_err(|_| connect_timeout(time_limit))?.map_err(connect_error)?;
         match timeout(ALERT_WAIT, TokioIo::new(stream).read_u8()).await {
             Ok(Err(error)) if is_tls_error(&error) => Err(Error::Connect(error.into())),
-            _ if request.0.get().is_some() => Err(Error::CertificateRequested),
+            _ if certificate_request.0.get().is_some() => Err(Error::CertificateRequested),
             _ => Ok(()),
         }
     }
@@ -205,6 +206,8 @@ impl Client {
 
         match &result {
             Ok(response) => {
+                // An error status may come from a server that has been replaced, so it renews the
+                // connections too. Throttling does not.
                 let status = response.status();
                 outcome.has_failed =
                     !status.is_success() && status != StatusCode::TOO_MANY_REQUESTS;

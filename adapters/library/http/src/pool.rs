@@ -25,6 +25,10 @@ pub(crate) const LIFETIME: Duration = Duration::from_secs(60);
 pub(crate) const SHORTEST_LIFETIME: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Limits on the idle connections per host.
+const KEEP_ALL_IDLE: usize = usize::MAX;
+const KEEP_NONE_IDLE: usize = 0;
+
 pub(crate) type Connections = legacy::Client<HttpsConnector<Connector>, Full<Bytes>>;
 
 /// Reads the CAs.
@@ -73,7 +77,7 @@ impl Pool {
     pub(crate) fn new(load_tls: LoadTls, proxies: Arc<Proxies>) -> Result<Self, Error> {
         let tls = Arc::new(load_tls.0()?);
         let state = State {
-            connections: Expiring::new(connections(&tls, &proxies, usize::MAX)),
+            connections: Expiring::new(connections(&tls, &proxies, KEEP_ALL_IDLE)),
             tls: Expiring::new(tls),
         };
         Ok(Self { load_tls, proxies, state: Mutex::new(state) })
@@ -92,7 +96,7 @@ impl Pool {
         }
 
         if reloads_tls || state.connections.has_expired() {
-            let replacement = connections(&state.tls.value, &self.proxies, usize::MAX);
+            let replacement = connections(&state.tls.value, &self.proxies, KEEP_ALL_IDLE);
             state.connections = Expiring::new(replacement);
         }
         state.connections.value.clone()
@@ -100,26 +104,29 @@ impl Pool {
 
     /// Opens a new connection for each request.
     pub(crate) fn unpooled(&self) -> Connections {
-        connections(&self.state().tls.value, &self.proxies, 0)
+        connections(&self.state().tls.value, &self.proxies, KEEP_NONE_IDLE)
     }
 
-    /// Opens a connection that no request uses.
+    /// A connector for a trial handshake, outside the pool. If the client has no certificate,
+    /// `certificate_request` records whether the server asks for one.
     pub(crate) fn connector(
         &self,
-        request: Arc<crate::tls::CertificateRequest>,
+        certificate_request: Arc<crate::tls::CertificateRequest>,
     ) -> HttpsConnector<Connector> {
         let tls = Arc::clone(&self.state().tls.value);
         let mut to_server = ClientConfig::clone(&tls);
         if !tls.client_auth_cert_resolver.has_certs() {
-            to_server.client_auth_cert_resolver = request;
+            to_server.client_auth_cert_resolver = certificate_request;
         }
         (Connector::new(tls, Arc::clone(&self.proxies)), to_server).into()
     }
 
+    /// Makes the connections expire after their shortest lifetime.
     pub(crate) fn request_failed(&self) {
         self.state().connections.has_failed = true;
     }
 
+    /// Makes the CAs, and with them the connections, expire after their shortest lifetime.
     pub(crate) fn handshake_failed(&self) {
         self.state().tls.has_failed = true;
     }

@@ -8,9 +8,12 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
-/// Keeps its connections open. `script` gets the number of a connection and of a request on it, and
-/// returns a status, 0 to never answer, or `None` to close the connection. Each response's body is
-/// its connection's number.
+/// The status with which a script leaves a request unanswered.
+const NO_ANSWER: u16 = 0;
+
+/// Starts a server that keeps its connections open, and returns its URL and its request counter.
+/// `script` gets the number of a connection and of a request on it, both from 0, and returns a
+/// status, or `None` to close the connection. Each response's body is its connection's number.
 fn serve(script: fn(usize, usize) -> Option<u16>) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -28,7 +31,7 @@ fn serve(script: fn(usize, usize) -> Option<u16>) -> (String, Arc<AtomicUsize>) 
                     let status = script(connection, request)?;
                     let response =
                         format!("HTTP/1.1 {status} Any\r\ncontent-length: 1\r\n\r\n{connection}");
-                    if status != 0 {
+                    if status != NO_ANSWER {
                         (&stream).write_all(response.as_bytes()).ok()?;
                     }
                 }
@@ -62,6 +65,7 @@ async fn post(client: &Client, url: &str, mark: Option<Idempotent>) -> Result<By
 #[tokio::test]
 async fn reuses_a_working_connection_until_its_lifetime_ends() {
     let (client, (url, _)) = (client(), serve(|_, _| Some(200)));
+    // Each step makes the pool older by some seconds, and names the connection that must answer.
     for (age, connection) in [(0, "0"), (1, "0"), (LIFETIME.as_secs(), "1"), (0, "1")] {
         client.pool.advance(Duration::from_secs(age));
         assert_eq!(post(&client, &url, NOT_IDEMPOTENT).await.unwrap(), connection);
@@ -79,7 +83,7 @@ async fn drops_connections_after_an_error_status_but_not_after_throttling() {
 
 #[tokio::test]
 async fn drops_idle_connections_after_a_timeout_on_another() {
-    let (silent, _) = serve(|_, _| Some(0));
+    let (silent, _) = serve(|_, _| Some(NO_ANSWER));
     let (client, (url, _)) = (client(), serve(|_, _| Some(200)));
     assert_eq!(post(&client, &url, NOT_IDEMPOTENT).await.unwrap(), "0");
     let request = Request::get(silent).body("").unwrap();
@@ -97,6 +101,8 @@ async fn resends_an_idempotent_request_only_if_a_reused_connection_was_closed() 
         let second = post(&client, &url, is_idempotent.then_some(Idempotent)).await.ok();
         assert_eq!(second, is_idempotent.then(|| Bytes::from("1")));
     }
+
+    // A request that fails on a new connection is not sent again.
     let (url, requests) = serve(|_, _| None);
     let closed = post(&client(), &url, Some(Idempotent)).await;
     assert!(matches!(closed, Err(Error::Exchange(_))), "{closed:?}");
@@ -121,6 +127,8 @@ async fn reloads_the_cas_after_a_failed_handshake_and_periodically() {
     };
     let client = Client::new(load, Proxies::read(|_| None)).unwrap();
 
+    // Each step replaces the CA bundle and makes the pool older. An unreadable bundle leaves the
+    // previous CAs in use.
     for (bundle, age, is_trusted) in [
         (OTHER_CA, Duration::ZERO, false),
         (SERVER_CA, SHORTEST_LIFETIME, true),
@@ -129,6 +137,7 @@ async fn reloads_the_cas_after_a_failed_handshake_and_periodically() {
     ] {
         BUNDLE.store(bundle, Ordering::SeqCst);
         client.pool.advance(age);
+        // A TLS server for one connection, which only attempts the handshake if it must fail.
         let (server, _) = listen(1, move |stream| {
             if is_trusted {
                 drop(respond(secure(stream), 200, ""))

@@ -29,6 +29,7 @@ pub(crate) enum Roots {
 }
 
 impl Roots {
+    /// The CAs in `pem`, or the system's without it.
     pub(crate) fn parse(pem: Option<&str>) -> Result<Self, Error> {
         let Some(pem) = pem else {
             return Ok(Self::System);
@@ -55,6 +56,7 @@ impl Roots {
     }
 }
 
+/// Completes a configuration with a client certificate chain and its key, both in PEM.
 /// The PEM parser's own errors are dropped, because they can quote the key.
 pub(crate) fn present(builder: Builder, chain: &str, key: &str) -> Result<ClientConfig, BoxError> {
     let chain = Vec::from_iter(pem::chain(chain).iter().filter_map(|block| {
@@ -90,7 +92,8 @@ fn decode(block: &str) -> Option<CertificateDer<'static>> {
     CertificateDer::from_pem_slice(block.as_bytes()).ok()
 }
 
-/// The other blocks may be all that a deployment needs, so this is no error.
+/// Logs that a PEM block is unreadable. The other blocks may be all that a deployment needs, so
+/// this is no error.
 fn warn_of_block(number: usize, file: &str) {
     tracing::warn!(
         "PEM block {number} of a {file} file is not a readable certificate and is ignored; replace or remove it"

@@ -25,13 +25,15 @@ pub struct Block {
     pub text: String,
     /// Whether it has its END boundary.
     pub is_complete: bool,
-    /// Whether that boundary started a line. OpenSSL takes any other block for surrounding text.
+    /// Whether the block is *plain*: its END boundary started a line. OpenSSL ignores any other
+    /// block, such as an indented one, as surrounding text.
     pub is_plain: bool,
 }
 
 /// The blocks that are not commented out.
 pub fn blocks(text: &str) -> Vec<Block> {
     let text = String::from_iter(text.split_inclusive('\n').filter(|line| !is_comment(line)));
+    // Each pair is the text before a BEGIN boundary and the text after it.
     let parts = text.split(BEGIN).zip(text.split(BEGIN).skip(1));
 
     // After `cat`, a comment can start in the middle of a line.
@@ -76,7 +78,8 @@ pub fn needs_own_reader(file: &Path) -> bool {
     })
 }
 
-/// An indented spare must not take the place of the block that other tools use.
+/// Drops the blocks before the first plain one, if there is one. An unused certificate or key that
+/// was disabled by indenting it must not take the place of the block that other tools use.
 fn from_first_plain(mut blocks: Vec<Block>) -> Vec<Block> {
     let first = blocks.iter().position(|block| block.is_plain).unwrap_or(0);
     blocks.split_off(first)
@@ -122,6 +125,7 @@ impl Block {
     }
 }
 
+/// Breaks a block's base64 body into lines of the standard length.
 fn wrap(body: &str) -> String {
     // Headers, such as those of an encrypted key, need their lines.
     if body.contains(':') {

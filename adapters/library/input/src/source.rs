@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 pub(crate) const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a writer may be silent. It may be a download, or a password manager that prompts.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The pause between two attempts to read grows with the time waited, up to this.
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct Source {
@@ -51,7 +52,10 @@ impl Read for Source {
                     (self.silence_timeout, "no data arrived")
                 }
                 result => {
-                    self.awaits_writer &= result.is_err();
+                    // After a successful read, an empty one means the end of the input.
+                    if result.is_ok() {
+                        self.awaits_writer = false;
+                    }
                     return result;
                 }
             };

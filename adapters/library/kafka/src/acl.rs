@@ -43,7 +43,7 @@ impl Connection {
             };
             let allowed = match principal {
                 None => match is_authorized(client, topic, Access::Write, self.timeout) {
-                    // Write implies Describe.
+                    // Write implies Describe, so a principal that cannot describe cannot write.
                     Err(Code::TopicAuthorizationFailed) => false,
                     result => result.map_err(diagnose)?,
                 },
@@ -57,6 +57,7 @@ impl Connection {
                              profile's Kafka principal lacks Describe on the cluster"
                         )));
                     }
+                    // The list has `None` for each ACL that does not concern writing.
                     may_write(principal, acls.iter().flatten())
                 }
             };
@@ -86,8 +87,7 @@ fn explain(topic: &str, code: Code) -> AclError {
 }
 
 fn permanent(reason: String) -> AclError {
-    let transient = false;
-    AclError { reason, transient }
+    AclError { reason, transient: false }
 }
 
 #[cfg(test)]

@@ -28,11 +28,12 @@ const AWAITED_INTERVAL: Duration = Duration::from_millis(250);
 const ALERT_DURATION: Duration = Duration::from_secs(15);
 /// How long another cluster is assumed to be at a broker's address after a client has found it.
 const FOREIGN_PRESENCE: Duration = Duration::from_secs(30);
+/// How long a watch outlives its last client, so that a replacement finds it.
+const LINGER: Duration = Duration::from_mins(2);
 /// How long the fresh client waits for metadata before its errors are read.
 const POLL: Duration = Duration::from_millis(100);
 
 /// The watch of each bootstrap list.
-/// It outlives its last client by two minutes, so that a replacement finds it.
 static WATCHES: Mutex<BTreeMap<Vec<String>, Arc<ClusterWatch>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug)]
@@ -55,7 +56,9 @@ pub(crate) struct Reachable {
 
 #[derive(Debug, Default)]
 struct State {
+    /// `None` until the listed addresses have answered once.
     id: Option<ClusterId>,
+    /// `None` unless the latest probe got an answer.
     reachable: Option<Reachable>,
     /// The addresses through which the cluster answered last.
     verified: Vec<String>,
@@ -63,6 +66,7 @@ struct State {
     advertised: VecDeque<String>,
     /// The clients' logins. The first is used next.
     logins: VecDeque<Weak<Connection>>,
+    /// When a client last reported a failure.
     alerted_at: Option<Instant>,
     /// Whether a caller is blocked until the first answer.
     is_awaited: bool,
@@ -70,6 +74,7 @@ struct State {
     foreign_at: Option<Instant>,
 }
 
+/// The result of a successful probe.
 struct Answer {
     id: ClusterId,
     /// The addresses that the answering client started from.
@@ -153,6 +158,7 @@ impl ClusterWatch {
         self.changed.notify_all();
     }
 
+    /// Records that a client has reached another cluster at a broker's address.
     pub(crate) fn report_foreign(&self) {
         lock(&self.state).foreign_at = Some(Instant::now());
     }
@@ -169,7 +175,7 @@ impl ClusterWatch {
         logins.push_front(login);
     }
 
-    /// Remembers the brokers of the cluster.
+    /// Replaces the advertised addresses. Those that remain keep their order in the rotation.
     pub(crate) fn advertise(&self, mut addresses: Vec<String>) {
         let known = &mut lock(&self.state).advertised;
         known.retain(|address| addresses.contains(address));
@@ -185,7 +191,7 @@ impl ClusterWatch {
             // The lock keeps a new client from joining a watch that is about to end.
             let mut watches = lock(&WATCHES);
             let login = self.login();
-            if login.is_none() && used_at.elapsed() > 2 * HEALTHY_INTERVAL {
+            if login.is_none() && used_at.elapsed() > LINGER {
                 watches.remove(&self.listed);
                 return;
             }
@@ -209,6 +215,7 @@ impl ClusterWatch {
         }
     }
 
+    /// Forgets the logins of dropped clients, and returns the first that remains.
     fn login(&self) -> Option<Arc<Connection>> {
         let logins = &mut lock(&self.state).logins;
         logins.retain(|login| login.strong_count() > 0);
@@ -236,6 +243,7 @@ impl ClusterWatch {
             .or(listed)
     }
 
+    /// Stores the result of a probe, and wakes the callers that wait for an answer.
     fn publish(&self, answer: Option<&Answer>, login: &Arc<Connection>, asked_at: Instant) {
         let mut state = lock(&self.state);
         let Some(Answer { id, through, .. }) = answer else {
@@ -248,7 +256,9 @@ impl ClusterWatch {
             return;
         };
 
-        if state.id.replace(id.clone()).is_some_and(|old| old != *id) {
+        let previous_id = state.id.replace(id.clone());
+        if previous_id.is_some_and(|previous| previous != *id) {
+            // These addresses belong to the previous cluster.
             state.advertised.clear();
         }
         if state.verified == self.listed && *through != self.listed {
@@ -275,8 +285,9 @@ fn probe_addresses(login: &Connection, addresses: &[String]) -> Option<Answer> {
     probe_within(login, addresses, login.timeout)
 }
 
-/// Connects to each address about once, and returns the first answer. A new client asks for the
-/// brokers by itself. A request of ours could go to an advertised address instead.
+/// Connects to each address about once, and returns the first answer. It only waits for the
+/// metadata that a new client fetches by itself, because an explicit request could go to an
+/// advertised address instead of one of `addresses`.
 fn probe_within(login: &Connection, addresses: &[String], limit: Duration) -> Option<Answer> {
     let mut config = crate::client_config(login);
     config.set("reconnect.backoff.ms", "500");
@@ -288,8 +299,10 @@ fn probe_within(login: &Connection, addresses: &[String], limit: Duration) -> Op
     while start.elapsed() < limit {
         let asked_at = Instant::now();
         let id = cluster_id(client.client(), POLL);
-        // It returns early without an id only if the metadata has none.
-        if id.is_some() || asked_at.elapsed() < POLL / 2 {
+        // `cluster_id` waits for all of `POLL` unless metadata has arrived, so an early return
+        // without an id means that the service reports none.
+        let has_metadata = id.is_some() || asked_at.elapsed() < POLL / 2;
+        if has_metadata {
             return Some(Answer { id, through: addresses.to_vec(), _client: client });
         }
 

@@ -25,6 +25,7 @@ const TLS_MAJOR_VERSION: u8 = 0x03;
 /// The failed connections of one client.
 #[derive(Debug)]
 pub struct ConnectionLog {
+    /// The configured bootstrap servers. Any other address was *advertised* by the cluster.
     listed: Vec<String>,
     has_sasl_login: bool,
     state: Mutex<State>,
@@ -50,8 +51,9 @@ impl ConnectionLog {
         Self { listed: connection.brokers.clone(), has_sasl_login, state: Mutex::default() }
     }
 
+    /// Updates the failures from one line of librdkafka's log.
     pub(crate) fn record(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
-        // A failure may be repeated at a higher level.
+        // Only debug lines count, because a failure may be logged again at a higher level.
         let is_debug = matches!(level, RDKafkaLogLevel::Debug);
         let Some((address, text)) = split_line(line).filter(|_| is_debug) else { return };
 
@@ -63,7 +65,8 @@ impl ConnectionLog {
                     state.dialled.insert(address.to_owned(), ip.to_owned());
                 }
             }
-            // A broker that needs a login accepts the connection first, and then ends it.
+            // A connection clears its address's failures, except those of the login: a broker that
+            // needs one accepts the connection first, and then ends it.
             "STATE" if text.ends_with("-> UP") => state
                 .failures
                 .retain(|(other, _), failure| other != address || failure.step() == Step::Login),
@@ -73,7 +76,8 @@ impl ConnectionLog {
                     state.failures.clear();
                 }
 
-                // A broker that crashes just after a client has connected looks the same, once.
+                // An immediate disconnect suggests a missing login, but only if it repeats, because
+                // a broker that crashes just after the client has connected causes one too.
                 let diagnosis = if !self.has_sasl_login && is_dropped_at_once(text) {
                     let is_repeated = !state.suspects.insert(address.to_owned());
                     let cause = "the broker closed the connection, and may require a login";
@@ -105,7 +109,8 @@ impl ConnectionLog {
         self.failure().map_or_else(|| reason.to_owned(), |failure| format!("{reason}; {failure}"))
     }
 
-    /// Like `provider_refusal`, with the diagnosis of a rejected handshake or login.
+    /// The authentication, TLS or authorization failure that a client-level error indicates, if
+    /// any. A rejected handshake or login gets a diagnosis as its reason.
     pub fn refusal(&self, code: Code, message: &str) -> Option<Failure> {
         let refusal = provider_refusal(code, message)?;
         let step = match refusal.class {
@@ -123,7 +128,8 @@ impl ConnectionLog {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The failure that got furthest. A client learns an advertised address only from an answer.
+    /// The failure that got furthest; steps are ordered as a connection takes them. A failure at an
+    /// advertised address ranks highest, because the client learned that address from an answer.
     fn failure(&self) -> Option<Diagnosis> {
         let state = self.state();
         let failures = state.failures.values();
@@ -169,7 +175,7 @@ fn is_dropped_at_once(text: &str) -> bool {
         && millis.is_some_and(|millis| millis < FIRST_REQUEST_MILLIS)
 }
 
-/// `None` for a connection that the client closed, or that had been working.
+/// The step at which a connection failed; `None` if the client closed it, or it had been working.
 fn failed_step(text: &str) -> Option<Step> {
     match phase(text) {
         _ if text.contains("(_DESTROY") => None,

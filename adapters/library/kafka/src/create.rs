@@ -8,10 +8,10 @@ use rdkafka::error::KafkaResult;
 use std::sync::Arc;
 
 impl Connection {
-    /// Creates a client that is supplied with tokens until it is dropped. `config` must come from
-    /// [`crate::client_config`], and `client` returns the librdkafka client inside the result. A
-    /// long-lived client also needs a [`ClientWatch`](crate::ClientWatch), which says when to
-    /// replace it.
+    /// Creates a client. If its login uses OAuth tokens, they are renewed until it is dropped.
+    /// `config` must come from [`crate::client_config`], and `client` returns the librdkafka client
+    /// inside the result. A long-lived client also needs a [`ClientWatch`](crate::ClientWatch),
+    /// which says when to replace it.
     ///
     /// # Errors
     /// The client or one of its threads could not be created.
@@ -30,6 +30,7 @@ impl Connection {
         self.create_at(&ClusterWatch::bootstrap(&self.brokers), config, context, client)
     }
 
+    /// Like [`Self::create`], with `addresses` as the bootstrap servers.
     pub(crate) fn create_at<T, Context, Inner>(
         &self,
         addresses: &[String],

@@ -26,7 +26,7 @@ impl Durability {
     /// The configured minimums that the topic does not meet.
     pub(crate) fn violations(&self, topic: &Topic) -> impl Iterator<Item = String> {
         let retention = self.minimum_retention.and_then(|minimum| {
-            if deletes(topic) && !topic.settings.contains_key("retention.ms") {
+            if deletes_records(topic) && !topic.settings.contains_key("retention.ms") {
                 return Some(
                     "minimum-retention is set, but the brokers do not report retention.ms; \
                      confirm it with the provider and set it under [destinations.NAME.declared]"
@@ -35,8 +35,8 @@ impl Durability {
             }
 
             let minimum = minimum.as_millis();
-            let millis =
-                limit(topic, "retention.ms").filter(|millis| u128::from(*millis) < minimum)?;
+            let millis = retention_limit(topic, "retention.ms")
+                .filter(|millis| u128::from(*millis) < minimum)?;
             Some(format!(
                 "retention.ms is {millis}, but must be at least {minimum} (minimum-retention)"
             ))
@@ -59,7 +59,7 @@ impl Durability {
 
     /// The settings that risk losing delivered records, and that no minimum accepts.
     pub fn warnings(&self, topic: &Topic) -> Vec<String> {
-        let millis = limit(topic, "retention.ms")
+        let millis = retention_limit(topic, "retention.ms")
             .filter(|millis| {
                 self.minimum_retention.is_none()
                     && Duration::from_millis(*millis) < ADVISED_RETENTION
@@ -70,7 +70,7 @@ impl Durability {
                 )
             });
 
-        let bytes = limit(topic, "retention.bytes")
+        let bytes = retention_limit(topic, "retention.bytes")
             .filter(|bytes| *bytes < ADVISED_RETENTION_BYTES)
             .map(|bytes| {
                 format!(
@@ -93,14 +93,14 @@ impl Durability {
 }
 
 /// Retention does not apply to a topic that is only compacted.
-fn deletes(topic: &Topic) -> bool {
+fn deletes_records(topic: &Topic) -> bool {
     let policy = topic.settings.get("cleanup.policy");
     policy.is_none_or(|policy| policy.contains("delete"))
 }
 
 /// A retention setting, unless it is unreported, unlimited (-1) or without effect.
-fn limit(topic: &Topic, name: &str) -> Option<u64> {
-    let value = topic.settings.get(name).filter(|_| deletes(topic))?;
+fn retention_limit(topic: &Topic, name: &str) -> Option<u64> {
+    let value = topic.settings.get(name).filter(|_| deletes_records(topic))?;
     value.parse().ok()
 }
 
@@ -139,7 +139,8 @@ mod tests {
             start => found.len() == 1 && found[0].starts_with(start),
         };
 
-        // The default's warning, and the violation of the configured minimums.
+        // Each row has the topic's settings and replicas, the start of the default's warning, and
+        // the start of the violation of the configured minimums. An empty text means none.
         #[rustfmt::skip]
         let table = [
             ("retention.ms=86400000", 3, "", ""),

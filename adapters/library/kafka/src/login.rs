@@ -50,6 +50,7 @@ pub enum LoginError {
     Region,
 }
 
+/// Returns `secret` if it is a valid credential. `name` identifies it in the error.
 pub(crate) fn credential(
     name: &'static str,
     secret: SecretString,

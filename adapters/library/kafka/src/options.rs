@@ -31,8 +31,8 @@ pub struct Options {
     /// The minimum retention and replication factor, by topic.
     #[doc(hidden)]
     pub durability: BTreeMap<String, Durability>,
-    /// The partitioner of best-effort records, by topic.
-    /// The relay's events are assigned when they are appended.
+    /// The partitioner of best-effort records, which are sent without the outbox, by topic.
+    /// An outbox event gets its partition when it is appended.
     #[doc(hidden)]
     pub partitioners: BTreeMap<String, Partitioner>,
 }

@@ -27,9 +27,12 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 /// timeouts.
 #[derive(Debug, Clone, Default)]
 pub struct Diagnostics {
+    /// The latest TLS, authentication or authorization failure, and when it was reported.
     rejection: Arc<Mutex<Option<(Instant, Failure)>>>,
     throttle: Arc<Throttle>,
+    /// Detects that a long-lived client has reached another cluster or must be replaced.
     watch: Option<Arc<ClientWatch>>,
+    /// Collects the causes of failed connections from the debug log. A watch feeds it itself.
     connections: Option<Arc<ConnectionLog>>,
 }
 
@@ -53,7 +56,7 @@ impl Diagnostics {
         latest.filter(|(at, _)| *at >= since).map(|(_, failure)| failure)
     }
 
-    /// See [`ConnectionLog::diagnose`].
+    /// Why a request failed with this error, if that was for lack of a connection.
     pub fn diagnose(&self, error: &impl std::fmt::Display) -> Option<Failure> {
         self.connections.as_ref()?.diagnose(error)
     }
@@ -65,7 +68,7 @@ impl ClientContext for Diagnostics {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
         match (&self.watch, &self.connections) {
             (Some(watch), _) => watch.log(level, facility, line),
-            // Debug lines can quote a login's messages.
+            // Debug lines can quote a login's messages, so they are kept out of the process's log.
             (None, Some(connections)) if matches!(level, RDKafkaLogLevel::Debug) => {
                 connections.record(level, facility, line);
             }

@@ -59,7 +59,7 @@ pub fn read_back_topic(
     mut each: impl FnMut(&ReadBackRecord<'_>),
 ) -> Result<BTreeMap<i32, i64>, ReadBackError> {
     let deadline = Instant::now() + timeout;
-    let left = || deadline.saturating_duration_since(Instant::now());
+    let time_left = || deadline.saturating_duration_since(Instant::now());
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", brokers.join(","))
         .set("group.id", "countersign-read-back")
@@ -69,7 +69,7 @@ pub fn read_back_topic(
         .set("enable.partition.eof", "true")
         .set("allow.auto.create.topics", "false")
         .create()?;
-    let metadata = consumer.fetch_metadata(Some(topic), left())?;
+    let metadata = consumer.fetch_metadata(Some(topic), time_left())?;
     let partitions = metadata.topics().first().map_or(&[][..], |found| found.partitions());
     if partitions.is_empty() {
         return Err(ReadBackError::Deadline);
@@ -78,7 +78,7 @@ pub fn read_back_topic(
     let mut ends = BTreeMap::new();
     let mut assignment = TopicPartitionList::new();
     for partition in partitions {
-        let (first, end) = consumer.fetch_watermarks(topic, partition.id(), left())?;
+        let (first, end) = consumer.fetch_watermarks(topic, partition.id(), time_left())?;
         ends.insert(partition.id(), end);
         if first < end {
             assignment.add_partition_offset(topic, partition.id(), Offset::Beginning)?;
@@ -86,9 +86,9 @@ pub fn read_back_topic(
     }
 
     consumer.assign(&assignment)?;
-    let mut read = BTreeSet::new();
-    while read.len() < assignment.count() {
-        match consumer.poll(left().min(Duration::from_millis(200))) {
+    let mut finished_partitions = BTreeSet::new();
+    while finished_partitions.len() < assignment.count() {
+        match consumer.poll(time_left().min(Duration::from_millis(200))) {
             Some(Ok(message)) => {
                 let header = |name| std::str::from_utf8(last_header(&message, name)?).ok();
                 if message.offset() < ends[&message.partition()] {
@@ -104,10 +104,10 @@ pub fn read_back_topic(
                 }
             }
             Some(Err(KafkaError::PartitionEOF(partition))) => {
-                read.insert(partition);
+                finished_partitions.insert(partition);
             }
             // The client reconnects automatically.
-            Some(Err(_)) | None if left().is_zero() => return Err(ReadBackError::Deadline),
+            Some(Err(_)) | None if time_left().is_zero() => return Err(ReadBackError::Deadline),
             Some(Err(_)) | None => {}
         }
     }

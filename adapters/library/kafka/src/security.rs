@@ -110,7 +110,8 @@ impl Authorities {
     pub fn parse(pem: &str, now: DatabaseInstant) -> Result<Self, MaterialError> {
         let blocks = certificates(pem).ok_or(MaterialError::NotCertificates)?;
         let mut expire_at = None;
-        let mut last = None;
+        // For the error message, if no certificate is valid.
+        let mut last_validity = None;
         for (index, block) in blocks.iter().enumerate() {
             let certificate =
                 Certificate::from_pem(block).map_err(|_| MaterialError::Malformed(index + 1))?;
@@ -121,10 +122,10 @@ impl Authorities {
                 expire_at =
                     Some(expire_at.map_or(until, |first: DatabaseInstant| first.min(until)));
             }
-            last = Some(validity);
+            last_validity = Some(validity);
         }
 
-        match (expire_at, last) {
+        match (expire_at, last_validity) {
             (Some(expire_at), _) => Ok(Self {
                 // Drops any text around the certificates.
                 pem: SecretString::from(blocks.concat()),

@@ -57,6 +57,7 @@ impl Throttle {
         }
     }
 
+    /// The longest delay that is in force, or ended less than `margin` ago.
     fn longest(&self, now: Instant, margin: Duration) -> Option<Duration> {
         self.delays().iter().filter(|(_, end)| now < *end + margin).map(|(delay, _)| *delay).max()
     }

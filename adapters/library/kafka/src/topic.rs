@@ -45,9 +45,9 @@ pub fn inspect<C: ClientContext>(
 }
 
 impl Options {
-    /// Like [`inspect`], and adds the declared settings. It does not ask for the principal's
-    /// permissions, because Amazon MSK logs each missing one as a denial, so `may_write` is always
-    /// true.
+    /// Like [`inspect`], and adds the *declared* settings: values that the configuration supplies
+    /// where the brokers report none. It does not ask for the principal's permissions, because
+    /// Amazon MSK logs each missing one as a denial, so `may_write` is always true.
     ///
     /// # Errors
     /// Those of [`inspect`].
@@ -96,7 +96,7 @@ fn describe<C: ClientContext>(
         },
     };
 
-    let facts = topics.iter().map(|name| {
+    let results = topics.iter().map(|name| {
         let topic = found.remove(*name).unwrap_or(Err(Code::UnknownTopicOrPartition));
         let topic = topic.map_err(|code| refused(code, format!("topic {name}: {code}"))).and_then(
             |(mut topic, _)| {
@@ -113,15 +113,17 @@ fn describe<C: ClientContext>(
         );
         ((*name).to_owned(), topic)
     });
-    Ok(facts.collect())
+    Ok(results.collect())
 }
 
-/// The failure of a request that got no answer. The client's connection log may know why.
+/// The failure of a request that got no answer.
 pub fn unanswered(code: Option<Code>) -> Failure {
     let code = code.unwrap_or(Code::Fail);
     refused(code, format!("no Kafka broker answered: {code}"))
 }
 
+/// The failure of a metadata request. A timeout or a demand to bootstrap again is classified as
+/// `BROKER_UNAVAILABLE`, because it is transient.
 pub(crate) fn refused(code: Code, reason: String) -> Failure {
     let class = match class(code) {
         FailureClass::DeadlineExceeded => FailureClass::BrokerUnavailable,

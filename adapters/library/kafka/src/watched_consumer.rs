@@ -37,10 +37,10 @@ impl WatchedConsumer {
     pub fn serve_events(&self) -> Vec<KafkaError> {
         let mut errors = Vec::new();
         loop {
-            let lines = self.watch.log_lines();
+            let log_lines_before = self.watch.log_lines();
             match self.consumer.poll(Duration::ZERO) {
                 Some(event) => errors.extend(event.err()),
-                None if self.watch.log_lines() == lines => return errors,
+                None if self.watch.log_lines() == log_lines_before => return errors,
                 // A poll that served a log line also returns nothing, so more events may follow.
                 None => {}
             }
@@ -68,8 +68,8 @@ impl WatchedConsumer {
         partitions: TopicPartitionList,
         timeout: Duration,
     ) -> KafkaResult<TopicPartitionList> {
-        // A new client logs in to a listed broker, an advertised one and the coordinator in turn.
-        // Three slow logins do not fit into one timeout.
+        // A new client logs in to a bootstrap server, an advertised broker and the coordinator in
+        // turn. Three slow logins do not fit into one timeout, so a metadata request goes first.
         self.consumer.fetch_metadata(Some(topic), timeout)?;
         self.consumer.committed_offsets(partitions, timeout)
     }
@@ -102,7 +102,7 @@ impl WatchedConsumer {
             .map_or_else(|| error.to_string(), |failure| failure.reason)
     }
 
-    /// See [`ClientWatch::is_foreign`].
+    /// Whether the client has reached another cluster; see [`ClientWatch::is_foreign`].
     pub fn is_foreign(&self) -> bool {
         self.watch.is_foreign(self.client())
     }

@@ -33,7 +33,8 @@ const WORDS: &[(&str, &str)] = &[
     ("switch_epoch", "Switch authority"),
 ];
 
-/// An action in words, such as "Skip event" for `skip_with_gap`.
+/// An action in words, such as "Skip event" for `skip_with_gap`. They come from `WORDS`, or else
+/// from the title of the action with that name, or else from the stored name itself.
 pub fn in_words(stored: &str) -> String {
     let mut descriptors = ActionKind::ALL.iter().map(|kind| kind.descriptor());
     let listed = WORDS.iter().find(|(name, _)| *name == stored).map(|(_, words)| *words);

@@ -1,6 +1,9 @@
 //! The filter and the progress of a bulk action, which applies one operator action (its
 //! *disposition*) to many events or held records. It is *previewed* first, which fixes its
 //! selection, and changes nothing until it is applied.
+//!
+//! A *held record* is one that a consumer could not apply and has stored. A *parked* event waits
+//! behind a failed event of its aggregate. To *republish* is to send delivered events again.
 
 use crate::bulk_records::{RecordFilter, Requested};
 use crate::republish::Republish;
@@ -186,6 +189,7 @@ impl From<BulkStatus> for BulkProgress {
             conflicted: status.conflicted,
             failed: status.failed,
             refusals: status.refusals.into_iter().map(refused).collect(),
+            // `BulkStatus` lacks the remaining members, so the caller fills in those that apply.
             records: None,
             republish: None,
             requested: None,
@@ -232,8 +236,10 @@ impl BulkProgress {
     }
 
     /// For a preview of failed events, the parameters of the event list that shows them. The list
-    /// can have more: those outside the requester's roles, and unverified ones.
+    /// can have more: those outside the requester's roles, and those whose publication by another
+    /// system is unverified.
     pub fn list_filter(&self) -> Option<Vec<(&'static str, &str)>> {
+        /// The list filters by a single value, so a filter with several is left out.
         fn only(values: Option<&[String]>) -> Option<&String> {
             values.filter(|all| all.len() == 1)?.first()
         }
@@ -247,6 +253,7 @@ impl BulkProgress {
             ("destination", only(events.destinations.as_deref())),
             ("tenant", only(events.tenants.as_deref())),
             ("aggregate", events.aggregate.as_ref()),
+            // Events that failed after the preview are not in the selection.
             ("before", events.before.as_ref().or(requested_at)),
         ];
         let present = members.into_iter().filter_map(|(name, value)| Some((name, value?.as_str())));
@@ -262,6 +269,7 @@ impl BulkProgress {
         self.state == BulkState::Previewed.as_str()
             && self.records.is_none()
             && self.republish.is_none()
+            // Only destructive actions on failed events need an approval.
             && self.needs_approval()
     }
 
@@ -272,6 +280,7 @@ impl BulkProgress {
 
     /// Whether it retries held records.
     pub fn retries_records(&self) -> bool {
+        // Held records are either retried or skipped, and only a skip needs an approval.
         self.records.is_some() && !self.needs_approval()
     }
 

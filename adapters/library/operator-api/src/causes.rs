@@ -1,4 +1,5 @@
-//! Failed events, grouped by cause.
+//! Failed events, grouped by cause. A failed event *blocks* the later events of its aggregate,
+//! which are *parked* behind it.
 
 use crate::timestamp;
 use application_core::operator::ports::Group;
@@ -54,7 +55,8 @@ pub struct FieldCause {
 }
 
 impl Cause {
-    /// The value from which `blocks` is only a lower bound. With more than 100 events it always is.
+    /// The threshold at or above which `blocks` is only a lower bound. It is 0 for a group of more
+    /// than 100 events, because only the first 100 are examined.
     pub fn blocks_counted_to(&self) -> u64 {
         const EXAMINED_EVENTS: u64 = 100;
         const MAX_COUNTED_BLOCKS: u64 = 1_000;
@@ -64,6 +66,7 @@ impl Cause {
 
 impl From<Group> for Cause {
     fn from(group: Group) -> Self {
+        // Events without a failure class get the general runbook for failed events.
         let code = group.class.map_or(code::TROUBLE, FailureClass::as_str);
         Self {
             failure: group.class.map(|class| class.to_string()),

@@ -1,4 +1,5 @@
-//! Erasures: the deletion of all events and held records of an aggregate or a tenant.
+//! Erasures: the deletion of all events and held records of an aggregate or a tenant. A *held
+//! record* is one that a consumer could not apply and has stored.
 
 use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
@@ -12,6 +13,7 @@ use utoipa::openapi::schema::Schema;
 const NOTHING_MATCHES: &str = "No event or stored record matches, so this erasure deletes none. Check the aggregate id \
                                and the tenant, which must match exactly.";
 
+// The macro declares each struct, with the `Reasons` that every operator action must give.
 requests! {
     /// Previews an erasure. It needs `aggregate`, `tenant` or both. Its `erasureId` is the `Idempotency-Key`.
     EraseRequest {

@@ -4,6 +4,7 @@ use crate::wire::{Reasons, requests};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+// The macro declares the struct, with the `Reasons` that every operator action must give.
 requests! {
     /// Reads a page of a bulk action's events, with their payloads.
     ExportRequest {

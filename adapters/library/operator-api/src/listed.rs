@@ -1,4 +1,6 @@
-//! Bulk actions on events or held records that are listed by id.
+//! Bulk actions on events or held records that are listed by id. A *held record* is one that a
+//! consumer could not apply and has stored. Each id comes with the version that the operator saw,
+//! so that an item which has changed since is left alone.
 
 use crate::schema::one_of;
 use crate::wire::{Reasons, requests};
@@ -7,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::Schema;
 
+// The macro declares the struct, with the `Reasons` that every operator action must give.
 requests! {
     /// Previews a destructive bulk action on listed items. Give either `events` or `records`.
     ListedRequest {
@@ -24,6 +27,8 @@ requests! {
     }
 }
 
+/// The allowed actions: to skip an item, or to accept as published an event whose publication by
+/// another system is unverified.
 fn dispositions() -> Schema {
     one_of([Disposition::Skip, Disposition::AcceptLegacy].map(Disposition::as_str))
 }

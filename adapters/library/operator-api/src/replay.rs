@@ -1,4 +1,6 @@
-//! Replays: consuming part of a topic again.
+//! Replays: consuming part of a topic again. A replay normally ignores the events that the
+//! consumer's inbox has. One that *reprocesses* them runs under a new *effect generation*, for
+//! which the inbox has no events yet.
 
 use crate::bulk::describe_filter;
 use crate::bulk_records::Requested;
@@ -103,6 +105,7 @@ impl ReplayFilter {
         let details: Value = serde_json::from_str(&row.entry.details).ok()?;
         let stored = &details["scope"];
         let selection = ReplaySelection::from_json(stored)?;
+        // An optional range of offsets in one partition. 0 and `i64::MAX` stand for open ends.
         let part = selection.part;
         Some(Self {
             since: selection.since.map(timestamp::format),
@@ -147,6 +150,7 @@ impl ReplayLine {
     /// A replay with its request and its approvals, which are among these audit rows.
     pub fn new(status: ReplayStatus, requests: &[AuditRow], approvals: &[AuditRow]) -> Self {
         let id = status.id.as_str();
+        // A replay's id is the idempotency key of its request, which audit rows call `command`.
         let request = requests.iter().find(|row| row.entry.command.as_deref() == Some(id));
         Self {
             requested: request.map(Into::into),
@@ -168,6 +172,7 @@ impl ReplayLine {
         lines.extend(self.to_deliver.map(|count| format!("to be delivered: {count}")));
         lines.extend(self.delivered.map(|count| format!("delivered: {count}")));
 
+        // The events that the lines explain. It stays `None` until the replay is done.
         let mut accounted = self.delivered;
         for (cause, ignored) in [
             ("already applied (--reprocess applies them again)", &self.ignored_as_applied),
@@ -202,6 +207,7 @@ impl From<ReplayStatus> for ReplayLine {
         let (matched, sha256) = status.counted.unzip();
 
         let is_done = status.state == BulkState::Done;
+        // The matching events by what becomes of them: delivered, undelivered or ignored.
         let fates = status.fates.as_ref();
         let ignored = |ignored: &Ignored| {
             (ignored.count > 0)

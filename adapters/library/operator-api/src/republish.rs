@@ -1,4 +1,7 @@
 //! Republishing: a bulk action that sends delivered events again.
+//!
+//! An event's *requeue horizon* is how long after its append it may be sent again. Past it, a
+//! consumer's inbox may have forgotten the event's id, and so may apply it twice.
 
 use crate::bulk::describe_filter;
 use crate::timestamp;
@@ -39,6 +42,7 @@ pub struct RepublishFilter {
     pub report: Option<String>,
 }
 
+// The macro declares the struct, with the `Reasons` that every operator action must give.
 requests! {
     /// Previews a republish. Each aggregate is sent again from its first matching event through its latest.
     RepublishRequest {
@@ -119,7 +123,8 @@ impl Republish {
 
     /// Explains in a phrase why the republish has `matched` events.
     pub fn selection(&self, matched: u64) -> String {
-        // Only `cdc backfill` creates a republish without a filter.
+        // No filter selected these events. Countersign created the republish itself, to keep an
+        // aggregate in order after it had resent one of its events.
         if self.selected == 0 {
             return "the successors of events that a repair or a CDC backfill resent".to_owned();
         }
@@ -143,6 +148,7 @@ impl Republish {
     }
 }
 
+/// The value of a list that has exactly one.
 fn only<T: AsRef<str>>(values: Option<Vec<T>>) -> Option<String> {
     match values.as_deref() {
         Some([one]) => Some(one.as_ref().to_owned()),

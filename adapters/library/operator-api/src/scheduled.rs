@@ -1,4 +1,7 @@
-//! Events that enter the outbox later.
+//! Events that enter the outbox later. A *schedule key* is a name by which the application can
+//! replace or cancel such an event.
+//!
+//! A page's cursor is `DUE~NUMBER`: the due time in microseconds and the number of its last event.
 
 use crate::schema::query_parameters;
 use crate::timestamp;
@@ -81,8 +84,9 @@ query_parameters!(ScheduledQuery);
 impl From<ScheduledQuery> for ScheduleFilter {
     fn from(query: ScheduledQuery) -> Self {
         let mut filter = Self::default();
-        (filter.event, filter.aggregate, filter.contract) =
-            (query.event, query.aggregate, query.contract);
+        filter.event = query.event;
+        filter.aggregate = query.aggregate;
+        filter.contract = query.contract;
         filter.key = query.schedule_key;
         let after = query.cursor.as_deref().and_then(|cursor| cursor.split_once('~'));
         filter.after = after.and_then(|(due, number)| due.parse().ok().zip(number.parse().ok()));

@@ -37,7 +37,7 @@ pub(crate) fn parameters<T: PartialSchema>() -> Vec<Parameter> {
             .required(Required::False);
         if let RefOr::T(Schema::Object(mut member)) = schema {
             parameter = parameter.description(member.description.take());
-            // A query string has no null.
+            // An optional member has the types `[T, null]`, but a query string has no null.
             if let SchemaType::Array(types) = &member.schema_type {
                 member.schema_type = SchemaType::Type(types[0].clone());
             }

@@ -1,4 +1,7 @@
-//! The state and lag of subscriptions.
+//! The state and lag of subscriptions, which are the consumers that Countersign runs or monitors.
+//!
+//! A consumer *stores* a record that it cannot apply in the database, where the record is either in
+//! backoff or *held* for an operator. A *receipt* is the inbox's row for an applied event.
 
 use crate::attempts::RetryLine;
 use crate::timestamp;
@@ -101,7 +104,7 @@ pub struct SubscriptionLine {
 }
 
 impl SubscriptionLine {
-    /// Adds its pause and its failures.
+    /// Sets `paused_seconds`, `oldest_failure_seconds` and `failing` from its entry in `all`.
     pub fn add_health(&mut self, all: &[SubscriptionHealth]) {
         if let Some(own) = all.iter().find(|subscription| subscription.name == self.name) {
             self.oldest_failure_seconds = own.oldest_failure_seconds;

@@ -33,7 +33,7 @@ const OFFLINE_COMMANDS: &[&str] = &["bundle", "config convert", "init", "journal
 /// The values of the flags that select a deployment. The default has none.
 #[derive(Debug, Clone, Default)]
 pub struct Target {
-    /// The path of a profile.
+    /// The path of a profile, which is a deployment's configuration file.
     pub profile: Option<String>,
     /// A reference to a secret that holds a connection URL.
     pub database: Option<String>,
@@ -49,10 +49,11 @@ impl Target {
             let mut rests = commands.iter().filter_map(|start| words.strip_prefix(start));
             rests.any(|rest| rest.is_empty() || rest.starts_with(' '))
         };
-        // Quoted text is a value.
+        // Text in single quotes is a value, so only every other part can have a flag.
         let mut unquoted = words.split('\'').step_by(2).flat_map(str::split_whitespace);
-        let is_aimed = unquoted.any(|word| matches!(word, "--profile" | "--database" | "--server"));
-        if words.is_empty() || is_aimed || is_one_of(OFFLINE_COMMANDS) {
+        let has_target_flag =
+            unquoted.any(|word| matches!(word, "--profile" | "--database" | "--server"));
+        if words.is_empty() || has_target_flag || is_one_of(OFFLINE_COMMANDS) {
             return command.to_owned();
         }
 

@@ -29,6 +29,7 @@ pub fn normalize(text: &str) -> Option<String> {
     let seconds = if clock.len() == "00:00".len() { ":00" } else { "" };
     let zone_ending = match zone.len() {
         0 => "Z",
+        // psql omits the minutes of an offset such as `-03`.
         3 => ":00",
         _ => "",
     };

@@ -8,6 +8,7 @@ use domain_core::verification::VerificationState;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+// The macro declares the struct, with the `Reasons` that every operator action must give.
 requests! {
     /// Starts a verification. Its `reportId` is the `Idempotency-Key`.
     VerifyRequest {

@@ -18,7 +18,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for contracts in [250, 500, 1000, 2000] {
         let folder = tempfile::tempdir()?;
         write_bundle(folder.path(), contracts)?;
-        Bundle::read(folder.path())?.lock(None)?;
+        let previous_bundle = None;
+        Bundle::read(folder.path())?.lock(previous_bundle)?;
 
         let start = cpu_seconds()?;
         let bundle = Bundle::read(folder.path())?;
@@ -62,7 +63,10 @@ fn contract(index: usize, next_sha256: Option<&str>) -> Result<String, std::fmt:
     let mut operation_transports = String::new();
     let previous = index.checked_sub(1);
 
+    // Each round adds an outgoing and an incoming channel, each with its operation and its NATS
+    // settings, and links the outgoing one to the next contract's incoming one.
     for number in 0..5 {
+        // The channel's name, the contract whose subjects it uses, and its operation's action.
         let ends = [("out", Some(index), "send"), ("in", previous, "receive")];
         for (name, team, action) in ends {
             // The first contract receives from a team that has no contract.

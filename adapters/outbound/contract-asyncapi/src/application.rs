@@ -8,7 +8,8 @@ use crate::validate;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-/// Objects whose members are valid or invalid independently of each other.
+/// Objects of the document whose members are valid or invalid independently of each other, so that
+/// those of a large document can be validated one at a time.
 const ASYNCAPI_MAPS: [&str; 7] = [
     "/servers",
     "/channels",
@@ -18,6 +19,7 @@ const ASYNCAPI_MAPS: [&str; 7] = [
     "/components/channels",
     "/components/operations",
 ];
+/// The same for the profile.
 const PROFILE_MAPS: [&str; 7] = [
     "/tokenTypes",
     "/channels",

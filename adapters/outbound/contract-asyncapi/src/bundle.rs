@@ -24,6 +24,7 @@ pub struct Bundle {
     folder: PathBuf,
     pub(crate) files: Files,
     pub(crate) documents: Documents,
+    /// By the path of their document.
     pub(crate) profiles: BTreeMap<String, Profile>,
     /// Findings about symbolic links and file names, which are reported with the lock's.
     path_findings: Vec<Finding>,
@@ -47,7 +48,8 @@ pub struct Options<'a> {
     pub expected: Option<&'a str>,
     /// The bundle that was distributed before.
     pub previous: Option<&'a Bundle>,
-    /// Defers bindings whose compatibility cannot be proved to a check at run time.
+    /// Where a value that fills a payload field cannot be proved to fit that field's schema, defers
+    /// the check to run time.
     pub runtime_schema_check: bool,
 }
 
@@ -96,7 +98,8 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// Writes the lock, and the JSON Schemas of the profile beside it.
+    /// Writes the lock, and the JSON Schemas of the profile beside it. It fails if a contract
+    /// differs from the one with the same id and version in the `previous` bundle.
     pub fn lock(&self, previous: Option<&Self>) -> Result<Locked, Refused> {
         self.check_contents(previous, Findings::default())?;
         self.write_lock().map_err(|error| Refused::Folder(self.folder.clone(), error))
@@ -108,6 +111,7 @@ impl Bundle {
             listed.filter_map(|path| Some((path.clone(), self.files.sha256(path)?))).collect();
 
         std::fs::create_dir_all(self.folder.join("profile"))?;
+        // A bundle carries a copy of the JSON Schemas that its profiles are validated against.
         for (path, schema) in validate::carried(self.profiles.values()) {
             std::fs::write(self.folder.join(path), schema)?;
             digests.insert(path.to_owned(), sha256(schema.as_bytes()));
@@ -119,7 +123,8 @@ impl Bundle {
         Ok(Locked { path, files: digests.len(), sha256: sha256(text.as_bytes()) })
     }
 
-    /// Runs every phase of checks, and then compares the replies of linked operations.
+    /// Runs every phase of checks, and then compares the replies of linked operations. A *link*
+    /// declares that one contract's operation sends to another's. The proof summarizes what passed.
     pub fn check(&self, options: &Options<'_>) -> Result<Proof, Refused> {
         let model = self.proved(options)?;
         self.run_phases(&model, &[replies::check])?;

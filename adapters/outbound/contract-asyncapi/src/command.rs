@@ -1,5 +1,8 @@
 //! The offline `countersign bundle` subcommands. A bundle is a directory of AsyncAPI contracts for
 //! NATS, with a lock file of their digests. Each subcommand returns its output as a [`Report`].
+//!
+//! A contract's *profile* is its `x-nats-contract` extension, and its *server binding* names the
+//! NATS deployment that it runs on. A *finding* is a violation of a rule.
 
 use crate::{
     Bundle, Finding, Generated, Language, Options, Refused, Resource, ResourcesError, sarif,
@@ -142,6 +145,8 @@ impl Command {
         }
     }
 
+    /// Like [`Self::run`], but may return findings as an error. `init` and `lock` report theirs
+    /// themselves, so that the lines about the files that they have written are kept.
     fn execute(self, json: bool) -> Result<Report, Refused> {
         let mut passed = true;
         let mut warnings = Vec::new();
@@ -311,6 +316,7 @@ fn write_generated(out: &Path, files: &[Generated]) -> Result<Vec<String>, Refus
     paths.collect()
 }
 
+/// One output line for each item, as JSON or as text.
 fn rows<T: Display + Serialize>(rows: &[T], json: bool) -> Vec<String> {
     let render = |row: &T| {
         if json {

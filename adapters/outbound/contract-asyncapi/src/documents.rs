@@ -1,4 +1,6 @@
-//! Parses a bundle's YAML and JSON files, and follows the `$ref` references between them.
+//! Parses a bundle's YAML and JSON files, and follows the `$ref` references between them. A
+//! *bundle* is a directory with one AsyncAPI document (*contract*) for each application, and the
+//! files that they share. A *finding* is a reported problem.
 //!
 //! Invariant: a reference is followed only to a file that the bundle has.
 
@@ -47,8 +49,8 @@ impl Documents {
         let mut documents = Self::default();
         let mut budget = MAX_VALUES;
         for (path, bytes) in &files.0 {
-            let json = path.ends_with(".json");
-            if !json && !path.ends_with(".yaml") && !path.ends_with(".yml") {
+            let is_json = path.ends_with(".json");
+            if !is_json && !path.ends_with(".yaml") && !path.ends_with(".yml") {
                 continue;
             }
             let text = match library_input::decode(bytes) {
@@ -60,7 +62,7 @@ impl Documents {
                 }
             };
 
-            match strict::read(&text, json, &mut budget) {
+            match strict::read(&text, is_json, &mut budget) {
                 Ok(value) => {
                     documents.0.insert(path.clone(), value);
                 }
@@ -134,8 +136,10 @@ impl<'a> Node<'a> {
     /// The JSON Schema in a Multi Format Schema Object, which AsyncAPI allows in place of a schema.
     pub(crate) fn wrapped_schema(&self) -> Option<Self> {
         let format = self.value.get("schemaFormat")?.as_str()?;
-        let known = ["application/vnd.aai.asyncapi", "application/schema+"];
-        self.member("schema").filter(|_| known.iter().any(|known| format.starts_with(known)))
+        // AsyncAPI's own schema format is a superset of JSON Schema. Others, such as Avro, are not.
+        let json_schema_formats = ["application/vnd.aai.asyncapi", "application/schema+"];
+        self.member("schema")
+            .filter(|_| json_schema_formats.iter().any(|known| format.starts_with(known)))
     }
 
     /// Follows one reference from this location.
@@ -165,6 +169,7 @@ impl<'a> Node<'a> {
         Ok(Self { documents: self.documents, file, pointer: pointer.to_owned(), value })
     }
 
+    /// The child at one more `step` of the JSON pointer, which must be escaped already.
     fn below(&self, step: &str, value: &'a Value) -> Self {
         Self {
             documents: self.documents,

@@ -10,11 +10,12 @@ pub(crate) fn parse(text: &str) -> Option<Value> {
     strict::read(text, require_json, &mut budget).ok()
 }
 
-/// Sets the members at these JSON pointers to strings that need no escaping.
+/// Sets members to strings that need no escaping. Each change is a JSON pointer and its new value.
 ///
 /// Returns `None` if a member is missing or is not a one-line scalar.
 pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String> {
     let mut expected = parse(text)?;
+    // `locate` fills in the line and column of each pointer.
     let mut places: strict::Places = changes.iter().map(|(at, _)| (at.clone(), None)).collect();
     strict::locate(text, &mut places);
     let line_starts: Vec<usize> =

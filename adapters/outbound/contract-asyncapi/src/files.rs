@@ -1,4 +1,5 @@
-//! Reads all files of a bundle into memory, once.
+//! Reads all files of a bundle (a directory of AsyncAPI contracts with a lock file) into memory,
+//! once.
 //!
 //! Invariant: no file outside the directory is opened, no symbolic link is followed, and memory is
 //! bounded by the limits here. Digests and documents come from the same bytes, so a concurrently
@@ -27,40 +28,40 @@ pub(crate) const LOCK: &str = "bundle.lock.json";
 pub(crate) struct Files(pub(crate) BTreeMap<String, Vec<u8>>);
 
 impl Files {
-    /// Reads a directory. Findings about size belong to the READ phase, and those about paths to
-    /// LOCK.
+    /// Reads a directory. Violations of the limits are added to `sizes`, and unacceptable paths to
+    /// `paths`. They are kept apart because different phases of the checks report them.
     pub(crate) fn open(
         folder: &Path,
         sizes: &mut Findings,
         paths: &mut Findings,
     ) -> io::Result<Self> {
         let mut files = Self::default();
-        let mut left = MAX_BYTES;
-        let mut seen = BTreeMap::new();
+        let mut bytes_left = MAX_BYTES;
+        let mut paths_by_lowercase = BTreeMap::new();
 
         // The directories still to be read, relative to the bundle.
         let mut folders = vec![String::new()];
-        while let Some(inside) = folders.pop() {
-            for entry in std::fs::read_dir(folder.join(&inside))? {
+        while let Some(subfolder) = folders.pop() {
+            for entry in std::fs::read_dir(folder.join(&subfolder))? {
                 let entry = entry?;
                 let name = entry.file_name();
                 let name = name.to_string_lossy();
-                let path = match inside.as_str() {
+                let path = match subfolder.as_str() {
                     "" => name.clone().into_owned(),
-                    inside => format!("{inside}/{name}"),
+                    subfolder => format!("{subfolder}/{name}"),
                 };
                 if let Err(reason) = plain(&path) {
                     paths.add(LOCK_PATH, (&path, ""), reason);
                     continue;
                 }
 
-                if let Some(twin) = seen.insert(path.to_lowercase(), path.clone()) {
+                if let Some(twin) = paths_by_lowercase.insert(path.to_lowercase(), path.clone()) {
                     let reason =
                         format!("The path differs from `{twin}` only in case; rename one of them.");
                     paths.add(LOCK_PATH, (&path, ""), reason);
                 }
 
-                if seen.len() > MAX_FILES || path.split('/').count() > MAX_DEPTH {
+                if paths_by_lowercase.len() > MAX_FILES || path.split('/').count() > MAX_DEPTH {
                     let reason = format!(
                         "The bundle exceeds {MAX_FILES} files or {MAX_DEPTH} directory levels; split it."
                     );
@@ -74,7 +75,7 @@ impl Files {
                 if kind.is_dir() {
                     folders.push(path);
                 } else if kind.is_file() {
-                    let bound = MAX_FILE_BYTES.min(left);
+                    let bound = MAX_FILE_BYTES.min(bytes_left);
                     let mut bytes = Vec::new();
                     let file = std::fs::File::open(entry.path())?;
                     file.take(bound + 1).read_to_end(&mut bytes)?;
@@ -89,7 +90,7 @@ impl Files {
                         continue;
                     }
 
-                    left -= bytes.len() as u64;
+                    bytes_left -= bytes.len() as u64;
                     files.0.insert(path, bytes);
                 } else {
                     let reason = "The path is a symbolic link or a special file; replace it with a regular file.";

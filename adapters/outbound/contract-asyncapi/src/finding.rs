@@ -1,4 +1,5 @@
-//! Rule violations and their locations.
+//! Rule violations in a bundle of AsyncAPI contracts, and their locations. The rules are checked
+//! in *phases*, each of which collects its own findings.
 //!
 //! Invariant: a finding names a file and a JSON pointer. Its line and column are those of the
 //! pointer's deepest prefix that exists in the file.
@@ -37,6 +38,7 @@ pub struct Finding {
 pub(crate) struct Findings(Vec<Finding>);
 
 impl Findings {
+    /// Adds a finding at a JSON pointer. Its line stays 0 until [`Self::located`] looks it up.
     pub(crate) fn add(
         &mut self,
         code: Code,
@@ -48,21 +50,22 @@ impl Findings {
         }
 
         // Keep a malicious name from sending control sequences to the terminal.
-        let shown = |text: &str| {
+        let sanitized = |text: &str| {
             let kept = &text[..text.floor_char_boundary(LONGEST_TEXT)];
             kept.replace(char::is_control, "\u{fffd}")
         };
 
         self.0.push(Finding {
-            file: shown(file),
+            file: sanitized(file),
             line: 0,
             column: 0,
             code,
-            pointer: shown(&pointer.into()),
-            message: shown(&message.into()),
+            pointer: sanitized(&pointer.into()),
+            message: sanitized(&message.into()),
         });
     }
 
+    /// Adds a parser's error, which has a line and column instead of a pointer.
     pub(crate) fn add_at(&mut self, code: Code, file: &str, refusal: strict::Refusal) {
         let index = self.0.len();
         self.add(code, (file, ""), refusal.reason);
@@ -85,7 +88,7 @@ impl Findings {
         text: impl Fn(&str) -> Option<Cow<'a, str>>,
     ) -> Vec<Finding> {
         // If a pointer does not exist, use the location of its nearest ancestor.
-        let above = |pointer: &str| {
+        let with_ancestors = |pointer: &str| {
             let ends: Vec<usize> = pointer.match_indices('/').map(|(end, _)| end).collect();
             let parents = ends.into_iter().rev().map(|end| pointer[..end].to_owned());
             std::iter::once(pointer.to_owned()).chain(parents).collect::<Vec<_>>()
@@ -94,7 +97,9 @@ impl Findings {
         let mut files: BTreeMap<String, strict::Places> = BTreeMap::new();
         for finding in self.0.iter().filter(|finding| finding.line == 0) {
             let places = files.entry(finding.file.clone()).or_default();
-            places.extend(above(&finding.pointer).into_iter().map(|pointer| (pointer, None)));
+            places.extend(
+                with_ancestors(&finding.pointer).into_iter().map(|pointer| (pointer, None)),
+            );
         }
 
         for (file, places) in &mut files {
@@ -105,7 +110,7 @@ impl Findings {
 
         for finding in self.0.iter_mut().filter(|finding| finding.line == 0) {
             let places = &files[&finding.file];
-            let place = above(&finding.pointer).iter().find_map(|pointer| places[pointer]);
+            let place = with_ancestors(&finding.pointer).iter().find_map(|pointer| places[pointer]);
             (finding.line, finding.column) = place.unwrap_or_default();
         }
 

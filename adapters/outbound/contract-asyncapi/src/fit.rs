@@ -1,5 +1,6 @@
-//! Checks whether every value from a source (an input, a literal or the executor's context)
-//! satisfies the schema of the message field that it is bound to.
+//! Checks whether every value from a source satisfies the schema of the message field that it
+//! fills. A source is a caller's input, a literal, or a *context* value that Countersign supplies
+//! when it sends the message, such as the current time.
 //!
 //! Invariant: `Yes` means compatible for every possible value.
 //! If that cannot be proved, the result is `Unproved`.
@@ -39,7 +40,7 @@ pub(crate) enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// A field of the runtime's context.
+    /// The possible values of a context field.
     pub(crate) fn context(field: &str) -> Self {
         match field {
             "nowMs" | "deadlineMs" => Self::Integer(0),
@@ -51,6 +52,8 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// Compares this source with the schema `destination`. One schema fits another only if their
+    /// identities, which are digests of their resolved content, are equal.
     pub(crate) fn fits(&self, model: &Model<'_>, destination: &Node<'a>) -> Fit {
         match self {
             Self::Schema(source) => {

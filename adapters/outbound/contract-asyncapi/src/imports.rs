@@ -15,7 +15,9 @@ use std::path::Path;
 /// A contract's reference to an exact version of another file: an import of a contract, or an
 /// artifact such as a stream's configuration.
 struct Pin {
+    /// The JSON pointer of the reference within its contract.
     pointer: String,
+    /// The path of the other file within the bundle.
     path: String,
     sha256: Value,
     /// Only imports have one.
@@ -32,6 +34,7 @@ struct Pin {
 /// If the folder cannot be read or written, or a value cannot be edited in place.
 /// In the second case nothing is written.
 pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
+    // These findings are not reported here, because reading the bundle reports them.
     let mut sizes = Findings::default();
     let mut paths = Findings::default();
     let mut files = Files::open(folder, &mut sizes, &mut paths)
@@ -101,6 +104,7 @@ fn stale_values(
 
 fn pins_of(document: &Value) -> Vec<Pin> {
     let mut pins = Vec::new();
+    // Each section that can have pins, with the JSON pointer of the pin within one of its members.
     for (section, inside) in [
         ("imports", ""),
         ("streams", "/artifact"),

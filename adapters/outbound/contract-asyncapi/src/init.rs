@@ -1,5 +1,8 @@
 //! `bundle init`: writes a starter bundle, or adds a profile (the `x-nats-contract` extension) to
-//! AsyncAPI documents.
+//! AsyncAPI documents. A *bundle* is a directory with one `asyncapi.yaml` for each application.
+//!
+//! The channels and operations of other protocols than NATS are [`Ignored`]. They get no entry in
+//! the profile, and `other_members` returns the remaining ones.
 
 use crate::bundle::{Bundle, Refused};
 use crate::code::{READ_PROFILE, READ_SYNTAX};
@@ -39,7 +42,8 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
     let files = Files::open(folder, &mut findings, &mut paths).map_err(unusable)?;
     findings.append(paths);
 
-    // A rejected path, such as a symbolic link, counts too, so that its own finding is reported.
+    // An `asyncapi.yaml` that was rejected, for example as a symbolic link, counts as present, so
+    // that its own finding is reported instead of the error below.
     let mut refusals = findings.located(|file| files.text(file));
     let mut names = files.0.keys().chain(refusals.iter().map(|finding| &finding.file));
     let is_new_bundle = files.0.is_empty();
@@ -98,7 +102,6 @@ fn extend<'a>(files: &'a Files, findings: &mut Findings) -> Vec<(&'a str, String
             continue;
         }
 
-        // The channels and operations of other protocols than NATS get no entry in the profile.
         let ignored = Ignored::of(&root);
         if !matches!(root.text("asyncapi"), Some("3.0.0" | "3.1.0")) {
             let reason =
@@ -266,6 +269,7 @@ fn operation_profile(operation: &Node<'_>, ignored: &Ignored<'_>) -> Value {
     }
     let mut profile = json!({"publish": {"api": "core", "confirmation": "none"}});
     let reply = operation.get("reply").and_then(|reply| reply.get("channel"));
+    // A reply channel without an address stands for the request's NATS inbox.
     if reply.is_some_and(|channel| channel.text("address").is_none() && !ignored.contains(&channel))
     {
         profile["requestReply"] =

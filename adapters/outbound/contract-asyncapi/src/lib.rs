@@ -1,5 +1,5 @@
-//! Contracts for NATS applications: AsyncAPI 3.1.0 documents with the `x-nats-contract` profile, in
-//! a locked directory.
+//! Contracts for NATS applications: AsyncAPI 3.1.0 documents with the `x-nats-contract` extension
+//! (the *profile*). They form a [`Bundle`], a directory with a lock file of its files' digests.
 //!
 //! Invariant: this crate opens no connection and no file outside that directory. A property that it
 //! reports as proved holds for every value that the contracts allow.

@@ -39,7 +39,8 @@ pub(crate) fn text(files: &BTreeMap<String, String>) -> serde_json::Result<Strin
     Ok(serde_json::to_string_pretty(&lock)? + "\n")
 }
 
-/// Reports both missing or modified files and unlisted ones.
+/// Compares the bundle with its lock file. It reports missing, modified and unlisted files,
+/// outdated copies of Countersign's schemas, and a lock file whose digest is not `expected`.
 pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Findings) {
     let Some(bytes) = bundle.files.0.get(LOCK) else {
         let reason = "The lock file is missing; create it with `countersign bundle lock`.";
@@ -90,6 +91,7 @@ pub(crate) fn check(bundle: &Bundle, expected: Option<&str>, findings: &mut Find
         }
     }
 
+    // Locking copies Countersign's own JSON Schemas into the bundle.
     for (path, text) in validate::carried(bundle.profiles.values()) {
         if bundle.files.text(path).as_deref() != Some(text) {
             let reason = "The file differs from the one in this version of countersign; run `countersign bundle \
@@ -112,8 +114,9 @@ pub(crate) fn contents(bundle: &Bundle, previous: Option<&Bundle>, findings: &mu
             findings.add(LOCK_IDENTITY, (file, "/info/version"), reason);
         }
 
-        let changed = before.get(&identity);
-        if changed.is_some_and(|sha256| Some(sha256) != bundle.files.sha256(file).as_ref()) {
+        let previous_digest = before.get(&identity);
+        if previous_digest.is_some_and(|sha256| Some(sha256) != bundle.files.sha256(file).as_ref())
+        {
             let reason = format!(
                 "{id} {version} has changed since the previous bundle; increase its version."
             );
@@ -132,6 +135,7 @@ pub(crate) fn contents(bundle: &Bundle, previous: Option<&Bundle>, findings: &mu
     }
 }
 
+/// The digest of each application's file, by its id and version.
 fn identities(bundle: &Bundle) -> BTreeMap<(&str, &str), String> {
     let applications = bundle.applications();
     applications
@@ -156,18 +160,18 @@ fn credential(text: &str) -> Option<&'static str> {
         return Some("a private key");
     }
 
-    let seed = |word: &str| {
+    let is_nkey_seed = |word: &str| {
         word.len() == NKEY_SEED_LENGTH
             && word.starts_with('S')
             && word.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'))
     };
 
     let mut words = text.split(|next: char| !next.is_ascii_alphanumeric());
-    if text.contains("BEGIN NATS USER JWT") || words.any(seed) {
+    if text.contains("BEGIN NATS USER JWT") || words.any(is_nkey_seed) {
         return Some("NATS credentials");
     }
 
-    let secret = text.split("://").skip(1).any(|rest| {
+    let has_url_password = text.split("://").skip(1).any(|rest| {
         let end = rest.find(|next: char| next.is_whitespace() || "/?#\"'<>".contains(next));
         let authority = &rest[..end.unwrap_or(rest.len())];
         let user = authority.rsplit_once('@').map(|(user, _)| user);
@@ -175,5 +179,5 @@ fn credential(text: &str) -> Option<&'static str> {
         user.and_then(|user| user.split_once(':'))
             .is_some_and(|(_, password)| !password.is_empty() && !password.starts_with('{'))
     });
-    secret.then_some("a URL with a password")
+    has_url_password.then_some("a URL with a password")
 }

@@ -19,6 +19,7 @@ pub(crate) struct Ignored<'a> {
     file: &'a str,
     /// The JSON pointers of those channels, their operations, and the components that they use.
     pointers: BTreeSet<String>,
+    /// The number of ignored channels.
     pub(crate) channels: usize,
 }
 
@@ -37,6 +38,7 @@ impl<'a> Ignored<'a> {
             }
         }
 
+        // The ignored channels and their operations.
         let mut parts = Vec::new();
         let mut channels = 0;
         for (name, channel, target) in channels_without_nats(root) {
@@ -79,6 +81,7 @@ fn channels_without_nats<'a>(root: &Node<'a>) -> Vec<(&'a str, Node<'a>, Node<'a
     // A channel that lists no servers is available on all of them.
     let default = have_other_protocols(all_servers).unwrap_or(false);
 
+    // Several entries may refer to one channel object, so its result is cached by location.
     let mut known = HashMap::new();
     let mut found = Vec::new();
     for (name, channel) in root.get("channels").iter().flat_map(Node::members) {

@@ -18,7 +18,7 @@ pub struct Resource {
     pub consumer: Option<String>,
     /// Whether a contract owns it and it may be created.
     pub owned: bool,
-    /// The native configuration.
+    /// The configuration in the JSON form of the JetStream API, which this crate calls *native*.
     pub config: Value,
 }
 
@@ -66,6 +66,7 @@ impl Bundle {
         values: &BTreeMap<String, Vec<String>>,
         options: &Options<'_>,
     ) -> Result<Vec<Resource>, ResourcesError> {
+        // The contracts with their references resolved, if the bundle passes its checks.
         let model = self.proved(options)?;
         let contracts = model.contracts.iter();
         let bindings: BTreeSet<&str> =

@@ -65,11 +65,12 @@ pub(crate) fn check(documents: &Documents, findings: &mut Findings) -> bool {
     true
 }
 
+/// The number of dot-separated tokens in a NATS subject.
 fn token_count(subject: &Value) -> usize {
     subject.as_str().map_or(0, |text| text.split('.').count())
 }
 
-/// The number of members or items.
+/// The parts in the map or list at `key`: one for each member or item.
 /// One with a long JSON pointer counts for more, since each copy holds that pointer.
 fn count(node: &Node<'_>, key: &str) -> usize {
     let Some(holder) = node.get(key) else {

@@ -75,8 +75,8 @@ fn weight(value: &Value, depth: usize, pointer_bytes: usize) -> usize {
     inner + (BASE_WEIGHT + depth * depth) * (1 + pointer_bytes / LONG_POINTER_BYTES)
 }
 
-/// Like [`errors`], but validates the members of `maps` one at a time if the document is too large
-/// for that.
+/// Like [`errors`], but if the document is too large to list its errors at once, validates the
+/// members of the objects at the JSON pointers `maps` one at a time.
 pub(crate) fn errors_by_member(
     validator: &Validator,
     document: &Value,

@@ -1,7 +1,9 @@
-//! Reports on a bundle: its compatible operations and its topology.
+//! Reports on a bundle of AsyncAPI contracts for NATS: its compatible operations and its topology.
+//! A *link* declares that one contract's operation sends to another's.
 //!
 //! Invariant: a report checks only the parts that it shows, so it also works on unfinished
-//! contracts.
+//! contracts. For that it uses the `draft` model, which has passed only the checks of names,
+//! references and token types.
 
 use crate::bundle::{Bundle, Refused};
 use crate::code::READ_SYNTAX;
@@ -41,19 +43,20 @@ impl fmt::Display for Pair {
     }
 }
 
-fn title(of: &OperationRef<'_, '_>) -> String {
-    format!("{} {}", of.contract.id, of.name)
+fn title(endpoint: &OperationRef<'_, '_>) -> String {
+    format!("{} {}", endpoint.contract.id, endpoint.name)
 }
 
 fn operations<'m, 'a>(contract: &'m Contract<'a>) -> impl Iterator<Item = OperationRef<'m, 'a>> {
     contract.operations.keys().filter_map(|name| contract.own(name))
 }
 
+/// One end of a link: a contract's file and an operation's name.
 type End<'m> = (&'m str, &'m str);
 
 /// Both ends of every link, as file and operation.
 fn linked<'m>(model: &'m Model<'_>) -> BTreeSet<(End<'m>, End<'m>)> {
-    let end = |of: OperationRef<'m, '_>| (of.contract.file, of.name);
+    let end = |endpoint: OperationRef<'m, '_>| (endpoint.contract.file, endpoint.name);
     model.links().map(|link| (end(link.send), end(link.receive))).collect()
 }
 
@@ -62,10 +65,11 @@ impl Bundle {
     /// compatible.
     pub fn pairs(&self) -> Result<Vec<Pair>, Refused> {
         let model = self.draft()?;
+        // `meeting` returns the receivers that share a subject with a pattern.
         let mut receivers = Index::default();
-        for of in model.contracts.iter().flat_map(operations) {
-            if let (false, Some(pattern)) = (of.operation.sends, of.pattern()) {
-                receivers.insert(pattern, of);
+        for endpoint in model.contracts.iter().flat_map(operations) {
+            if let (false, Some(pattern)) = (endpoint.operation.sends, endpoint.pattern()) {
+                receivers.insert(pattern, endpoint);
             }
         }
 
@@ -132,7 +136,9 @@ impl Bundle {
         }
 
         let linked = linked(&model);
-        for send in model.contracts.iter().flat_map(operations).filter(|of| of.operation.sends) {
+        for send in
+            model.contracts.iter().flat_map(operations).filter(|endpoint| endpoint.operation.sends)
+        {
             let from = &names[send.contract.file];
             let address = send.channel.address.unwrap_or("an inbox");
             let stream = native::published(&model, &send);
@@ -157,7 +163,7 @@ impl Bundle {
     }
 }
 
-/// Mermaid's own escape.
+/// Escapes the double quotes in a Mermaid label.
 fn quoted(text: &str) -> String {
     text.replace('"', "#quot;")
 }

@@ -25,7 +25,7 @@ static EVENT_TYPE: EventType = EventType::literal("Numbered");
 #[derive(Debug)]
 struct Numbered(OccurredAt);
 
-/// One integer, then bytes.
+/// The codec of [`Numbered`]: the number, and 20 bytes of filler that only enlarge the record.
 struct NumberedV1;
 
 impl Event for Numbered {
@@ -80,7 +80,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                 }
                 // The file may hold the record or not.
                 AppendOutcome::Uncertain(failure) => eprintln!("uncertain: {failure}"),
-                // It was never written.
+                // An earlier failure has stopped all writes, so this record was never written.
                 AppendOutcome::Latched(failure) => eprintln!("latched: {failure}"),
                 AppendOutcome::Refused(refusal) => return Err(refusal.into()),
             }

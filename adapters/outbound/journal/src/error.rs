@@ -68,7 +68,8 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The file or its directory could not be synced before reading. [`crate::Journal::open`]
-    /// latches the file then; an offline reader leaves it as it is.
+    /// then refuses the file as [`OpenError::Latched`] until the process exits. An offline reader,
+    /// which opens a file without a writer, leaves it as it is.
     #[error("cannot sync {path} to disk, so its records cannot be verified as durable")]
     Sync {
         /// The path as given.

@@ -19,7 +19,7 @@ use crate::scan::{Scanner, Schemas, Source, Watch};
 /// The result of an export.
 #[derive(Debug)]
 pub struct Exported {
-    /// Head of the new file.
+    /// The new file's record count, length and last checksum.
     pub head: ChainHead,
     /// The number of trailing bytes that were not exported.
     pub left_out: u64,
@@ -74,9 +74,9 @@ pub fn export_valid(
         .map(|metadata| metadata.len())
         .map_err(|source| ExportError::Open(OpenError::Open { path: from.to_owned(), source }))?;
 
-    let unwritten = |source| ExportError::Write { path: to.to_owned(), source };
+    let write_error = |source| ExportError::Write { path: to.to_owned(), source };
     if fs::symlink_metadata(to).is_ok() {
-        return Err(unwritten(io::ErrorKind::AlreadyExists.into()));
+        return Err(write_error(io::ErrorKind::AlreadyExists.into()));
     }
 
     let folder = match to.parent() {
@@ -87,11 +87,11 @@ pub fn export_valid(
     // The temporary file is deleted on drop unless it is renamed.
     // Its suffix keeps it from being mistaken for a journal.
     let draft =
-        tempfile::Builder::new().suffix(".partial").tempfile_in(folder).map_err(unwritten)?;
+        tempfile::Builder::new().suffix(".partial").tempfile_in(folder).map_err(write_error)?;
     let mut out = BufWriter::new(&draft);
     let (head, reason) = copy_valid(&file, length, schemas, &mut out, &mut watch)
         .and_then(|copied| out.flush().map(|()| copied))
-        .map_err(unwritten)?;
+        .map_err(write_error)?;
     drop(out);
 
     let reason = match reason {
@@ -106,11 +106,12 @@ pub fn export_valid(
         draft.persist_noclobber(to).map_err(|refused| refused.error)?;
         File::open(folder)?.sync_all()
     });
-    published.map_err(unwritten)?;
+    published.map_err(write_error)?;
     Ok(Exported { head, left_out: length - head.end_offset(), reason })
 }
 
-/// Copies records until the source ends or one is refused.
+/// Copies records until the source ends or one cannot be read. Returns the head after the last
+/// copied record, and the error that stopped it, if any. It fails only if writing fails.
 pub(crate) fn copy_valid(
     source: &(impl Source + ?Sized),
     length: u64,

@@ -8,7 +8,8 @@
 //! affected, because its writer stopped. So the last [`MAX_BATCH_BYTES`] are read directly from the
 //! disk and compared with the page cache.
 //!
-//! Invariant: a head is returned only after all three checks have passed, in this order.
+//! Invariant: the *head*, which identifies the last valid record, is returned only after the file
+//! was synced, its records were validated and its end was compared with the disk, in this order.
 
 use std::fs::File;
 use std::io;
@@ -88,25 +89,27 @@ pub(crate) fn compare(
 ) -> Result<ReadBack, ReadError> {
     let offset = length.saturating_sub(MAX_BATCH_BYTES as u64) / BLOCK as u64 * BLOCK as u64;
     let bytes = length - offset;
-    let unread = |source| ReadError::Io { offset, source };
-    let held = match read_blocks(disk, offset, bytes as usize) {
+    let io_error = |source| ReadError::Io { offset, source };
+    let on_disk = match read_blocks(disk, offset, bytes as usize) {
+        // The file system or the disk rejects direct reads with this alignment.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             return Ok(ReadBack::Unavailable);
         }
-        held => held.map_err(unread)?,
+        on_disk => on_disk.map_err(io_error)?,
     };
 
-    let shown = read_blocks(cached, offset, bytes as usize).map_err(unread)?;
-    if shown == held {
+    let in_cache = read_blocks(cached, offset, bytes as usize).map_err(io_error)?;
+    if in_cache == on_disk {
         return Ok(ReadBack::Compared { bytes });
     }
 
-    let same = common_prefix(&shown, &held);
+    let same = common_prefix(&in_cache, &on_disk);
     Err(not_on_disk(cached, length, offset + same as u64))
 }
 
 /// The length of two slices' common prefix.
 pub(crate) fn common_prefix(one: &[u8], other: &[u8]) -> usize {
+    // Comparing whole chunks first is faster than comparing byte by byte.
     const STRIDE: usize = 512;
     let strides = one.chunks(STRIDE).zip(other.chunks(STRIDE));
     let equal = strides.take_while(|(a, b)| a == b).count() * STRIDE;
@@ -144,17 +147,17 @@ fn read_blocks(source: &(impl Source + ?Sized), offset: u64, wanted: usize) -> i
 fn not_on_disk(cached: &(impl Source + ?Sized), length: u64, at: u64) -> ReadError {
     // These bytes have just been validated, so the schema check can be skipped.
     let mut scanner = Scanner::new(cached, Schemas::Unchecked);
-    let mut record = scanner.head();
+    let mut before_record = scanner.head();
     while scanner.head().end_offset() <= at {
-        record = scanner.head();
+        before_record = scanner.head();
         if let Err(error) = scanner.next(length) {
             return error;
         }
     }
 
     ReadError::Rejected(Rejection {
-        sequence: record.records() + 1,
-        offset: record.end_offset(),
+        sequence: before_record.records() + 1,
+        offset: before_record.end_offset(),
         fault: Fault::Durability(NotOnDisk { at }),
     })
 }

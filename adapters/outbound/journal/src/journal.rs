@@ -31,6 +31,7 @@ use crate::writer::{Pending, Queue, Writer};
 /// Dropping it, or calling [`Journal::close`], commits the queued records and releases the file.
 pub struct Journal {
     queue: Arc<Queue>,
+    /// The head and the subscriptions, which the writer shares with readers.
     pub(crate) published: Arc<Published>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) location: Location,
@@ -77,7 +78,7 @@ impl Journal {
         let schemas = Schemas::Registry(Arc::clone(&registry));
         let opened = history::open(&mut *storage, &file, &location, schemas, &mut |_, _| {});
         // A failed sync leaves pages marked clean, so a second try would succeed without having
-        // written them.
+        // written them. Latching keeps this process from opening the file again.
         if let Err(OpenError::Sync { .. }) = opened {
             claim.latch();
         }
@@ -195,6 +196,7 @@ impl Journal {
         }
     }
 
+    /// Validates a record and queues it. `ticket` delivers the outcome to the caller.
     fn submit(&self, record: NewRecord, ticket: Ticket) {
         let checked = self.registry.validate(
             record.event_type.as_str(),

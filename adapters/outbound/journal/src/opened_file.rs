@@ -269,6 +269,7 @@ mod tests {
     fn detects_network_file_systems() {
         assert_eq!(remote_file_system(0x6969), Some("nfs"));
         assert_eq!(remote_file_system(0xff53_4d42), Some("cifs"));
+        // ext4, XFS, Btrfs, tmpfs and overlayfs.
         for local in [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994, 0x794c_7630] {
             assert_eq!(remote_file_system(local), None, "{local:#x}");
         }

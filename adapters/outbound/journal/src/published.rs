@@ -81,8 +81,8 @@ impl Published {
     pub(crate) fn publish(&self, batch: &Batch) {
         let mut state = self.lock();
         state.head = batch.after;
-        for seat in &mut state.subscribers {
-            seat.queue.offer(batch);
+        for subscriber in &mut state.subscribers {
+            subscriber.queue.offer(batch);
         }
         drop(state);
         self.changed.notify_all();
@@ -114,8 +114,8 @@ impl Published {
         self.lock().is_closed()
     }
 
-    /// Registers a consumer from `replay_from` on. It must read the file up to the returned head,
-    /// and receives later records through its queue.
+    /// Registers a consumer from `replay_from` on, and returns its seat and the current head. It
+    /// must read the file up to that head, and receives later records through its queue.
     pub(crate) fn join(
         &self,
         consumer: &Arc<dyn Consumer>,
@@ -129,7 +129,7 @@ impl Published {
 
         let address = Arc::as_ptr(consumer);
         let mut subscribers = state.subscribers.iter();
-        if subscribers.any(|seat| std::ptr::addr_eq(seat.consumer.as_ptr(), address)) {
+        if subscribers.any(|subscriber| std::ptr::addr_eq(subscriber.consumer.as_ptr(), address)) {
             return Err(SubscribeError::Duplicate);
         }
 
@@ -155,6 +155,7 @@ impl Published {
 
             match state.subscribers[seat].queue.take() {
                 Taken::Batch(batch) => return Next::Batch(batch),
+                // The queue had overflowed, and collects commits again from now on.
                 Taken::Rejoined => {
                     return Next::InFile { through: state.head };
                 }
@@ -176,12 +177,14 @@ impl Published {
     /// Applies a step to a subscription's progress. Returns `false` once subscriptions have ended.
     pub(crate) fn step(&self, seat: usize, step: Step) -> Result<bool, IllegalStep> {
         let mut state = self.lock();
-        let seat = &mut state.subscribers[seat];
-        seat.progress = seat.progress.next(step)?;
-        let processed_through = seat.progress.processed_through();
-        if step == Step::Failed || seat.awaited.is_some_and(|least| least <= processed_through) {
+        let subscriber = &mut state.subscribers[seat];
+        subscriber.progress = subscriber.progress.next(step)?;
+        let processed_through = subscriber.progress.processed_through();
+        if step == Step::Failed
+            || subscriber.awaited.is_some_and(|least| least <= processed_through)
+        {
             // Wake all waiters. Those that need a later record register again.
-            seat.awaited = None;
+            subscriber.awaited = None;
             self.progressed.notify_all();
         }
         Ok(!state.is_closed())
@@ -234,8 +237,8 @@ impl Published {
         let mut state = self.lock();
         loop {
             let left = patience.saturating_sub(begun.elapsed());
-            let last = state.latched || state.ended;
-            if state.head.records() > records || last || left.is_zero() {
+            let is_head_final = state.latched || state.ended;
+            if state.head.records() > records || is_head_final || left.is_zero() {
                 return state.head;
             }
             state =

@@ -1,5 +1,8 @@
 //! Scans a journal sequentially through a fixed 1,024-byte buffer.
 //!
+//! PDE is the journal's binary encoding. A *head* is a position after a record: the record count,
+//! the file offset and the checksum.
+//!
 //! Invariant: a record is returned only after it passes the framing, PDE, integrity (checksum,
 //! chain, contiguity) and schema checks, in that order. No byte at or past the caller's limit is
 //! read. After an error the scanner does not advance, and returns the same error again.
@@ -117,8 +120,8 @@ impl<S: Source> Scanner<S> {
 
     /// Reports progress periodically.
     pub(crate) fn report_progress(&self, limit: u64, watch: Watch<'_>) {
-        const EVERY: u64 = 1 << 14;
-        if self.head.records().is_multiple_of(EVERY) {
+        const RECORDS_PER_REPORT: u64 = 1 << 14;
+        if self.head.records().is_multiple_of(RECORDS_PER_REPORT) {
             watch(self.head.end_offset(), limit);
         }
     }

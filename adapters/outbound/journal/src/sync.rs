@@ -1,8 +1,9 @@
 //! The synchronization primitives that the crate uses.
 //!
 //! Invariant: all locks, condition variables, channels and threads are imported from here, so that
-//! `--cfg shuttle` can substitute its model-checking scheduler (`tests/model.rs`). File claims are
-//! the exception: they outlive a single interleaving, and nothing waits while holding their lock.
+//! `--cfg shuttle` can substitute its model-checking scheduler (`tests/model.rs`). The exception is
+//! the process-wide table of open journal files in `claim`: it outlives a single interleaving, and
+//! nothing waits while holding its lock.
 
 #[cfg(not(shuttle))]
 pub(crate) use std::{

@@ -115,7 +115,8 @@ fn resident() -> u64 {
 fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing() {
     let dir = tempdir().expect("a directory");
     let (alone, subscribed) = (open(&dir.path().join("a")), open(&dir.path().join("s")));
-    let ((entered, stuck), (go, proceed)) = (channel(), channel());
+    let (entered, stuck) = channel();
+    let (go, proceed) = channel();
     let consumer =
         Arc::new(Stuck { entered, go: Mutex::new(proceed), last_sequence: AtomicU64::new(0) });
     let subscription =
@@ -155,6 +156,7 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
     assert!(grown < 8 << 20, "memory grew by {grown} bytes");
     assert!(median < 1.2, "appends took {median} times as long");
 
+    // Once it is released, the subscriber receives every record, in order.
     assert_eq!(subscription.processed_through(), 0);
     go.send(()).expect("it is stuck");
     let last = Sequence::new(APPENDS).expect("in range");

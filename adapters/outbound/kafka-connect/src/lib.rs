@@ -23,7 +23,8 @@ use std::time::{Duration, Instant};
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// A write may validate the connector against its database. Connect's own limit is 90 s.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(100);
-/// A change to any connector rebalances the cluster, which rejects requests meanwhile.
+/// How long a request is retried during a rebalance. A change to any connector rebalances the
+/// cluster, which rejects requests meanwhile.
 const REBALANCE_LIMIT: Duration = Duration::from_secs(15);
 const REBALANCE_PAUSE: Duration = Duration::from_millis(200);
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
@@ -158,7 +159,7 @@ impl ConnectClient {
 #[async_trait]
 impl KafkaConnect for ConnectClient {
     async fn config(&self, name: &str) -> Result<Option<ConnectorConfig>, ConnectError> {
-        let config: Option<wire::Config> = self.get(&connector(name, "/config")).await?;
+        let config: Option<wire::Config> = self.get(&connector_path(name, "/config")).await?;
         Ok(config.map(Into::into))
     }
 
@@ -174,13 +175,13 @@ impl KafkaConnect for ConnectClient {
     }
 
     async fn put_config(&self, name: &str, config: &ConnectorConfig) -> Result<(), ConnectError> {
-        let path = connector(name, "/config");
+        let path = connector_path(name, "/config");
         let body = self.send("PUT", &path, Some(config)).await?;
         body.map(drop).ok_or_else(not_connect)
     }
 
     async fn status(&self, name: &str) -> Result<Option<ConnectorStatus>, ConnectError> {
-        let status: Option<wire::Status> = self.get(&connector(name, "/status")).await?;
+        let status: Option<wire::Status> = self.get(&connector_path(name, "/status")).await?;
         Ok(status.map(Into::into))
     }
 
@@ -194,7 +195,7 @@ impl KafkaConnect for ConnectClient {
             ConnectorAction::Delete => ("DELETE", ""),
         };
 
-        match self.send(method, &connector(name, path), None).await? {
+        match self.send(method, &connector_path(name, path), None).await? {
             None if action != ConnectorAction::Delete => {
                 Err(ConnectError::NotFound(name.to_owned()))
             }
@@ -203,21 +204,21 @@ impl KafkaConnect for ConnectClient {
     }
 
     async fn offsets(&self, name: &str) -> Result<Vec<SourceOffset>, ConnectError> {
-        let offsets: Option<wire::Offsets> = self.get(&connector(name, "/offsets")).await?;
+        let offsets: Option<wire::Offsets> = self.get(&connector_path(name, "/offsets")).await?;
         (offsets.map(Into::into)).ok_or_else(|| ConnectError::NotFound(name.to_owned()))
     }
 
     async fn set_offset(&self, name: &str, offset: &SourceOffset) -> Result<(), ConnectError> {
         let SourceOffset { partition, offset } = offset;
         let body = serde_json::json!({ "offsets": [{ "partition": partition, "offset": offset }] });
-        let path = connector(name, "/offsets");
+        let path = connector_path(name, "/offsets");
         let body = body.to_string().into_bytes();
         let response = self.send_body("PATCH", &path, Some(body), None).await?;
         (response.map(drop)).ok_or_else(|| ConnectError::NotFound(name.to_owned()))
     }
 
     async fn topics(&self, name: &str) -> Result<Vec<String>, ConnectError> {
-        let body: Option<serde_json::Value> = self.get(&connector(name, "/topics")).await?;
+        let body: Option<serde_json::Value> = self.get(&connector_path(name, "/topics")).await?;
         let topics = body.unwrap_or_default()[name]["topics"].clone();
         serde_json::from_value(topics).map_err(|_| not_connect())
     }
@@ -233,13 +234,14 @@ impl KafkaConnect for ConnectClient {
     }
 }
 
+/// Whether Connect rejected a request because of a rebalance.
 /// The documented status is 409, but reading a configuration gives 500 with an explanation.
 fn is_rebalancing(response: &Response<Bytes>) -> bool {
     let is_explained = || String::from_utf8_lossy(response.body()).contains("rebalance");
     response.status() == 409 || response.status() == 500 && is_explained()
 }
 
-fn connector(name: &str, rest: &str) -> String {
+fn connector_path(name: &str, rest: &str) -> String {
     format!("/connectors/{}{rest}", utf8_percent_encode(name, NON_ALPHANUMERIC))
 }
 

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
 const MAX_MESSAGE_CHARS: usize = 1_000;
+const MAX_EXCEPTION_NAMES: usize = 8;
 /// Parts of the names of properties whose values are secret.
 const SECRET_KEYS: [&str; 6] = ["password", "secret", "jaas", "token", "credential", "user.info"];
 
@@ -138,7 +139,7 @@ fn exception_names(trace: &str) -> String {
         .filter_map(|line| line.split(':').next()?.rsplit('.').next())
         .filter(|name| name.ends_with("Exception") || name.ends_with("Error"))
         .filter(|name| name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '$'))
-        .take(8)
+        .take(MAX_EXCEPTION_NAMES)
         .collect();
     if names.is_empty() {
         return "unknown error".to_owned();

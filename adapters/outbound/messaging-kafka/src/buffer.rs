@@ -1,5 +1,5 @@
-//! Limits the total bytes in flight across the producers of healthy lanes. librdkafka limits only
-//! each client's own.
+//! Limits the total bytes in flight across the shared Kafka producers, which send the batches of
+//! all partitions that have had no failure. librdkafka limits only each client's own.
 
 use application_core::relay::ports::OutboxEvent;
 use application_core::wire::WireRecords;
@@ -13,11 +13,13 @@ pub(crate) struct Buffer(AtomicUsize);
 pub(crate) struct Reservation<'b> {
     buffer: &'b Buffer,
     bytes: usize,
+    /// How many events it has space for.
     pub(crate) events: usize,
 }
 
 impl Buffer {
-    /// Reserves space for as many of the first events as fit within `limit`.
+    /// Reserves space for as many of the first events as fit within `limit`. A record's value is
+    /// the event's JSON envelope, unless `formatted` has another record for the event's position.
     pub(crate) fn reserve(
         &self,
         limit: u32,

@@ -1,5 +1,8 @@
 //! The producer configuration, and the librdkafka settings derived from it.
 //!
+//! A *destination* is the logical name of a topic, and a *lane* is the part of the outbox that goes
+//! to one partition. *Best-effort* records are sent without the outbox.
+//!
 //! Invariant: acknowledgements, retries and ordering are not configurable.
 
 use crate::usage::INTERVAL;
@@ -96,6 +99,7 @@ impl Configuration {
         self.connection.timeout * 3
     }
 
+    /// The librdkafka settings of the producer with this role.
     pub(crate) fn client_config(&self, role: Role, compression: Compression) -> ClientConfig {
         let millis = |duration: Duration| duration.as_millis().to_string();
         let limits = self.destinations.values().map(|binding| binding.message_bytes);
@@ -106,7 +110,9 @@ impl Configuration {
         // framing.
         let batch =
             smallest.map_or(Self::BATCH_BYTES, |smallest| Self::BATCH_BYTES.min(smallest - 1_024));
-        let (gapless, records, linger) = match role {
+        let (gapless, records_per_batch, linger_ms) = match role {
+            // With the gapless guarantee, the producer fails fatally rather than store records
+            // behind one that was rejected.
             Role::Shared(_) => ("true", "10000", "1"),
             // With one record per batch, a rejection identifies its record and affects no other.
             Role::Isolated => ("false", "1", "0"),
@@ -130,8 +136,8 @@ impl Configuration {
             // The Java client's partitioner, so that a key keeps its partition when the publisher
             // changes.
             .set("partitioner", "murmur2_random")
-            .set("linger.ms", linger)
-            .set("batch.num.messages", records)
+            .set("linger.ms", linger_ms)
+            .set("batch.num.messages", records_per_batch)
             .set("batch.size", batch.to_string())
             .set("message.max.bytes", largest.to_string())
             .set("queue.buffering.max.messages", "1000000")

@@ -4,10 +4,12 @@
 //! `reports` collects the delivery reports into one outcome, which `kafka` classifies for the
 //! relay.
 //!
-//! Invariant: the acknowledged records of a lane are always a prefix of those sent (rule S3). Two
-//! kinds of producer ensure this. A shared producer fails fatally rather than leave a gap. The
-//! isolated producer serves lanes that have failed, with one record in flight per lane and one
-//! record per Kafka batch (S7, T1).
+//! The *relay* sends the outbox's events in *lanes*, one for each partition.
+//!
+//! Invariant: the acknowledged records of a lane are always a prefix of those sent. Two kinds of
+//! producer ensure this. A shared producer fails fatally rather than leave a gap. The isolated
+//! producer serves lanes that have failed, with one record in flight per lane and one record per
+//! Kafka batch.
 //!
 //! A producer is replaced after a batch timeout, a fatal error, a change of credentials, or when it
 //! has lost the cluster. New batches go to its replacement immediately, and it closes when its last

@@ -1,4 +1,5 @@
-//! Reads both ends of a topic's partitions, for reconciliation.
+//! Reads both ends of a topic's partitions. Reconciliation, which checks that delivered events are
+//! still in their topic, uses them to detect lost records.
 //!
 //! Invariant: it fetches no record and joins no group, so it needs only Describe and
 //! DescribeConfigs on the topic.
@@ -32,7 +33,8 @@ impl LogWatch {
         Self::new(connection)
     }
 
-    /// Blocks for a few requests, and assumes the declared settings where the brokers report none.
+    /// The first and the end offset of each of a topic's partitions, and its retention settings.
+    /// Blocks for a few requests, and takes a setting from `options` if the brokers report none.
     /// `None` if the topic or one of its leaders is unavailable.
     pub fn bounds(&self, name: &str, options: &Options) -> Option<LogBounds> {
         let read_at = Instant::now();
@@ -47,9 +49,12 @@ impl LogWatch {
         let (identity, partitions) = identify(client, name, self.timeout).ok()?;
         let mut starts = self.offsets(name, partitions, Offset::Beginning)?;
         let ends = self.offsets(name, partitions, Offset::End)?;
+        // Confirms that the answers came from the expected cluster.
         self.consumer.verify(name, &Vec::from_iter(0..partitions)).ok()?;
 
         let cleanup = Cleanup::from_settings(&topic.settings);
+        // `LogBounds` defines the starts as 0 if the retention is unknown, so that no record counts
+        // as deleted by it.
         if !topic.settings.contains_key("retention.ms") {
             starts.fill(0);
         }
@@ -65,6 +70,7 @@ impl LogWatch {
         })
     }
 
+    /// The offset at one `end` of each partition, by partition number.
     fn offsets(&self, topic: &str, partitions: i32, end: Offset) -> Option<Vec<i64>> {
         let mut request = TopicPartitionList::new();
         for partition in 0..partitions {

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use testkit::{nats as server, plant};
 
+/// The site that each request asks about.
 const SITE: &str = "hall 7";
 
 struct Time(Instant);
@@ -84,7 +85,8 @@ async fn main() {
 
 /// The duration of each operation: first with bare JetStream, then with the executor.
 async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>; 2] {
-    // By default, this version allows a stream 1,000 consumers, and the executor needs one too.
+    // By default, this server version allows a stream 1,000 consumers. That is too few for 1,000
+    // peers and the executor.
     let unlimited = "jetstream { limits { default_max_consumers: -1 } }";
     let nats = server::Nats::configured(server::VERSIONS[1], unlimited);
     let peers: Vec<String> = (0..size).map(|number| format!("p{number}")).collect();
@@ -101,8 +103,11 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
     let (mut bare, mut executor_times) = (Vec::new(), Vec::new());
     // The first operation of each turn only warms up.
     for turn in 0..turns {
+        // Both sides read the answers from the consumer `planner` of the stream `CREW`, so each
+        // must end its pull request before the other starts. The baseline goes first.
         let mut answers = pull(&client, "planner").await;
         for number in 0..=operations {
+            // An id of the same form as the executor's: `op` and 64 hex digits.
             let (id, start) = (format!("op{:064x}", turn * 1000 + number), Instant::now());
             scatter_gather(&client, &mut answers, &peers, &id).await;
             bare.extend((number > 0).then(|| start.elapsed()));
@@ -112,6 +117,7 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
         // The response proves that the server has processed the unsubscription.
         client.request("$JS.API.CONSUMER.INFO.CREW.planner", "".into()).await.unwrap();
 
+        // The executor's turn.
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let running = executor.clone();
         let running =
@@ -139,7 +145,7 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
 
 /// Provisions the plant example with one replica, and returns an executor that waits for every
 /// peer.
-async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
+async fn prepare(url: &str, peers: &[String], database: &Path) -> Arc<Executor> {
     let plant = plant::Plant::new();
     // `P` is the planner's contract, and `S` the shared copy of the stream's settings.
     for (field, old, new) in [("num_replicas", "3", "1"), ("max_msgs", "100000", "10000000")] {
@@ -158,6 +164,7 @@ async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
             .await
             .unwrap();
 
+    // Creates the stream and its consumers, with one `worker-PEER` for each peer.
     let values = BTreeMap::from([("peer".to_owned(), peers.to_vec())]);
     for resource in bundle.resources(None, &values, &options).unwrap() {
         let wanted = Wanted {
@@ -173,6 +180,7 @@ async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
     }
 
     let (runtime, time) = (bundle.runtime(None, &options).unwrap(), Arc::new(Time(Instant::now())));
+    // The input `crew` of each operation names this group of peers.
     let groups = BTreeMap::from([("all".to_owned(), peers.to_vec())]);
     let [principal, sender_peer, system, account, jetstream_domain] =
         ["bench"; 5].map(str::to_owned);
@@ -181,7 +189,7 @@ async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
         contract: runtime.contract().clone(),
         identity: Identity { principal, sender_peer, system, account, jetstream_domain },
         adapters: Adapters::shipped(Arc::new(Directory::new(groups, BTreeSet::new()))),
-        store: Arc::new(SqliteInteractions::open(store).await.unwrap()),
+        store: Arc::new(SqliteInteractions::open(database).await.unwrap()),
         memory: Arc::new(MemoryStore::new(time.clone(), 0)),
         transport: Arc::new(connection),
         schemas: runtime.schemas(),
@@ -206,7 +214,7 @@ async fn pull(client: &Client, consumer: &str) -> Subscriber {
 }
 
 /// Publishes with a message id and waits for the stream's acknowledgement.
-async fn store(client: &Client, subject: String, id: String, payload: &Value) {
+async fn publish_to_stream(client: &Client, subject: String, id: String, payload: &Value) {
     let mut headers = HeaderMap::new();
     headers.insert("Nats-Msg-Id", id);
     let ack =
@@ -221,18 +229,24 @@ async fn respond(client: Client, mut asks: Subscriber) {
         answer.as_object_mut().unwrap().remove("site");
         answer["approved"] = true.into();
         let [op, peer] = ["op", "peer"].map(|field| answer[field].as_str().unwrap());
-        store(&client, format!("crew.{peer}.answer"), format!("{op}.{peer}.1.result"), &answer)
-            .await;
+        publish_to_stream(
+            &client,
+            format!("crew.{peer}.answer"),
+            format!("{op}.{peer}.1.result"),
+            &answer,
+        )
+        .await;
         client.publish(ask.reply.unwrap(), "+ACK".into()).await.unwrap();
     }
 }
 
-/// The baseline keeps its votes in memory and validates nothing.
+/// The baseline: asks every peer and collects the approvals, with the same payload fields as the
+/// executor. It keeps its votes in memory and validates nothing.
 async fn scatter_gather(client: &Client, answers: &mut Subscriber, peers: &[String], id: &str) {
     let scatter = peers.iter().map(|peer| async move {
         let ask =
             json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "site": SITE});
-        store(client, format!("crew.{peer}.ask"), format!("{id}.{peer}.1"), &ask).await;
+        publish_to_stream(client, format!("crew.{peer}.ask"), format!("{id}.{peer}.1"), &ask).await;
     });
 
     let gather = async {

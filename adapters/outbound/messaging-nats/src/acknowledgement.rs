@@ -1,8 +1,10 @@
 //! Publishes to JetStream, and waits for the acknowledgement of the intended stream.
 //!
 //! Every stream that captures a subject responds, and across leaf nodes two of them can have one
-//! name. A plain request returns only the first response. Once that has been another stream's, the
-//! connection gives each publish an inbox.
+//! name. A plain request returns only the first response. Once that has come from another stream,
+//! the connection subscribes to an inbox for each publish, so that it can read all responses.
+//!
+//! A [`Failure`] is `Refused` if the message was not stored, and `Unknown` if it may have been.
 
 use crate::Connection;
 use crate::publish::{DUPLICATE_IN_PROGRESS, Failure, TIMEOUT};
@@ -13,7 +15,7 @@ use serde_json::{Map, Value};
 use std::sync::atomic::Ordering;
 use tokio::time::timeout;
 
-const ABSENT: &str = "no stream captures the subject, or the stream has no leader";
+const NO_RESPONDERS_REASON: &str = "no stream captures the subject, or the stream has no leader";
 
 /// The stream that must acknowledge.
 /// `None` accepts any, and a server without a domain has the empty one.
@@ -48,13 +50,14 @@ impl PublishAck {
         serde_json::from_slice(response).unwrap_or_default()
     }
 
-    fn is_foreign(&self, target: Target<'_>) -> bool {
+    fn is_from_other_stream(&self, target: Target<'_>) -> bool {
         self.seq > 0
             && (target.stream.is_some_and(|name| name != self.stream)
                 || target.domain.is_some_and(|name| name != self.domain))
     }
 
-    fn failure(&self) -> Failure {
+    /// The failure for an acknowledgement that came from another stream than the target.
+    fn other_stream_failure(&self) -> Failure {
         Failure::Unknown(format!(
             "acknowledged by stream {:.255} in domain \"{:.255}\", but not yet by the configured stream",
             self.stream, self.domain
@@ -95,7 +98,9 @@ impl Connection {
         let response = self.publish_to(Target { stream, domain }, subject, headers, payload);
         let PublishAck { stream, seq, error, .. } = response.await?;
 
+        // A response that names no stream is not a stream's, whatever else it contains.
         match error.filter(|_| !stream.is_empty()) {
+            // An earlier publish with this message id is still being stored, and may yet fail.
             Some(error) if error.err_code == DUPLICATE_IN_PROGRESS => {
                 Err(Failure::Unknown(error.to_string()))
             }
@@ -122,15 +127,17 @@ impl Connection {
         }
 
         let request = Request::new().headers(headers).payload(payload.into());
-        let response = self.exchange(subject, request, TIMEOUT, ABSENT).await?;
+        let response = self.exchange(subject, request, TIMEOUT, NO_RESPONDERS_REASON).await?;
         let ack = PublishAck::of(&response);
-        if ack.is_foreign(target) {
+        if ack.is_from_other_stream(target) {
             self.has_other_streams.store(true, Ordering::Relaxed);
-            return Err(ack.failure());
+            return Err(ack.other_stream_failure());
         }
         Ok(ack)
     }
 
+    /// Publishes a message, and reads responses until the target acknowledges it. After the
+    /// timeout, the result is a rejection if one arrived, or else a failure.
     async fn publish_with_inbox(
         &self,
         target: Target<'_>,
@@ -160,13 +167,13 @@ impl Connection {
             while let Some(response) = responses.next().await {
                 let ack = PublishAck::of(&response.payload);
                 if response.status == Some(StatusCode::NO_RESPONDERS) {
-                    return Err(Failure::Refused(ABSENT.to_owned()));
+                    return Err(Failure::Refused(NO_RESPONDERS_REASON.to_owned()));
                 } else if ack.seq == 0 {
                     fallback = Ok(ack);
-                } else if !ack.is_foreign(target) {
+                } else if !ack.is_from_other_stream(target) {
                     return Ok(ack);
                 } else if fallback.is_err() {
-                    fallback = Err(ack.failure());
+                    fallback = Err(ack.other_stream_failure());
                 }
             }
             Err(Failure::Unknown("the connection was closed".to_owned()))

@@ -1,5 +1,6 @@
 //! Runs `countersign bundle provision`: compares a bundle's streams and consumers with NATS, and
-//! creates missing ones.
+//! creates missing ones. A *bundle* is a directory of AsyncAPI contracts, which either own a stream
+//! or consumer, or only describe one that is created elsewhere.
 
 use crate::{Connection, Error, Provisioner, Settings, State, Wanted};
 use clap::Args;
@@ -130,6 +131,8 @@ impl ProvisionArgs {
     }
 }
 
+/// A resource's state in words. `owned` says whether a contract owns it, and `applied` whether
+/// `--apply` has tried to create it.
 fn describe(state: &State, owned: bool, applied: bool) -> String {
     match state {
         State::Equal => "matches the contract".to_owned(),

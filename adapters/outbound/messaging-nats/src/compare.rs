@@ -27,9 +27,11 @@ impl std::fmt::Display for Difference {
     }
 }
 
+/// The fields of `wanted` that the server's configuration does not match, and then the server's
+/// other fields that differ from their defaults.
 pub(crate) fn differences(wanted: &Value, found: &Value) -> Vec<Difference> {
     let empty = serde_json::Map::new();
-    let [wanted, found] = [wanted, found].map(|schema| schema.as_object().unwrap_or(&empty));
+    let [wanted, found] = [wanted, found].map(|config| config.as_object().unwrap_or(&empty));
     let difference = |field: &String| Difference {
         field: field.clone(),
         wanted: wanted.get(field).cloned(),

@@ -61,8 +61,10 @@ pub struct Connection {
     pub(crate) client: async_nats::Client,
     /// The prefix of JetStream API subjects.
     pub(crate) api: String,
+    /// The oldest server version that may be used, if one is set.
     pub(crate) minimum_version: Option<Arc<str>>,
     pub(crate) domain: Option<String>,
+    /// Errors that the server has sent asynchronously, such as permission violations.
     pub(crate) errors: ServerErrors,
     /// Whether a stream other than the intended one has acknowledged a publish.
     pub(crate) has_other_streams: Arc<AtomicBool>,
@@ -133,6 +135,7 @@ impl Connection {
             if let Some(diagnosis) = diagnose_pool(&pool) {
                 failed.send_replace(Some(Err(diagnosis)));
             }
+            // `None` leaves the choice of the next server to the client.
             std::future::ready(None)
         });
 
@@ -187,7 +190,7 @@ impl Settings {
         // User and password, or a token alone.
         let mut logins = Vec::new();
         for url in &self.servers {
-            let (server, login) = split(url)?;
+            let (server, login) = split_credentials(url)?;
             servers.push(server);
             logins.extend(login);
         }
@@ -246,6 +249,7 @@ impl Settings {
         is_needed.then(|| files.map(|file| CERTIFICATES.read_to_string(file.as_ref()?).ok()))
     }
 
+    /// Checks the TLS files, and adds them to the options.
     fn with_tls(&self, mut options: ConnectOptions) -> io::Result<ConnectOptions> {
         // The client reads these on every reconnect, where a wrong path would look like an outage.
         let files = [&self.ca_file, &self.certificate_file, &self.key_file];
@@ -286,7 +290,7 @@ impl Settings {
 type Login = (String, Option<String>);
 
 /// Separates a URL's credentials from its address. The client would ignore them, and log them.
-fn split(url: &str) -> io::Result<(ServerAddr, Option<Login>)> {
+fn split_credentials(url: &str) -> io::Result<(ServerAddr, Option<Login>)> {
     let (scheme, rest) = url.trim().split_once("://").unwrap_or(("nats", url.trim()));
     let (login, address) = match rest.rsplit_once('@') {
         Some((login, address)) => (Some(login), address),

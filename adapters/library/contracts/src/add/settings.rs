@@ -1,7 +1,9 @@
 //! Writes the destination and aggregate type into a contract's `.toml` file for `contracts add`.
 //!
-//! Invariant: a locked version keeps its values, and requesting others gives a warning.
-//! Other keys are left unchanged.
+//! A [`Draft`] is the contract version that is being added, and its `stem` is `NAME.vN`.
+//!
+//! Invariant: a version in `contracts.lock` keeps its values, and requesting others gives a
+//! warning. Other keys are left unchanged.
 
 use super::{Draft, WARNING};
 use crate::Findings;
@@ -10,6 +12,7 @@ use crate::lock::Lock;
 use domain_core::identity::{AggregateType, LogicalDestinationId};
 use toml::de::DeTable;
 
+/// The other settings of a new contract's file.
 const DEFAULTS: &str =
     "ordering = \"aggregate\"\nrequeue-horizon = \"7d\"\nsensitivity = \"internal\"\n";
 
@@ -44,7 +47,8 @@ pub(crate) fn render(draft: &Draft, base: Option<&str>, lock: &Lock) -> Result<S
     let stem = &draft.stem;
     let mut text = match base {
         Some(text) => text.to_owned(),
-        None if draft.given().count() == 2 => {
+        // The loop below fills in the two empty values.
+        None if draft.destination.is_some() && draft.aggregate.is_some() => {
             format!("destination = \"\"\naggregate = \"\"\n{DEFAULTS}")
         }
         None => {
@@ -68,14 +72,14 @@ pub(crate) fn render(draft: &Draft, base: Option<&str>, lock: &Lock) -> Result<S
                 toml_error(&text, &error)
             )
         })?;
-        let place = table
+        let old_value_span = table
             .get_ref()
             .iter()
             .find(|(name, _)| name.get_ref() == key)
             .map(|(_, old)| old.span());
 
-        match place {
-            Some(place) => text.replace_range(place, &format!("{value:?}")),
+        match old_value_span {
+            Some(old_value_span) => text.replace_range(old_value_span, &format!("{value:?}")),
             None => text.insert_str(0, &format!("{key} = {value:?}\n")),
         }
     }
@@ -104,7 +108,7 @@ pub(crate) fn conflicts(draft: &Draft, lock: &Lock, previous: Option<&str>) -> V
     draft.given().filter_map(conflict).collect()
 }
 
-/// The given values that are in `after` but not in `before`.
+/// Describes the given settings whose values differ between two texts of the file.
 pub(crate) fn changes(draft: &Draft, before: &str, after: &str) -> String {
     let change = |(key, _)| {
         let value = read_setting(after, key)?;

@@ -67,7 +67,8 @@ pub(super) fn nullable(schema: Json) -> Json {
         return unknown();
     }
 
-    // Add null to the type, unless the schema has an `enum`, which would still reject it.
+    // Add null to the type, unless the schema has an `enum`, which would still reject it. The
+    // builders in this file put `type` first. Any other schema is wrapped in `anyOf`.
     if let [(name, Json::Text(one)), rest @ ..] = members.as_mut_slice()
         && name == "type"
         && rest.iter().all(|(name, _)| name != "enum")
@@ -89,6 +90,7 @@ pub(super) struct Fields {
 }
 
 impl Fields {
+    /// No fields, and no additional properties.
     pub(super) fn none() -> Self {
         Self { properties: Vec::new(), required: Vec::new(), further: Json::Bool(false) }
     }
@@ -105,7 +107,7 @@ impl Fields {
         }
     }
 
-    /// The schema of the object.
+    /// Finishes the object's schema. It accepts undeclared properties only as `further` allows.
     pub(super) fn closed(self) -> Json {
         let mut members = vec![
             ("type".to_owned(), "object".into()),

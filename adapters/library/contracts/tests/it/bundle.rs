@@ -34,14 +34,15 @@ fn import(files: &[(&str, Value)]) -> Result<(String, Schema), String> {
     Ok((report, Schema::compile(&contract.schema).expect("compiles")))
 }
 
-fn assert_accepts(schema: &Schema, valid: &Value, invalid: &[Value]) {
+fn assert_accepts_and_rejects(schema: &Schema, valid: &Value, invalid: &[Value]) {
     assert_eq!(schema.check(valid), Ok(()));
     for payload in invalid {
         assert!(schema.check(payload).is_err(), "{payload}");
     }
 }
 
-fn field(reference: &str) -> Value {
+/// The schema of an object whose one field, `x`, is a `$ref` to `reference`.
+fn object_referring_to(reference: &str) -> Value {
     json!({"type": "object", "properties": {"x": {"$ref": reference}}})
 }
 
@@ -72,7 +73,7 @@ fn resolves_each_reference_from_its_own_file() {
 
     // The two references to definitions/price.json share one copy.
     assert_eq!(report.matches("price.json").count(), 2, "{report}");
-    assert_accepts(
+    assert_accepts_and_rejects(
         &schema,
         &json!({"items": [{"price": "1"}], "total": "1", "code": 1, "free": true}),
         &[
@@ -102,7 +103,7 @@ fn follows_pointers_anchors_ids_and_cycles() {
     let node = json!({"type": "object", "properties": {"next": {"$ref": "#"}, "root": {"$ref": "root.json"}}});
     let (_, schema) =
         import(&[("root.json", root), ("api.json", api), ("node.json", node)]).expect("imported");
-    assert_accepts(
+    assert_accepts_and_rejects(
         &schema,
         &json!({"a": null, "b": 1, "c": {"next": {"root": {"a": "text"}}}}),
         &[json!({"a": 1}), json!({"b": "1"}), json!({"c": {"next": {"root": {"a": 1}}}})],
@@ -111,6 +112,7 @@ fn follows_pointers_anchors_ids_and_cycles() {
 
 #[test]
 fn converts_each_file_by_its_own_draft() {
+    // Draft 7 ignores the keywords beside a `$ref`, and Draft 2020-12 applies them.
     let short = |draft| json!({"$schema": draft, "$ref": "text.json", "maxLength": 1});
     let root = json!({"properties": {"old": {"$ref": "old.json"}, "new": {"$ref": "new.json"}}});
     let text = json!({"type": "string"});
@@ -121,37 +123,48 @@ fn converts_each_file_by_its_own_draft() {
         ("text.json", text),
     ];
     let (_, schema) = import(&files).expect("imported");
-    assert_accepts(&schema, &json!({"old": "long", "new": "a"}), &[json!({"new": "long"})]);
+    assert_accepts_and_rejects(
+        &schema,
+        &json!({"old": "long", "new": "a"}),
+        &[json!({"new": "long"})],
+    );
 }
 
 #[test]
 fn an_embedded_id_wins_over_a_file_of_that_name() {
-    let mut root = field("x.json");
+    let mut root = object_referring_to("x.json");
     root["$id"] = "https://example.com/root.json".into();
     root["$defs"] = json!({"x": {"$id": "x.json", "type": "integer"}});
     let (_, schema) =
         import(&[("root.json", root), ("x.json", json!({"type": "string"}))]).expect("imported");
-    assert_accepts(&schema, &json!({"x": 1}), &[json!({"x": "1"})]);
+    assert_accepts_and_rejects(&schema, &json!({"x": 1}), &[json!({"x": "1"})]);
 }
 
 #[test]
 fn names_the_reference_that_cannot_be_resolved() {
+    // Two files of 5 MiB each exceed the limit together.
     let large = json!({"description": "x".repeat(5 << 20), "$ref": "large2.json"});
     for (files, expected) in [
-        (vec![("a.json", field("absent.json"))], "cannot resolve the `$ref` \"absent.json\" in "),
         (
-            vec![("a.json", field("https://example.com/a.json"))],
+            vec![("a.json", object_referring_to("absent.json"))],
+            "cannot resolve the `$ref` \"absent.json\" in ",
+        ),
+        (
+            vec![("a.json", object_referring_to("https://example.com/a.json"))],
             "URLs and absolute paths are not read",
         ),
-        (vec![("a.json", field("/dev/zero"))], "URLs and absolute paths are not read"),
-        (vec![("a.json", field("#/$defs/lost"))], "has no schema at #/$defs/lost"),
+        (
+            vec![("a.json", object_referring_to("/dev/zero"))],
+            "URLs and absolute paths are not read",
+        ),
+        (vec![("a.json", object_referring_to("#/$defs/lost"))], "has no schema at #/$defs/lost"),
         (vec![("a.json", json!({"$dynamicRef": "#node"}))], "cannot be bundled"),
         (
             vec![("a.json", large.clone()), ("large2.json", large)],
             "the total of all files exceeds the limit of 8 MiB",
         ),
     ] {
-        let files = [vec![("root.json", field("a.json"))], files].concat();
+        let files = [vec![("root.json", object_referring_to("a.json"))], files].concat();
         let error = import(&files).expect_err(expected);
         assert!(error.contains("root.json: ") && error.contains(expected), "{error}");
     }

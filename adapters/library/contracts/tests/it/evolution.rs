@@ -8,6 +8,11 @@ use shared_contract::schema::Schema;
 use std::fs;
 use std::path::PathBuf;
 
+/// The values of the `--open` flag.
+const OPEN: bool = true;
+const CLOSED: bool = false;
+
+/// A temporary folder for the versions of one contract, `shop.order.paid`.
 struct Project(tempfile::TempDir);
 
 impl Project {
@@ -30,11 +35,13 @@ impl Project {
             .expect("added")
     }
 
+    /// Imports a schema. `open` is the `--open` flag, which lets objects accept undeclared fields.
     fn add_schema(&self, version: u32, schema: &Value, open: bool) -> String {
         let file = &self.file(schema.to_string());
         self.add(version, Origin::Schema { file, open })
     }
 
+    /// Whether the first contract version accepts the payload.
     fn accepts(&self, payload: Value) -> bool {
         let contract = contracts::load(&self.contracts()).expect("valid").remove(0);
         Schema::compile(&contract.schema).expect("compiles").check(&payload).is_ok()
@@ -76,10 +83,10 @@ fn open_keeps_only_explicitly_closed_objects_closed() {
         "a": {"properties": {"n": {"type": "integer"}}},
         "b": {"properties": {"n": {"type": "integer"}}, "additionalProperties": false},
     }});
-    assert!(project.add_schema(1, &schema, false).contains("pass --open"));
+    assert!(project.add_schema(1, &schema, CLOSED).contains("pass --open"));
     assert!(!project.accepts(json!({"new": 1})));
 
-    project.add_schema(1, &schema, true);
+    project.add_schema(1, &schema, OPEN);
     assert!(project.accepts(json!({"new": 1, "a": {"new": 1}})));
     assert!(
         !project.accepts(json!({"b": {"new": 1}})) && !project.accepts(json!({"a": {"n": "1"}}))
@@ -91,7 +98,9 @@ fn a_contract_can_start_without_a_schema() {
     let project = Project::new();
     project.add(1, Origin::NoSchema);
     assert!(project.accepts(json!({})) && project.accepts(json!({"a": [1, {"b": null}]})));
-    project.add_schema(2_000_000_000, &json!({"properties": {"a": {"type": "string"}}}), true);
+
+    // Version numbers need not be consecutive.
+    project.add_schema(2_000_000_000, &json!({"properties": {"a": {"type": "string"}}}), OPEN);
     let report = check(&project.contracts(), None).expect("valid");
     let expected = "\n  not backward compatible with version 1: /a is now restricted, but could be any value before\
                     \n  forward compatible with version 1";
@@ -123,7 +132,7 @@ fn a_wider_version_is_backward_but_not_forward_compatible() {
         let project = Project::new();
         // By name, v10 comes before v9.
         for (version, field) in [(9, narrow), (10, wide)] {
-            project.add_schema(version, &json!({"properties": {"x": field}}), false);
+            project.add_schema(version, &json!({"properties": {"x": field}}), CLOSED);
         }
 
         let (folder, verdict) =
@@ -134,6 +143,7 @@ fn a_wider_version_is_backward_but_not_forward_compatible() {
             "{report}"
         );
 
+        // A required direction fails unless the incompatible version is listed as `allowed`.
         let require = |direction, allowed: &[String]| {
             require_compatibility(&folder, &[direction], allowed, None)
         };

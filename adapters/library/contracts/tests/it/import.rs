@@ -224,6 +224,8 @@ fn reformatting_a_locked_schema_is_no_change() {
         (contracts.join("shop.order.placed.v1.schema.json"), contracts.join("contracts.lock"));
     let read = |path| fs::read_to_string(path).expect("a file");
     let (original, current_lock) = (read(&file), read(&lock_file));
+    // Two reformatted copies: one also changes the order of members and the spelling of a number
+    // and a letter, and the other changes only white space.
     let reordered = serde_json::from_str::<Value>(&original)
         .expect("JSON")
         .to_string()
@@ -232,6 +234,7 @@ fn reformatting_a_locked_schema_is_no_change() {
     let reindented =
         original.replace("  ", "\t").replace("\"x\": {\n", "\"x\":{").trim_end().to_owned();
 
+    // The current lock accepts any spelling of the same JSON, but no other value.
     fs::write(&file, &reordered).expect("written");
     locked(&contracts).expect("equal JSON");
     add(folder.path(), 1, source).expect("importing it again is no change");
@@ -246,6 +249,7 @@ fn reformatting_a_locked_schema_is_no_change() {
     let error = locked(&contracts).expect_err("it cannot be compared").to_string();
     assert!(error.contains("delete this version's entry"), "{error}");
 
+    // Such a lock still accepts other white space, and locking again does not rewrite it.
     fs::write(&file, reindented).expect("written");
     locked(&contracts).expect("only the white space differs");
     let released_lock = read(&lock_file);

@@ -26,6 +26,7 @@ unsafe extern "C" {
 }
 
 impl RawCode {
+    /// `Ok` for the success code. A code that the bindings lack becomes `Code::Unknown`.
     pub(super) fn check(self) -> Result<(), Code> {
         rd_kafka_resp_err_t::try_from(self.0).map_or(Err(Code::Unknown), super::checked)
     }

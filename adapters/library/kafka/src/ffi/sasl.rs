@@ -8,7 +8,7 @@ use secrecy::ExposeSecret as _;
 use std::ffi::CString;
 use std::time::UNIX_EPOCH;
 
-/// Removes a pending refresh request from the SASL queue.
+/// Removes a pending refresh request from the SASL queue, and returns whether there was one.
 /// The caller answers with a token or a failure.
 pub(crate) fn take_token_request<C: ClientContext>(client: &Client<C>) -> bool {
     // SAFETY: the client outlives the queue handle and the event, each of which is destroyed once.
@@ -24,11 +24,13 @@ pub(crate) fn take_token_request<C: ClientContext>(client: &Client<C>) -> bool {
     }
 }
 
+/// Gives the client a token for its next logins.
 pub(crate) fn set_token<C: ClientContext>(client: &Client<C>, token: &Token) -> Result<(), String> {
     // librdkafka's own error text may quote the token.
     const INVALID: &str = "the SASL token is malformed or has already expired";
     let value = CString::new(token.value.expose_secret()).map_err(|_| INVALID)?;
 
+    // librdkafka takes the SASL extensions as one list of alternating names and values.
     let extensions = token
         .extensions
         .iter()
@@ -37,6 +39,7 @@ pub(crate) fn set_token<C: ClientContext>(client: &Client<C>, token: &Token) -> 
         .collect::<Result<Vec<_>, _>>()
         .map_err(|_| INVALID)?;
     let mut pointers: Vec<_> = extensions.iter().map(|text| text.as_ptr()).collect();
+    let principal_name = c"countersign";
     let expiry = (token.issued + token.lifetime).duration_since(UNIX_EPOCH).map_err(|_| INVALID)?;
     let expiry = i64::try_from(expiry.as_millis()).map_err(|_| INVALID)?;
 
@@ -47,7 +50,7 @@ pub(crate) fn set_token<C: ClientContext>(client: &Client<C>, token: &Token) -> 
             client.native_ptr(),
             value.as_ptr(),
             expiry,
-            c"countersign".as_ptr(),
+            principal_name.as_ptr(),
             pointers.as_mut_ptr(),
             pointers.len(),
             std::ptr::null_mut(),

@@ -15,13 +15,19 @@ pub(crate) fn describe_topic_id<C: ClientContext>(
     name: &str,
     timeout: Duration,
 ) -> Result<(Option<String>, i32), Code> {
-    let described = describe_with(client, &[name], timeout, false, read)?.remove(name);
+    let with_permissions = false;
+    let described =
+        describe_with(client, &[name], timeout, with_permissions, read_id_and_partition_count)?
+            .remove(name);
     described.ok_or(Code::UnknownTopicOrPartition)?
 }
 
+/// Extracts the id, if the brokers report one, and the partition count. A topic without partitions
+/// is reported as having no leader.
+///
 /// # Safety
 /// The description is alive.
-unsafe fn read(
+unsafe fn read_id_and_partition_count(
     description: *const rd_kafka_TopicDescription_t,
 ) -> Result<(Option<String>, i32), Code> {
     // SAFETY: guaranteed by the caller.

@@ -14,6 +14,16 @@ use reqsign_core::{Context, Error, ProvideCredential, ProvideCredentialDyn, Resu
 
 type Source = Box<dyn ProvideCredentialDyn<Credential = Credential>>;
 
+/// One source of credentials, with the name by which errors refer to it.
+struct NamedSource {
+    name: &'static str,
+    source: Source,
+    /// Two environment variables that belong together. reqsign silently skips a source that has
+    /// only the first.
+    variables: Option<[&'static str; 2]>,
+}
+
+/// Asks the sources of credentials in turn.
 #[derive(Debug)]
 pub(super) struct Chain;
 
@@ -21,8 +31,8 @@ impl ProvideCredential for Chain {
     type Credential = Credential;
 
     async fn provide_credential(&self, context: &Context) -> Result<Option<Credential>> {
-        // Static keys, role chains and SSO. Of their errors, reqsign drops only those that
-        // `check_profile` finds.
+        // This leaves the shared profile's static keys, role chains and SSO. reqsign passes on
+        // their errors, except those for which `check_profile` tests first.
         let profile = DefaultCredentialProvider::builder()
             .no_env()
             .no_web_identity()
@@ -31,30 +41,40 @@ impl ProvideCredential for Chain {
             .no_imds();
         let web_identity = AssumeRoleWithWebIdentityCredentialProvider::default();
 
-        // Name, provider, and two variables that belong together: reqsign silently skips a source
-        // with only the first.
-        let sources: [(&str, Source, Option<[&str; 2]>); 6] = [
-            (
-                "environment",
-                Box::new(EnvCredentialProvider::new()),
-                Some(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]),
-            ),
-            ("shared profile", Box::new(Profile(profile.build())), None),
-            (
-                "web identity",
-                Box::new(web_identity),
-                Some(["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"]),
-            ),
-            ("credential_process", Box::new(ProcessCredentialProvider::new()), None),
-            ("container endpoint", Box::new(ECSCredentialProvider::default()), None),
-            (
-                "no other source is configured, and instance metadata failed",
-                Box::new(IMDSv2CredentialProvider::new()),
-                None,
-            ),
+        let sources = [
+            NamedSource {
+                name: "environment",
+                source: Box::new(EnvCredentialProvider::new()),
+                variables: Some(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]),
+            },
+            NamedSource {
+                name: "shared profile",
+                source: Box::new(Profile(profile.build())),
+                variables: None,
+            },
+            NamedSource {
+                name: "web identity",
+                source: Box::new(web_identity),
+                variables: Some(["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"]),
+            },
+            NamedSource {
+                name: "credential_process",
+                source: Box::new(ProcessCredentialProvider::new()),
+                variables: None,
+            },
+            NamedSource {
+                name: "container endpoint",
+                source: Box::new(ECSCredentialProvider::default()),
+                variables: None,
+            },
+            NamedSource {
+                name: "no other source is configured, and instance metadata failed",
+                source: Box::new(IMDSv2CredentialProvider::new()),
+                variables: None,
+            },
         ];
 
-        for (name, source, variables) in sources {
+        for NamedSource { name, source, variables } in sources {
             let found = source.provide_credential_dyn(context).await;
             let failed =
                 |error: Error| Error::unexpected(format!("{name}: {}", with_causes(&error)));
@@ -74,6 +94,7 @@ impl ProvideCredential for Chain {
     }
 }
 
+/// The shared profile's credentials, after [`check_profile`] has passed.
 #[derive(Debug)]
 struct Profile(DefaultCredentialProvider);
 
@@ -196,6 +217,7 @@ mod tests {
     async fn uses_the_instance_role_only_if_no_other_source_is_configured() {
         let iam = MskIam::new("eu-west-1").unwrap();
         for variables in ["", "AWS_CONFIG_FILE=/config AWS_PROFILE=regional"] {
+            // IMDSv2 takes three requests: for a session token, the role's name and its keys.
             assert_eq!(fetch(&iam, variables).await, (Ok(()), vec![INSTANCE; 3]));
         }
     }

@@ -53,6 +53,7 @@ impl CommandExecute for Host {
     }
 }
 
+/// Reads a child's pipe to its end, and fails beyond the size limit for credentials.
 async fn output(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {

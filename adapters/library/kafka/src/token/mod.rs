@@ -43,6 +43,7 @@ pub(crate) struct TokenSource {
     provider: Provider,
     /// Locked during a fetch, so that concurrent clients cause one request.
     cached: Mutex<Option<Token>>,
+    /// Why the latest request of a client for a token failed, if it did.
     error: Mutex<Option<String>>,
 }
 
@@ -117,6 +118,7 @@ impl Security {
 
     fn token_source(&self) -> Option<&Arc<TokenSource>> {
         match self {
+            // Despite its name, this variant holds every kind of TLS login.
             Self::Scram(credentials) => credentials.0.token_source(),
             Self::Plaintext => None,
         }

@@ -33,6 +33,7 @@ pub struct MskIam {
 }
 
 impl MskIam {
+    /// A value that is equal for two logins that get their tokens in the same way.
     pub(super) fn settings(&self) -> impl PartialEq {
         let Self { region, role_arn } = self;
         (region, role_arn)

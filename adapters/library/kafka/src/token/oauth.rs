@@ -38,6 +38,7 @@ pub struct ClientCredentials {
 }
 
 impl ClientCredentials {
+    /// A value that is equal for two logins that get their tokens in the same way.
     pub(super) fn settings(&self) -> impl PartialEq {
         let Self { token_url, client_id, client_secret, scopes, extensions } = self;
         (token_url, client_id.expose_secret(), client_secret.expose_secret(), scopes, extensions)
@@ -135,6 +136,7 @@ impl ClientCredentials {
     }
 }
 
+/// The access token in the token endpoint's response, and its lifetime.
 fn parse_response(status: StatusCode, body: &[u8]) -> Result<(SecretString, Duration), String> {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     if !status.is_success() {

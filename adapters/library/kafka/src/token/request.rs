@@ -8,14 +8,17 @@ use std::time::{Duration, SystemTime};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
+/// A token for SASL `OAUTHBEARER`.
 #[derive(Debug, Clone)]
 pub(crate) struct Token {
     pub(crate) value: SecretString,
     pub(crate) issued: SystemTime,
     pub(crate) lifetime: Duration,
+    /// The name and value of each SASL extension.
     pub(crate) extensions: Vec<[String; 2]>,
 }
 
+/// Sends one request to a token issuer, with the environment's proxies and the system's CAs.
 pub(super) async fn send(
     request: library_http::Request<library_http::Bytes>,
 ) -> Result<library_http::Response<library_http::Bytes>, Diagnosis> {
@@ -25,6 +28,7 @@ pub(super) async fn send(
     client.fetch(request, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT).await.map_err(diagnose)
 }
 
+/// The messages of an error and its causes, on one line.
 pub(super) fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")

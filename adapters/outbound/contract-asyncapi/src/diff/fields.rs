@@ -1,5 +1,7 @@
 //! Says for each field of the profile (the `x-nats-contract` extension) whether a caller or a peer
-//! relies on it.
+//! relies on it. A *caller* is code that uses the contract's operations and interactions, and a
+//! *peer* is another application that exchanges messages with it. `bundle diff` reports a change to
+//! such a field as breaking. Each constant below describes the profile's object of that name.
 //!
 //! Invariant: the fields are exactly those of `schemas/contract.schema.json`.
 
@@ -19,7 +21,8 @@ pub(super) enum Field {
     Object(&'static [(&'static str, Field)]),
     /// A map or a list. Adding or removing a member is breaking.
     Each(&'static Field),
-    /// A map of things of one kind that the contract offers. Adding one is compatible.
+    /// A map of things that the contract offers, with the word for one of them in reports. Adding
+    /// one is compatible.
     Named(&'static str, &'static Field),
     /// A map or a list whose members are compared only through their effect on other parts.
     Indirect(

@@ -1,5 +1,6 @@
 //! `bundle diff`: lists the changes between two bundles, and marks those that break a caller or a
-//! peer.
+//! peer. A *bundle* is a directory of AsyncAPI contracts for NATS. Its *model* is those contracts
+//! with their references resolved, and a contract's *profile* is its `x-nats-contract` extension.
 //!
 //! Invariant: every field of the model is compared or explicitly passed over. The model's structs
 //! are destructured without `..`, and a test holds [`fields`] against the profile's schema.
@@ -62,6 +63,7 @@ struct Diff<'d, 'm, 'a> {
 impl Bundle {
     /// Lists the changes in a newer bundle.
     pub fn changes(&self, newer: &Self) -> Result<Vec<Change>, Refused> {
+        // A draft model needs only valid names, references and token types, and no current lock.
         let models = Sides { old: self.draft()?, new: newer.draft()? };
         let Sides { old: before, new: after } = by_name(&models);
 
@@ -81,6 +83,7 @@ impl Bundle {
 }
 
 impl<'m, 'a> Diff<'_, 'm, 'a> {
+    /// Compares a contract's version, operations, profile, streams and consumers.
     fn contract(&mut self) {
         let Sides { old, new } = self.versions.map(|version| version.contract);
         let Contract {
@@ -116,7 +119,8 @@ impl<'m, 'a> Diff<'_, 'm, 'a> {
 
         let profiles =
             Sides { old: root, new: &new.root }.map(|root| root.value.get("x-nats-contract"));
-        self.field(&fields::PROFILE, "", profiles);
+        let root_path = "";
+        self.field(&fields::PROFILE, root_path, profiles);
         self.resources();
     }
 
@@ -157,6 +161,7 @@ impl<'a> Version<'_, 'a> {
     /// A digest that differs for different schemas. Two recursive schemas have the same one only if
     /// their references are arranged in the same way.
     fn fingerprint(&self, schema: &Node<'a>) -> Option<Identity> {
+        // A recursive schema has no identity, so its text with all definitions is hashed instead.
         self.model.schemas.identity(schema).ok().or_else(|| {
             let copy = crate::runtime::self_contained(schema).ok()?;
             Some(Identity::of(copy.to_string().as_bytes()))
@@ -166,15 +171,15 @@ impl<'a> Version<'_, 'a> {
 
 /// Each bundle's contracts by id. Several versions of one contract are named by version too.
 fn by_name<'m, 'a>(models: &'m Sides<Model<'a>>) -> Sides<BTreeMap<String, Version<'m, 'a>>> {
-    let mut several = BTreeSet::new();
+    let mut ids_with_several_versions = BTreeSet::new();
     for model in [&models.old, &models.new] {
         let mut seen = BTreeSet::new();
         let ids = model.contracts.iter().map(|contract| contract.id);
-        several.extend(ids.filter(|id| !seen.insert(*id)));
+        ids_with_several_versions.extend(ids.filter(|id| !seen.insert(*id)));
     }
 
     let name = |contract: &Contract<'_>| {
-        if several.contains(contract.id) {
+        if ids_with_several_versions.contains(contract.id) {
             format!("{} {}", contract.id, contract.version)
         } else {
             contract.id.to_owned()

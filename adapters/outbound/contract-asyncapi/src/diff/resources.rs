@@ -1,4 +1,5 @@
-//! Compares the settings of streams and consumers. No change to them is breaking.
+//! Compares the settings of a contract's JetStream streams and consumers between two bundles. No
+//! change to them is breaking.
 
 use super::{Diff, Impact, Sides, Version};
 use crate::profile::{Native, Source};
@@ -34,6 +35,8 @@ fn settings(Version { model, contract }: Version<'_, '_>) -> BTreeMap<String, Ma
             let config = native::config(model, resource).and_then(Value::as_object);
             let mut fields = config.cloned().unwrap_or_default();
 
+            // Two more fields are compared: a consumer's stream, and the `authority`, which says
+            // whether the settings are in the contract or in an external file.
             let Native { stream, source } = resource;
             let authority = match source {
                 Source::Contract { .. } => "contract",

@@ -1,7 +1,10 @@
-//! Generates code for a bundle's subjects, filters and interactions.
+//! Generates code for a bundle, which is a directory of AsyncAPI contracts for NATS: types that
+//! parse and print its subjects and filters, and constants that describe its *interactions*
+//! (requests to peers whose results are collected).
 //!
-//! Invariant: the output is deterministic and has no dependencies. Its test cases come from the
-//! subject algebra that checks the contracts, not from the templates.
+//! Invariant: the output is deterministic and has no dependencies. The expected results in
+//! `cases.json` come from the code that checks the contracts' subjects, and not from the
+//! generators, so they test the generated parsers independently.
 
 mod cases;
 mod module;

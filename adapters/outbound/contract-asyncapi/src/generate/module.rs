@@ -1,12 +1,16 @@
 //! Collects one contract's token types, subjects, filters and interactions for the Rust and
 //! TypeScript generators.
+//!
+//! A *token type* restricts the values of a parameter in a NATS subject, such as `peer` in
+//! `crew.{peer}.ask`. Its *domain* is the set of those values. An *interaction* is a request to
+//! peers whose results are collected. The *profile* is the contract's `x-nats-contract` extension.
 
 use super::names::{module, type_name};
 use crate::model::Contract;
 use crate::profile::{Interaction, TokenType};
 use domain_core::subject::Domain;
 
-/// The input of both languages' templates.
+/// The input of both languages' generators for one contract.
 pub(super) struct Module<'m> {
     pub(super) name: String,
     /// The source contract's id, version and digest.
@@ -17,8 +21,10 @@ pub(super) struct Module<'m> {
     pub(super) interactions: Vec<(&'m str, &'m Interaction)>,
 }
 
+/// A token type.
 pub(super) struct Token<'m> {
     pub(super) type_name: String,
+    /// The JSON pointer of its declaration, for the generated documentation.
     pub(super) pointer: String,
     pub(super) kind: &'m TokenType,
     pub(super) domain: &'m Domain,
@@ -27,11 +33,13 @@ pub(super) struct Token<'m> {
 /// A subject or a filter.
 pub(super) struct Template<'m> {
     pub(super) type_name: String,
+    /// The JSON pointer of its declaration, for the generated documentation.
     pub(super) pointer: String,
     pub(super) text: &'m str,
     pub(super) parts: Vec<Part<'m>>,
 }
 
+/// One dot-separated token of a template.
 pub(super) enum Part<'m> {
     /// A literal token, or a filter's wildcard.
     Literal(&'m str),
@@ -93,6 +101,7 @@ impl<'m> Module<'m> {
     }
 }
 
+/// Splits a channel's address or filter into literals and the channel's parameters.
 fn parts<'m>(contract: &'m Contract<'_>, channel: &str, text: &'m str) -> Vec<Part<'m>> {
     let parameters = contract.profile.channels.get(channel).map(|channel| &channel.parameters);
     let parameter = |token: &'m str| {

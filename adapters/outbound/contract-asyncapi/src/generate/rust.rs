@@ -55,6 +55,7 @@ fn every_case_is_taken_or_refused_and_written_as_it_was_read() {
         let read = match (parts[1], parts[3]) {
 "#;
 
+/// One file for each contract, a `mod.rs` that declares them, and the test `cases.rs`.
 pub(super) fn files(modules: &[Module<'_>]) -> Vec<Generated> {
     let mut files: Vec<Generated> = modules
         .iter()
@@ -90,6 +91,7 @@ fn module_source(module: &Module<'_>) -> String {
         text += INTERACTION;
     }
 
+    // `snake` appends `_` to a keyword, which the suffix `_INTERACTION` makes unnecessary.
     for (name, interaction) in &module.interactions {
         text += &format!(
             "

@@ -1,5 +1,8 @@
 //! Generates TypeScript source from a checked bundle of NATS contracts.
 //!
+//! A *template* is a subject or filter such as `crew.{peer}.ask`, and a *token type* restricts the
+//! values of a parameter such as `peer`. Each becomes a class that parses and prints its text.
+//!
 //! Invariant: the source has only erasable syntax, so Node.js can run it by removing its types.
 
 use super::Generated;
@@ -25,33 +28,38 @@ for (const [module, type, text, taken] of cases) {
 console.log(`${cases.length} cases hold`);
 "#;
 
+/// One module for each contract, and the test script.
 pub(super) fn files(modules: &[Module<'_>]) -> Vec<Generated> {
     let mut files: Vec<Generated> = modules
         .iter()
-        .map(|module| Generated { name: format!("{}.ts", module.name), text: text(module) })
+        .map(|module| Generated {
+            name: format!("{}.ts", module.name),
+            text: module_source(module),
+        })
         .collect();
     let text = format!("{HEAD}{CASES}");
     files.push(Generated { name: "cases.test.mjs".to_owned(), text });
     files
 }
 
-fn text(module: &Module<'_>) -> String {
+fn module_source(module: &Module<'_>) -> String {
     let mut text = format!("{HEAD}// {}\n", module.source);
     for token in &module.tokens {
-        text += &self::token(module, token);
+        text += &token_class(module, token);
     }
 
     for template in &module.templates {
-        text += &self::template(module, template);
+        text += &template_class(module, template);
     }
 
-    for (name, it) in &module.interactions {
+    // `camel` appends `_` to a reserved word, which the suffix `Interaction` makes unnecessary.
+    for (name, interaction) in &module.interactions {
         let descriptor = json!({
             "name": name,
-            "request": it.request_operation,
-            "result": it.result_operation,
-            "completion": it.completion.mode,
-            "deadlineMs": it.completion.deadline_ms,
+            "request": interaction.request_operation,
+            "result": interaction.result_operation,
+            "completion": interaction.completion.mode,
+            "deadlineMs": interaction.completion.deadline_ms,
         });
 
         text += &format!(
@@ -63,7 +71,7 @@ fn text(module: &Module<'_>) -> String {
     text
 }
 
-fn token(module: &Module<'_>, token: &Token<'_>) -> String {
+fn token_class(module: &Module<'_>, token: &Token<'_>) -> String {
     let name = &token.type_name;
     let condition = match token.kind {
         TokenType::Enum { values } => format!("{}.includes(text)", json!(values)),
@@ -104,32 +112,32 @@ export class {name} {{
     )
 }
 
-fn template(module: &Module<'_>, template: &Template<'_>) -> String {
+fn template_class(module: &Module<'_>, template: &Template<'_>) -> String {
     let name = &template.type_name;
     let mut fields = String::new();
     let mut parameters = Vec::new();
     let mut assignments = String::new();
-    let mut checks = String::new();
-    let mut reads = String::new();
-    let mut values = Vec::new();
-    let mut format = Vec::new();
+    let mut literal_checks = String::new();
+    let mut parse_statements = String::new();
+    let mut constructor_arguments = Vec::new();
+    let mut printed_tokens = Vec::new();
     for (position, part) in template.parts.iter().enumerate() {
         match part {
             Part::Literal(token) => {
-                checks += &format!(" || tokens[{position}] !== {token:?}");
-                format.push((*token).to_owned());
+                literal_checks += &format!(" || tokens[{position}] !== {token:?}");
+                printed_tokens.push((*token).to_owned());
             }
             Part::Parameter { name, type_name, .. } => {
                 let field = camel(name);
                 fields += &format!("  readonly {field}: {type_name};\n");
                 parameters.push(format!("{field}: {type_name}"));
                 assignments += &format!("    this.{field} = {field};\n");
-                reads += &format!(
+                parse_statements += &format!(
                     "    const {field} = {type_name}.parse(tokens[{position}] ?? \"\");\n"
                 );
-                reads += &format!("    if ({field} === undefined) return undefined;\n");
-                format.push(format!("${{this.{field}}}"));
-                values.push(field);
+                parse_statements += &format!("    if ({field} === undefined) return undefined;\n");
+                printed_tokens.push(format!("${{this.{field}}}"));
+                constructor_arguments.push(field);
             }
         }
     }
@@ -144,8 +152,8 @@ export class {name} {{
 {assignments}  }}
   static parse(text: string): {name} | undefined {{
     const tokens = text.split(\".\");
-    if (tokens.length !== {}{checks}) return undefined;
-{reads}    return new {name}({});
+    if (tokens.length !== {}{literal_checks}) return undefined;
+{parse_statements}    return new {name}({});
   }}
   toString(): string {{
     return `{}`;
@@ -158,7 +166,7 @@ export class {name} {{
         template.text,
         parameters.join(", "),
         template.parts.len(),
-        values.join(", "),
-        format.join("."),
+        constructor_arguments.join(", "),
+        printed_tokens.join("."),
     )
 }

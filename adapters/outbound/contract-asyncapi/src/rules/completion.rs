@@ -1,6 +1,7 @@
 //! The COMPLETION phase of `bundle check`: validates the settings that say when an interaction has
 //! enough results, and how its unfinished branches (its requests to individual peers) are
-//! cancelled.
+//! cancelled. An *interaction* sends a NATS request to several peers and collects their results.
+//! [`Parts`] is one interaction together with its contract and its resolved operations.
 
 use crate::code::{COMPLETION_CANCEL, COMPLETION_MODE, COMPLETION_SUCCESS, COMPLETION_THRESHOLD};
 use crate::finding::Findings;
@@ -41,6 +42,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
             add(COMPLETION_THRESHOLD, "/quorum", reason.to_owned());
         }
 
+        // A result counts as successful if its `field` has the value `equals`.
         if let (Some(success), Some(result)) = (&completion.success, &parts.result) {
             let field = result
                 .operation
@@ -79,9 +81,9 @@ enum Presence {
 /// Checks the fields that the mode requires and forbids.
 fn mode_violation(parts: &Parts<'_, '_>, completion: &Completion) -> Option<String> {
     use Presence::{Forbidden, Optional, Required};
-    let gathers = completion.mode != "none";
+    let collects_results = completion.mode != "none";
     let cancels = completion.remaining.as_deref() == Some("cooperative");
-    let for_results = if gathers { Required } else { Forbidden };
+    let for_results = if collects_results { Required } else { Forbidden };
     let for_quorum = if completion.mode == "quorum" { Required } else { Forbidden };
     // If one of these is missing, `cancellation_violations` reports it.
     let for_cancelling = if cancels { Optional } else { Forbidden };
@@ -118,7 +120,7 @@ fn mode_violation(parts: &Parts<'_, '_>, completion: &Completion) -> Option<Stri
         Some(format!("Mode {mode} requires {missing}."))
     } else if !forbidden.is_empty() {
         Some(format!("Mode {mode} does not allow {forbidden}; remove it."))
-    } else if gathers != parts.result.is_some() {
+    } else if collects_results != parts.result.is_some() {
         Some(
             "Every completion mode except none requires a resultOperation, \
              and none does not allow one."
@@ -144,6 +146,8 @@ fn cancellation_violations(
         model.schemas.identity(&schema).ok()
     };
 
+    // Whether the named operation has this direction, only the peer as a subject parameter, and
+    // one message with this standard schema.
     let carries = |name: &Option<String>, direction: Direction, schema: &str| {
         let endpoint: Option<OperationRef<'_, '_>> =
             name.as_ref().and_then(|name| parts.contract.own(name));

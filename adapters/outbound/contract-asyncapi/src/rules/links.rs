@@ -85,6 +85,7 @@ fn mismatch_reason(subject: &str, endpoint: &OperationRef<'_, '_>) -> String {
     }
 }
 
+/// Describes the rule of the domain that `token` breaks, to follow the words "accepts only".
 fn violated_constraint(domain: &Domain, token: &str) -> String {
     if token.len() > domain.longest() {
         format!("up to {} bytes", domain.longest())
@@ -93,7 +94,9 @@ fn violated_constraint(domain: &Domain, token: &str) -> String {
     }
 }
 
-/// Reports sent messages that do not match exactly one received message.
+/// Describes the first sent message that does not match exactly one received message, if any.
+/// Messages match if `Model::message` gives the same digests of their schemas, which fails for a
+/// recursive schema.
 pub(crate) fn payloads<'a>(
     model: &Model<'a>,
     send: &OperationRef<'_, 'a>,
@@ -121,6 +124,7 @@ pub(crate) fn payloads<'a>(
     Ok(None)
 }
 
+/// A message's name, which is the last segment of its JSON pointer.
 pub(super) fn name<'s>(message: &'s Node<'_>) -> &'s str {
     message.pointer.rsplit('/').next().unwrap_or_default()
 }

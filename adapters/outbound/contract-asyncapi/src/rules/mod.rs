@@ -1,4 +1,6 @@
-//! Lists the phases of `bundle check` in the order in which they run.
+//! Lists the phases of `bundle check` in the order in which they run. The command checks a
+//! directory of AsyncAPI contracts for NATS. Its *model* is those contracts with their references
+//! resolved, and a *finding* is a violation of a rule.
 //!
 //! Invariant: a phase reports all its findings, and runs only if the earlier phases had none.
 
@@ -18,11 +20,11 @@ mod workflows;
 use crate::finding::Findings;
 use crate::model::Model;
 
-/// Checks the codes that share one prefix.
+/// Checks the rules whose codes share one prefix, such as `LINK_`.
 pub(crate) type Phase = fn(&Model<'_>, &mut Findings);
 
-/// The phases that check the model. READ and LOCK run before it is built, and [`replies`] after
-/// all of them.
+/// The phases that check the model. Parsing the files (`READ_`) and comparing them with the lock
+/// file (`LOCK_`) come before it is built, and [`replies`] after all of these.
 pub(crate) const PHASES: [Phase; 12] = [
     resolve::check,
     subjects::tokens,

@@ -10,11 +10,12 @@ use std::collections::BTreeSet;
 
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for contract in &model.contracts {
-        let standard = contract.operations.keys().copied();
-        let profile = contract.profile.operations.keys().map(String::as_str);
+        let in_document = contract.operations.keys().copied();
+        let in_profile = contract.profile.operations.keys().map(String::as_str);
 
-        for name in standard.chain(profile).collect::<BTreeSet<_>>() {
+        for name in in_document.chain(in_profile).collect::<BTreeSet<_>>() {
             let at = contract.at(format_args!("/operations/{name}"));
+            // An endpoint is an operation with its channel and its entry in the profile.
             let Some(endpoint) = contract.own(name) else {
                 let reason = format!(
                     "`{name}` must be declared both in AsyncAPI's `operations` and in x-nats-contract."

@@ -1,6 +1,9 @@
 //! The PIPELINE phase of `bundle check`. A pipeline is a sequence of steps, each of which runs an
 //! interaction or sends a message. Each step must accept the previous step's output, which an
 //! `inputAdapter` may convert first.
+//!
+//! An *interaction* is a request to peers whose results are collected. A step's *bindings* say
+//! where each subject parameter and payload field of its message gets its value.
 
 use crate::code::{Code, PIPELINE_OUTPUT_UNSUPPORTED, PIPELINE_STEP, PIPELINE_TYPE};
 use crate::documents::Node;
@@ -22,7 +25,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                     let at = format!("/pipelines/{name}/steps/{position}{rest}");
                     findings.add(code, contract.at(at), reason);
                 };
-                let stage = Stage { model, contract, step, first: position == 0 };
+                let stage = Stage { model, contract, step, is_first: position == 0 };
                 stage.check(output, &mut add);
                 output = stage.output();
             }
@@ -38,7 +41,7 @@ struct Stage<'m, 'a> {
     model: &'m Model<'a>,
     contract: &'m Contract<'a>,
     step: &'a Step,
-    first: bool,
+    is_first: bool,
 }
 
 impl<'a> Stage<'_, 'a> {
@@ -51,11 +54,12 @@ impl<'a> Stage<'_, 'a> {
         self.contract.schema(adapter.output_schema.as_ref()?)
     }
 
+    /// Checks the step's input adapter, and then its interaction or operation against its input.
     fn check(&self, previous_output: Option<Node<'a>>, add: &mut Report<'_>) {
         let step = self.step;
         let mut input = previous_output;
         if let Some(adapter) = &step.input_adapter {
-            if self.first {
+            if self.is_first {
                 let reason = "The first step receives the pipeline's input directly; remove the inputAdapter.";
                 return add(PIPELINE_STEP, "/inputAdapter", reason);
             }
@@ -83,7 +87,7 @@ impl<'a> Stage<'_, 'a> {
             }
 
             let interaction = self.contract.profile.interactions.get(name);
-            if !self.first
+            if !self.is_first
                 && let Some(interaction) = interaction
             {
                 self.check_arguments(interaction, input, add);
@@ -100,7 +104,7 @@ impl<'a> Stage<'_, 'a> {
             }
             let message = endpoint.operation.messages.first().and_then(payload);
             // If the first step sends a message, the pipeline's input has that message's schema.
-            let input = if self.first { message.clone() } else { input };
+            let input = if self.is_first { message.clone() } else { input };
             self.check_bindings(&endpoint, message, input.as_ref(), add);
         }
     }
@@ -110,7 +114,8 @@ impl<'a> Stage<'_, 'a> {
         identities[0].is_ok() && identities[0] == identities[1]
     }
 
-    /// An interaction's input is the closed object of its arguments. A token argument may be any
+    /// Checks that `input` is an object that requires exactly the interaction's arguments, and
+    /// allows no other property. An argument without a schema is a subject token. It may be any
     /// string here, and is checked before it is published.
     fn check_arguments(
         &self,

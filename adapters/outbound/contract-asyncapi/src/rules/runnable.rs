@@ -1,7 +1,9 @@
 //! Warns about interactions that pass `bundle check`, but that the executor cannot run, or cannot
-//! run reliably. An interaction sends a NATS request to peers, and collects their results.
+//! run reliably. An interaction sends a NATS request to peers, and collects their results. The
+//! *executor* is the part of Countersign that runs it.
 
-use super::{interactions, native};
+use super::interactions::{self, Parts};
+use super::native;
 use crate::code::{BINDING_CORRELATION, BINDING_TYPE, INTERACTION_RETENTION};
 use crate::documents::Node;
 use crate::finding::Findings;
@@ -13,60 +15,72 @@ use serde_json::Value;
 
 pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
     for parts in interactions::all(model) {
-        // The adapter that combines the results must be able to produce the declared output.
-        if let Some(reason) = aggregation_mismatch(parts.contract, parts.interaction) {
-            let reason = format!("The interaction will be rejected: {reason}.");
-            warnings.add(BINDING_TYPE, parts.at("/aggregation"), reason);
+        check_aggregation(&parts, warnings);
+        check_correlation_bindings(&parts, warnings);
+        check_result_consumers(model, &parts, warnings);
+    }
+}
+
+/// The adapter that combines the results must be able to produce the declared output.
+fn check_aggregation(parts: &Parts<'_, '_>, warnings: &mut Findings) {
+    if let Some(reason) = aggregation_mismatch(parts.contract, parts.interaction) {
+        let reason = format!("The interaction will be rejected: {reason}.");
+        warnings.add(BINDING_TYPE, parts.at("/aggregation"), reason);
+    }
+}
+
+/// The *correlation fields* match a result to its request, and the executor sets them. A payload
+/// *binding*, which says where a field gets its value, must not fill an object that contains one.
+fn check_correlation_bindings(parts: &Parts<'_, '_>, warnings: &mut Findings) {
+    for (_, _, pointer) in parts.interaction.correlation_fields() {
+        if let Some(parent) = parts.interaction.bound_parent(pointer) {
+            let reason = "This binding contains correlation fields, which the executor overwrites; bind each field separately.";
+            warnings.add(
+                BINDING_CORRELATION,
+                parts.at(format!("/bindings/payload/{}", escaped(parent))),
+                reason,
+            );
+        }
+    }
+}
+
+/// Results need a single JetStream consumer and, if delivery is durable, a stream of their own.
+fn check_result_consumers<'a>(model: &Model<'a>, parts: &Parts<'_, 'a>, warnings: &mut Findings) {
+    let request_stream = parts.request.and_then(|endpoint| native::published(model, &endpoint));
+    let cancel_result = parts.interaction.completion.cancel_result_operation.as_ref();
+
+    for (member, operation) in [
+        ("/resultOperation", parts.result),
+        (
+            "/completion/cancelResultOperation",
+            cancel_result.and_then(|name| parts.contract.own(name)),
+        ),
+    ] {
+        let Some(consumer) = operation.and_then(|endpoint| native::consumer(model, &endpoint))
+        else {
+            continue;
+        };
+
+        let (name, stream) = (consumer.name(), consumer.stream.text("name"));
+        // A name with a placeholder stands for one consumer per value of that parameter.
+        if name.contains('{') {
+            let reason = format!(
+                "The executor cannot run this application, because results need a single consumer; remove the \
+                 placeholder from {name}, and use `*` in its filter_subject."
+            );
+            warnings.add(INTERACTION_RETENTION, parts.at(member), reason);
         }
 
-        // The fields that match a result to its request must not be inside a bound object.
-        for (_, _, pointer) in parts.interaction.correlation_fields() {
-            if let Some(parent) = parts.interaction.bound_parent(pointer) {
-                let reason = "This binding contains correlation fields, which the executor overwrites; bind each field separately.";
-                warnings.add(
-                    BINDING_CORRELATION,
-                    parts.at(format!("/bindings/payload/{}", escaped(parent))),
-                    reason,
-                );
-            }
-        }
-
-        // Results need a single consumer and, if delivery is durable, a stream of their own.
-        let request_stream = parts.request.and_then(|endpoint| native::published(model, &endpoint));
-        let cancel_result = parts.interaction.completion.cancel_result_operation.as_ref();
-
-        for (member, operation) in [
-            ("/resultOperation", parts.result),
-            (
-                "/completion/cancelResultOperation",
-                cancel_result.and_then(|name| parts.contract.own(name)),
-            ),
-        ] {
-            let Some(consumer) = operation.and_then(|endpoint| native::consumer(model, &endpoint))
-            else {
-                continue;
-            };
-
-            let (name, stream) = (consumer.name(), consumer.stream.text("name"));
-            if name.contains('{') {
-                let reason = format!(
-                    "The executor cannot run this application, because results need a single consumer; remove the \
-                     placeholder from {name}, and use `*` in its filter_subject."
-                );
-                warnings.add(INTERACTION_RETENTION, parts.at(member), reason);
-            }
-
-            if parts.interaction.delivery.state == "durable"
-                && request_stream
-                    .as_ref()
-                    .is_some_and(|request_stream| request_stream.text("name") == stream)
-            {
-                let reason = format!(
-                    "Requests and results share stream {stream}, so later requests can fill it and make accepted \
-                     operations fail. Give the results their own stream."
-                );
-                warnings.add(INTERACTION_RETENTION, parts.at(member), reason);
-            }
+        if parts.interaction.delivery.state == "durable"
+            && request_stream
+                .as_ref()
+                .is_some_and(|request_stream| request_stream.text("name") == stream)
+        {
+            let reason = format!(
+                "Requests and results share stream {stream}, so later requests can fill it and make accepted \
+                 operations fail. Give the results their own stream."
+            );
+            warnings.add(INTERACTION_RETENTION, parts.at(member), reason);
         }
     }
 }

@@ -1,6 +1,9 @@
 //! The TOKEN and CHANNEL phases of `bundle check`. Channel addresses and token types (the values
 //! that a `{parameter}` may take) must be valid. Two channels may share subjects only if they are
-//! in different contracts and are linked.
+//! in different contracts and are linked, that is, declared to be the two ends of one exchange.
+//!
+//! A contract's `profile` is its `x-nats-contract` extension, and its `domains` are its parsed
+//! token types. Two patterns *meet* if some subject matches both.
 
 use crate::code::{
     CHANNEL_ADDRESS, CHANNEL_FILTER, CHANNEL_FOREIGN, CHANNEL_OVERLAP, CHANNEL_PARAMETERS,

@@ -1,5 +1,6 @@
 //! The WORKFLOW phase of `bundle check`: validates Open Workflow documents and their calls, without
-//! running them.
+//! running them. A workflow can call its contract's *interactions*, which send a NATS request to
+//! peers and collect their results.
 
 use crate::code::{WORKFLOW_CALL, WORKFLOW_DOCUMENT};
 use crate::documents::Node;
@@ -18,8 +19,8 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
 
             let errors = validate::errors(&validate::WORKFLOW, document.value);
             if errors.is_empty() {
-                calls(contract, document.clone(), findings);
-                schemas(model, contract, workflow, &document, findings);
+                check_calls(contract, document.clone(), findings);
+                check_schemas(model, contract, workflow, &document, findings);
             }
 
             for (pointer, reason) in errors {
@@ -29,12 +30,13 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// Checks calls such as `inspect:1.0.0@default`, at any depth.
-fn calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
-    let mut left = vec![document];
-    while let Some(node) = left.pop() {
-        left.extend(node.members().map(|(_, member)| member));
-        left.extend(node.items());
+/// Checks each call of the form `INTERACTION:CONTRACT_VERSION@default`, at any depth. The
+/// interaction must exist, and `with` must pass exactly its arguments. Other calls are ignored.
+fn check_calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
+    let mut unvisited = vec![document];
+    while let Some(node) = unvisited.pop() {
+        unvisited.extend(node.members().map(|(_, member)| member));
+        unvisited.extend(node.items());
         let call = node.text("call").and_then(|call| call.strip_suffix("@default"));
         let Some((name, version)) = call.and_then(|call| call.split_once(':')) else {
             continue;
@@ -72,7 +74,7 @@ fn calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
 }
 
 /// Checks that the workflow's schemas equal those that the contract declares for it.
-fn schemas(
+fn check_schemas(
     model: &Model<'_>,
     contract: &Contract<'_>,
     workflow: &Workflow,

@@ -1,6 +1,7 @@
 //! Verifies evidence: a signed list of a NATS account's users and permissions. NATS does not say
 //! who published a result, so the executor may trust the peer named in its subject only if no other
-//! user can publish there.
+//! user can publish there. The *executor* sends a contract's requests to workers (*peers*) and
+//! collects their results.
 //!
 //! Invariant: the signature is verified before the document is parsed, and an [`Evidence`] exists
 //! only for permissions without violations.
@@ -50,13 +51,16 @@ pub struct Evidence {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Document {
     environment: String,
+    /// The contracts' name for the NATS deployment.
     binding: String,
+    /// The digest of the contracts' lock file.
     bundle_sha256: String,
     system_id: String,
     account_id: String,
     issuer: String,
     expires_at: String,
     users: Vec<User>,
+    /// The subjects that the account imports from other accounts.
     imports: Vec<String>,
 }
 
@@ -84,6 +88,7 @@ pub enum EvidenceError {
 impl Runtime {
     /// Whether the contract relies on `publisherIdentity`, cancellation results or request/reply.
     pub fn needs_evidence(&self) -> bool {
+        // The boundary lists the subjects that only certain users may use.
         !self.boundary.is_empty()
     }
 
@@ -165,12 +170,19 @@ impl Evidence {
     }
 }
 
+/// `verify_evidence` has checked all of the contract's subjects, so only the expiry remains.
 impl ports::Evidence for Evidence {
     fn publisher_identity(&self, _: &str, _: &str, now_ms: u64) -> Result<(), String> {
-        self.request_reply("", now_ms)
+        self.check_expiry(now_ms)
     }
 
     fn request_reply(&self, _: &str, now_ms: u64) -> Result<(), String> {
+        self.check_expiry(now_ms)
+    }
+}
+
+impl Evidence {
+    fn check_expiry(&self, now_ms: u64) -> Result<(), String> {
         if now_ms <= self.expires_at_ms {
             return Ok(());
         }
@@ -182,11 +194,17 @@ impl ports::Evidence for Evidence {
 }
 
 impl ports::Evidence for WithoutEvidence {
-    fn publisher_identity(&self, _: &str, _: &str, now_ms: u64) -> Result<(), String> {
-        self.request_reply("", now_ms)
+    fn publisher_identity(&self, _: &str, _: &str, _: u64) -> Result<(), String> {
+        self.verdict()
     }
 
     fn request_reply(&self, _: &str, _: u64) -> Result<(), String> {
+        self.verdict()
+    }
+}
+
+impl WithoutEvidence {
+    fn verdict(self) -> Result<(), String> {
         match self {
             Self::Accept => Ok(()),
             Self::Refuse => Err("there is no evidence of the NATS account's permissions; \

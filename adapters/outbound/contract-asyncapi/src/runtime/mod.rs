@@ -1,5 +1,9 @@
 //! Converts one application of a checked, locked bundle into the executor's definitions and ports.
 //!
+//! A *bundle* is a directory of AsyncAPI contracts for NATS, one for each application. The
+//! *executor* runs a contract's *interactions* (requests to peers whose results are collected) and
+//! its *pipelines* (sequences of those and of plain sends).
+//!
 //! Invariant: every check has passed, and every schema is compiled, before anything runs.
 
 mod definitions;
@@ -27,7 +31,9 @@ use std::sync::Arc;
 pub struct Runtime {
     contract: Contract,
     schemas: Arc<payload::Validators>,
+    /// The subjects that only certain NATS users may use, against which evidence is verified.
     boundary: Boundary,
+    /// The contracts' name for the NATS deployment.
     binding: String,
     minimum_server_version: String,
     lock_sha256: String,
@@ -98,8 +104,8 @@ impl Runtime {
         self.schemas.clone()
     }
 
-    /// The interactions whose shipped aggregation adapter cannot fit its output schema, each with
-    /// the reason.
+    /// The interactions whose results are combined by a built-in adapter that returns a type which
+    /// their output schema forbids, each with the reason.
     pub fn aggregation_mismatches(&self) -> &BTreeMap<String, String> {
         &self.aggregation_mismatches
     }
@@ -115,6 +121,7 @@ impl Runtime {
     }
 }
 
+/// The one contract that matches `wanted`, as [`Bundle::runtime`] describes.
 fn select<'m, 'a>(
     model: &'m Model<'a>,
     wanted: Option<&str>,
@@ -139,8 +146,8 @@ fn select<'m, 'a>(
     Err(Error::Application(all.collect::<Vec<_>>().join(", ")))
 }
 
-/// A digest of the contract's file and all files that it reaches.
-/// Artifacts are covered by the digests in those files.
+/// A digest of the contract's file and all files that it reaches through imports and `$ref`.
+/// Other files, such as a stream's configuration, are covered by the digests in those files.
 fn closure_digest(model: &Model<'_>, contract: &model::Contract<'_>) -> String {
     let mut digests = BTreeMap::new();
     let mut files = vec![contract.file];

@@ -64,6 +64,7 @@ pub(crate) fn self_contained(schema: &Node<'_>) -> Result<Value, String> {
     let mut targets = Targets::default();
     let mut root = targets.reference_to(schema)?;
     let mut definitions = Map::new();
+    // Copying a target can discover more, so this runs until each has its numbered definition.
     while let Some(target) = targets.nodes.get(definitions.len()).cloned() {
         let copy = targets.copy(&target, Role::Schema)?;
         definitions.insert(definitions.len().to_string(), copy);
@@ -73,6 +74,7 @@ pub(crate) fn self_contained(schema: &Node<'_>) -> Result<Value, String> {
 }
 
 impl<'a> Targets<'a> {
+    /// A `$ref` to the schema's numbered definition. A new schema is queued to be copied.
     fn reference_to(&mut self, schema: &Node<'a>) -> Result<Value, String> {
         let target = schema.resolved()?;
         let key = (target.file, target.pointer.clone());
@@ -83,6 +85,8 @@ impl<'a> Targets<'a> {
         Ok(json!({"$ref": format!("#/$defs/{number}")}))
     }
 
+    /// Copies a value, and redirects its references to the numbered definitions. `role` says
+    /// whether it is a schema, a list or map of schemas, or data, in which `$ref` means nothing.
     fn copy(&mut self, node: &Node<'a>, role: Role) -> Result<Value, String> {
         match (role, node.value) {
             (Role::Schema, value) if reference(value).is_some() => self.reference_to(node),
@@ -98,6 +102,7 @@ impl<'a> Targets<'a> {
                     // Definitions are copied when they are referenced.
                     let unused =
                         role == Role::Schema && ["$schema", "$defs", "definitions"].contains(&key);
+                    // An annotation has no role, and is left out.
                     if let Some(role) = role.of_member(key, member.value).filter(|_| !unused) {
                         copy.insert(key.to_owned(), self.copy(&member, role)?);
                     }

@@ -20,7 +20,8 @@ const CONFIGURING_CALLS: [&str; 5] = [
     "CONSUMER.DURABLE.CREATE.>",
 ];
 
-/// These overlap with `$JS.*.API.>` without being the API of a JetStream domain.
+/// Acknowledgements and flow control. They overlap with `$JS.*.API.>` without being the API of a
+/// JetStream domain, so a permission for them is never reported as one for that API.
 const NOT_DOMAINS: [&str; 2] = ["$JS.ACK.>", "$JS.FC.>"];
 
 /// The subjects of one contract that only certain users may use.
@@ -44,7 +45,9 @@ struct Address {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct User {
     name: String,
+    /// The peer in whose name it may publish.
     peer: Option<String>,
+    /// The request/reply operations that it may answer.
     #[serde(default)]
     responds_to: Vec<String>,
     #[serde(default)]
@@ -66,6 +69,8 @@ struct Permission {
 }
 
 impl Boundary {
+    /// Collects the channels that have a `publisherIdentity` or carry cancellation results, and the
+    /// request/reply operations.
     pub(super) fn of(contract: &Contract<'_>) -> Self {
         let profile = contract.profile;
         let channel_of = |operation: &str| Some(contract.operations.get(operation)?.channel);
@@ -139,6 +144,8 @@ impl Boundary {
         violations
     }
 
+    /// The excessive permissions of one user, each as the rest of a sentence that starts with its
+    /// name. `inbox` is the filter of the reply subjects.
     fn user_violations(&self, user: &User, inbox: &str) -> Vec<String> {
         let mut violations = Vec::new();
         if user.allow_responses {

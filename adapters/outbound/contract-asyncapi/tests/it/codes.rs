@@ -3,7 +3,8 @@
 //!
 //! `codes.yaml` gives them as text edits to `Plant`, a temporary copy of the example bundle: `both`
 //! is applied first, and then `fails` or `passes`. Edits under `then` are made after the bundle was
-//! signed and locked.
+//! signed (the digests with which its contracts pin other files were updated) and locked. With
+//! `relock`, the lock file's digests are then rewritten without any check.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::{Finding, Options, code};
@@ -15,6 +16,7 @@ fn fixtures() -> Value {
     serde_saphyr::from_str(include_str!("../codes.yaml")).unwrap()
 }
 
+/// The edits in a fixture's list, each as the arguments of `Plant::edit`. Any other value has none.
 fn edits(list: &Value) -> Vec<Vec<&str>> {
     let list = list.as_array().into_iter().flatten();
     list.map(|edit| edit.as_array().unwrap().iter().map(|part| part.as_str().unwrap()).collect())

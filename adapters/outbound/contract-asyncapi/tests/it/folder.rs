@@ -1,4 +1,5 @@
-//! A temporary bundle of the documents in `tests/documents`.
+//! A temporary bundle (a directory of AsyncAPI contracts with a lock file) of the documents in
+//! `tests/documents`. A *finding* is a problem that its checks report.
 
 use crate::plant::findings;
 use outbound_contract_asyncapi::{Bundle, Finding, Options, init, update_imports};
@@ -7,7 +8,7 @@ use std::path::Path;
 pub(crate) const TILL: &str = "till/asyncapi.yaml";
 pub(crate) const PRICING: &str = "pricing/asyncapi.yaml";
 
-/// Replaces, in a file, the first occurrence of a text with another.
+/// `[file, old, new]` replaces the first occurrence of `old` in a file.
 pub(crate) type Edit<'a> = [&'a str; 3];
 
 pub(crate) struct Folder(tempfile::TempDir);
@@ -17,7 +18,8 @@ impl Folder {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// A requester and its linked responder, edited and then locked.
+    /// The contracts of a shop, in which a till requests prices from a pricing service. They are
+    /// edited and then locked.
     pub(crate) fn store(edits: &[Edit<'_>]) -> Self {
         let folder = Self::empty();
         folder.write(TILL, include_str!("../documents/till.yaml"));
@@ -51,6 +53,7 @@ impl Folder {
         Bundle::read(self.path()).unwrap()
     }
 
+    /// Updates the digests in the contracts' imports, and writes the lock file.
     pub(crate) fn lock(&self) {
         update_imports(self.path()).unwrap();
         self.bundle().lock(None).unwrap();

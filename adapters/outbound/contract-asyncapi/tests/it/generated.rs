@@ -1,24 +1,32 @@
 //! The Rust and TypeScript code that is generated from a bundle compiles without dependencies, and
 //! passes the test cases for NATS subjects that are generated with it. `Plant` is a temporary copy
-//! of the example bundle, and the edit `["P", old, new]` replaces text in its planner application's
-//! contract.
+//! of the example bundle, and the edit `[PLANNER, old, new]` replaces text in its planner
+//! application's contract.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::{Bundle, Generated, Language, Options};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// `Plant`'s abbreviation for the planner's contract.
+const PLANNER: &str = "P";
+
 /// A bundle that uses every template feature: enumerations, filters and reserved words.
 fn bundle() -> Plant {
     let plant = Plant::new();
-    plant.edit(&["P", "    Op: {kind", "    Team: {kind: enum, values: [north, south-2]}\n    Code: {kind: token, alphabet: ascii, first: any, minLength: 3, maxLength: 9, prefix: x_}\n    Op: {kind"]);
-    plant.edit(&["P", "notice: {address: sites.inspected, ", "notice: {address: 'sites.{type}.{team-name}.{operationId}', parameters: {type: {}, team-name: {}, operationId: {}}, "]);
-    plant.edit(&["P", "notice: {parameters: {}}", "notice: {parameters: {type: Code, team-name: Team, operationId: Op}, filters: {all: 'sites.>', ours: 'sites.*.{team-name}.*'}}"]);
-    plant.edit(&["P", "{subject: {}, payload: {/approvals", "{subject: {type: {literal: x_1}, team-name: {literal: north}, operationId: {context: operationId}}, payload: {/approvals"]);
+    // Adds two types of subject parameters: an enumeration, and a token with a prefix.
+    plant.edit(&[PLANNER, "    Op: {kind", "    Team: {kind: enum, values: [north, south-2]}\n    Code: {kind: token, alphabet: ascii, first: any, minLength: 3, maxLength: 9, prefix: x_}\n    Op: {kind"]);
+    // Gives the channel `notice` parameters named as a keyword, with a hyphen and in camel case.
+    plant.edit(&[PLANNER, "notice: {address: sites.inspected, ", "notice: {address: 'sites.{type}.{team-name}.{operationId}', parameters: {type: {}, team-name: {}, operationId: {}}, "]);
+    // Assigns their types, and adds two filters.
+    plant.edit(&[PLANNER, "notice: {parameters: {}}", "notice: {parameters: {type: Code, team-name: Team, operationId: Op}, filters: {all: 'sites.>', ours: 'sites.*.{team-name}.*'}}"]);
+    // Gives them values in the pipeline step that sends on this channel.
+    plant.edit(&[PLANNER, "{subject: {}, payload: {/approvals", "{subject: {type: {literal: x_1}, team-name: {literal: north}, operationId: {context: operationId}}, payload: {/approvals"]);
     plant.lock().unwrap();
     plant
 }
 
+/// Generates the code twice, to assert that it is deterministic.
 fn generate(plant: &Plant, language: Language) -> Vec<Generated> {
     let bundle = Bundle::read(plant.folder()).unwrap();
     let files = bundle.generate(language, &Options::default()).unwrap();

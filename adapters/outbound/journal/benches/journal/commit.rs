@@ -81,7 +81,9 @@ struct Workloads {
     journal: Arc<Journal>,
     batch_sizes: Arc<Mutex<Vec<usize>>>,
     sqlite: Arc<Sqlite>,
+    /// The file of the raw loop that repeats the journal's batch sizes.
     replayed: Raw,
+    /// The file of the raw loop that syncs after every record.
     single: Raw,
 }
 

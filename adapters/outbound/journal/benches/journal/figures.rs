@@ -13,6 +13,7 @@ impl Figures {
         self.keep(name, value, unit, None);
     }
 
+    /// Prints and keeps a ratio to the baseline named `to`.
     pub(crate) fn ratio(&mut self, name: &str, ratio: f64, to: &str) {
         println!("{name:<36} {ratio:>14.2} x {to}");
         self.keep(name, ratio, "", Some(to));

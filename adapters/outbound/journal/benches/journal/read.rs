@@ -1,4 +1,4 @@
-//! How fast a warm journal is validated at start-up and replayed by a subscriber.
+//! How fast a journal in the page cache is validated at start-up and replayed by a subscriber.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -47,6 +47,7 @@ pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
             .subscribe(Arc::clone(&consumer) as Arc<dyn Consumer>, SubscribeOptions::default())
             .expect("subscribed");
         let last = head.sequence().expect("records");
+        // Blocks until the consumer has applied the last record.
         subscription.barrier(last).expect("it gets there");
         replayed.push(begun.elapsed().as_secs_f64());
         assert_eq!(consumer.0.load(Ordering::Relaxed), extent.records);

@@ -1,6 +1,9 @@
 //! Publishes to a journal, which acts as one partition.
 //! An event is acknowledged once its record is synced.
 //!
+//! The *relay* sends an outbox's events here in batches, each from one *lane*: the events of one
+//! destination and partition. An event's *envelope* is the JSON document with its payload.
+//!
 //! Invariant: the acknowledged events are always a prefix of the batch. A batch is appended up to
 //! its first oversized event, and a journal that has failed accepts no more records.
 
@@ -70,14 +73,14 @@ impl RelayBroker for JournalBroker {
             return Box::pin(std::future::ready(unsupported_format(&batch)));
         }
 
-        let since = Instant::now();
+        let started = Instant::now();
         // Held until the whole batch is appended, so that records are in call order.
         let mut last_complete_batch =
             self.last_complete_batch.lock().unwrap_or_else(PoisonError::into_inner);
         let mut appends = Vec::new();
         let mut end = BatchOutcome::Complete;
-        // A batch that follows one still in flight must not be stored behind a gap. `Short` makes
-        // the relay send its events again.
+        // `follows` names the preceding batch if that is still in flight. Unless all of it was
+        // appended, this batch would be stored behind a gap, so `Short` has the relay resend it.
         if batch.follows.is_some() && batch.follows != *last_complete_batch {
             end = BatchOutcome::Short;
         } else {
@@ -93,10 +96,10 @@ impl RelayBroker for JournalBroker {
         }
 
         *last_complete_batch = (end == BatchOutcome::Complete).then_some(batch.batch_id);
-        let send = since.elapsed();
+        let send = started.elapsed();
 
         Box::pin(async move {
-            let deadline = since + DEADLINE;
+            let deadline = started + DEADLINE;
             let mut offsets = Vec::new();
             for append in appends {
                 let failure = match timeout_at(deadline, append).await {
@@ -126,7 +129,13 @@ impl RelayBroker for JournalBroker {
                 end = BatchOutcome::Failed(SendFailure { failure, lane_only: false });
                 break;
             }
-            PublishResult { offsets, end, producer: "journal".into(), send, took: since.elapsed() }
+            PublishResult {
+                offsets,
+                end,
+                producer: "journal".into(),
+                send,
+                took: started.elapsed(),
+            }
         })
     }
 
@@ -138,6 +147,7 @@ impl RelayBroker for JournalBroker {
         self.reachable()
     }
 
+    /// A journal has no topic whose settings could change, so only a failure is reported.
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
         self.failure().map_or(TopicCheck::AsBound, TopicCheck::Changed)
     }
@@ -164,6 +174,7 @@ fn unsupported_format(batch: &Batch) -> PublishResult {
     }))
 }
 
+/// The journal record of an event. It fails if the envelope is too large or the key is malformed.
 fn record(event: &OutboxEvent) -> Result<EnvelopePublished, Failure> {
     let bytes = event.envelope.len();
     if bytes > MAX_ENVELOPE_BYTES {
@@ -196,8 +207,8 @@ fn must_reopen(certainty: Certainty, reason: &str) -> Failure {
 /// The record's timestamp, which is informational only.
 #[expect(clippy::disallowed_methods, reason = "a remark in the record")]
 fn now() -> OccurredAt {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let millis = i64::try_from(since.as_millis()).unwrap_or_default();
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let millis = i64::try_from(since_epoch.as_millis()).unwrap_or_default();
     OccurredAt::from_epoch_millis(millis).expect("64 bits of milliseconds are in range")
 }
 

@@ -1,7 +1,8 @@
-//! `EnvelopePublished` version 1: one published envelope.
+//! `EnvelopePublished` version 1: the journal record of one published *envelope*, which is the
+//! JSON document with an outbox event's payload and metadata.
 //!
 //! ```text
-//! 1–4                    the occurrence: when it was published
+//! 1–4                    the occurrence: seconds, nanoseconds, note and correlation ID
 //! 5 partitionKey         BYTES, the 32 raw bytes of the key
 //! 6 traceparent          ASCII of 55 bytes, or the null of ASCII
 //! 7 envelope             BYTES, the exact document
@@ -41,14 +42,17 @@ pub const MAX_ENVELOPE_BYTES: usize = {
 
 /// The worst-case record size for an envelope of this length.
 const fn widest_record(envelope: usize) -> usize {
-    // The earliest timestamp has a larger magnitude than the latest.
+    // The earliest timestamp has a larger magnitude than the latest. A negative integer is stored
+    // as its magnitude minus one.
     let seconds = code::int_len(31_557_014_167_219_200 - 1);
     let nanos = code::int_len(999_999_999);
+    // The unset note and correlation ID take one byte each.
     let nulls = 2;
     let key = code::sized_len(32);
     let traceparent = code::sized_len(TRACEPARENT_BYTES);
     let values = seconds + nanos + nulls + key + traceparent + code::sized_len(envelope);
-    worst_encoded_len("EnvelopePublished".len(), 1, code::object_len(values))
+    let version = 1;
+    worst_encoded_len("EnvelopePublished".len(), version, code::object_len(values))
 }
 
 /// One published envelope.

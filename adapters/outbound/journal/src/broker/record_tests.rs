@@ -5,6 +5,7 @@ use crate::broker::registry;
 
 const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
+/// An event with an envelope of this many bytes, whose other values have their longest encodings.
 fn widest(envelope: usize) -> EnvelopePublished {
     let instant = OccurredAt::new(-31_557_014_167_219_200, 999_999_999).expect("the furthest");
     EnvelopePublished {

@@ -24,8 +24,8 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Error> {
     let Arguments { journal, to } = arguments;
     let mut progress = Progress::new("export");
-    let exported = export_valid(&journal.path, to, journal.registry.schemas(), |done, of| {
-        progress.reached(done, of);
+    let exported = export_valid(&journal.path, to, journal.registry.schemas(), |done, total| {
+        progress.reached(done, total);
     });
     drop(progress);
 

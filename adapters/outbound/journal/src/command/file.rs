@@ -1,4 +1,4 @@
-//! The arguments that all subcommands share, and opening the file.
+//! The arguments that all `countersign journal` subcommands share, and opening the file.
 
 use std::path::PathBuf;
 
@@ -61,8 +61,8 @@ impl JournalArgs {
     /// Like `open`, but returns the original error.
     pub(super) fn try_open(&self) -> Result<OfflineReader, OpenError> {
         let mut progress = Progress::new("validate");
-        OfflineReader::open_watched(&self.path, self.registry.schemas(), |done, of| {
-            progress.reached(done, of);
+        OfflineReader::open_watched(&self.path, self.registry.schemas(), |done, total| {
+            progress.reached(done, total);
         })
     }
 }

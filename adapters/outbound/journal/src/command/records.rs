@@ -57,6 +57,8 @@ pub(super) fn tail(arguments: &Tail, out: &mut impl Write) -> Result<(), Error> 
     print(&arguments.journal, &mut reader, from, head, out)
 }
 
+/// Prints the records numbered `from` to `through`. A journal has no index, so the earlier records
+/// are read and skipped.
 fn print(
     journal: &JournalArgs,
     reader: &mut OfflineReader,

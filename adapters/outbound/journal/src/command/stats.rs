@@ -27,14 +27,14 @@ struct Totals {
 pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Error> {
     let mut reader = arguments.journal.open()?;
     let mut kinds: BTreeMap<(String, u32), Totals> = BTreeMap::new();
-    let mut before = 0;
+    let mut previous_end = 0;
     let mut progress = Progress::new("count");
     while let Some(record) = reader.next_record().map_err(|error| read_error(&error))? {
         let name = record.event_type.as_bytes().escape_ascii().to_string();
         let kind = kinds.entry((name, record.event_version)).or_default();
         let end = reader.position().end_offset();
-        let bytes = end - before;
-        before = end;
+        let bytes = end - previous_end;
+        previous_end = end;
         kind.records += 1;
         kind.bytes += bytes;
         kind.largest = kind.largest.max(bytes);

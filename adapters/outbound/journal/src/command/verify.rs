@@ -43,6 +43,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
     };
     let head = reader.head();
 
+    // How many of the last bytes were read directly from the disk and matched the page cache.
     let compared = match reader.read_back() {
         ReadBack::Compared { bytes } => Some(bytes),
         ReadBack::Unavailable => None,

@@ -8,40 +8,48 @@ use super::recording::Batch;
 const SECTOR: usize = 512;
 /// Up to this many unsynced sectors, every subset is tested.
 const ALL_SUBSETS: usize = 12;
+/// The number of random subsets that are tested for a larger batch.
 const SAMPLES: u64 = 10_000;
+/// A file system may round a file's size up to a multiple of this.
+const BLOCK: usize = 4_096;
 
 /// Sectors that a batch touches.
 pub(super) fn sectors(batch: &Batch) -> usize {
     batch.end.div_ceil(SECTOR) - batch.durable / SECTOR
 }
 
-/// Calls `visit` with each disk image to test.
+/// Calls `visit` with the name and the bytes of each disk image to test. `written` is everything
+/// that the writer wrote. The batch is its part from `batch.durable` to `batch.end`, and all bytes
+/// before it are synced.
 pub(super) fn each(written: &[u8], batch: &Batch, mut visit: impl FnMut(&str, &[u8])) {
     let cache = &written[..batch.end];
-    let first = batch.durable / SECTOR;
+    let first_sector = batch.durable / SECTOR;
     let sectors = sectors(batch);
 
-    let mut shape = |name: &str, kept: &dyn Fn(usize) -> bool| {
+    // Visits the images in which only the batch's sectors that `kept` selects reached the disk.
+    let mut visit_with_sectors = |name: &str, kept: &dyn Fn(usize) -> bool| {
         let mut image = cache[..batch.durable].to_vec();
         image.resize(batch.end, 0);
-        let mut reached = batch.durable;
+        let mut written_end = batch.durable;
         for sector in (0..sectors).filter(|sector| kept(*sector)) {
-            let from = (first + sector) * SECTOR;
+            let from = (first_sector + sector) * SECTOR;
             let to = (from + SECTOR).min(batch.end);
             image[from..to].copy_from_slice(&cache[from..to]);
-            reached = to;
+            written_end = to;
         }
 
         visit(name, &image);
         // The file size may lag, down to the last written sector, or may have been rounded up.
-        visit(name, &image[..reached]);
-        image.resize(batch.end.next_multiple_of(4_096), 0);
+        visit(name, &image[..written_end]);
+        image.resize(batch.end.next_multiple_of(BLOCK), 0);
         visit(name, &image);
     };
 
     if sectors <= ALL_SUBSETS {
         for subset in 0_u32..1 << sectors {
-            shape(&format!("subset {subset:#b}"), &|sector| subset & (1 << sector) != 0);
+            visit_with_sectors(&format!("subset {subset:#b}"), &|sector| {
+                subset & (1 << sector) != 0
+            });
         }
         // File sizes that are not on a sector boundary.
         for length in batch.durable..=batch.end {
@@ -49,13 +57,13 @@ pub(super) fn each(written: &[u8], batch: &Batch, mut visit: impl FnMut(&str, &[
         }
     } else {
         for length in 0..=sectors {
-            shape(&format!("prefix of {length}"), &|sector| sector < length);
+            visit_with_sectors(&format!("prefix of {length}"), &|sector| sector < length);
         }
         for hole in 0..sectors {
-            shape(&format!("hole at {hole}"), &|sector| sector != hole);
+            visit_with_sectors(&format!("hole at {hole}"), &|sector| sector != hole);
         }
         for seed in 0..SAMPLES {
-            shape(&format!("sample {seed}"), &|sector| coin(seed, sector));
+            visit_with_sectors(&format!("sample {seed}"), &|sector| coin(seed, sector));
         }
     }
 }

@@ -4,6 +4,10 @@
 //! contents from them. Each image then goes through the production code for opening and exporting a
 //! journal.
 //!
+//! Opening validates a record in *layers*: its framing (the length header), its binary encoding
+//! (PDE), its integrity (the checksum chain), and its durability (the *read-back* check, which
+//! compares the page cache with the disk).
+//!
 //! Invariant: an image either opens with every acknowledged record, followed only by whole records
 //! of the one unacknowledged batch, or is rejected at the first damaged record by the layer that
 //! can detect the damage. In the second case the export still contains every acknowledged record.
@@ -46,7 +50,7 @@ struct OutcomeCounts {
     durability: usize,
 }
 
-/// Opens a journal from its page cache and disk contents.
+/// Opens a journal from its page cache and disk contents, and returns its number of records.
 /// `disk` is `None` if direct reads are unsupported.
 fn open(cache: &[u8], disk: Option<&[u8]>) -> Result<(u64, ReadBack), Rejection> {
     let disk = disk.map(Image);
@@ -206,6 +210,7 @@ fn recovers_or_rejects_every_subset_of_twelve_unsynced_sectors() {
 
 #[test]
 fn recovers_or_rejects_prefixes_holes_and_samples_of_a_large_batch() {
+    // One small record, and then a batch of 40 with 340 bytes of padding each.
     let written = record_writer(&[(1, 20), (40, 340)]);
     assert!(images::sectors(&written.batches[1]) > 30);
     assert_every_outcome_occurred(&every_image(&written));
@@ -223,6 +228,7 @@ fn reports_read_back_as_unavailable_without_direct_reads() {
 /// The read-back covers the largest batch that a writer can write.
 #[test]
 fn detects_a_difference_at_the_first_byte_of_the_largest_batch() {
+    // The second batch, whose sync fails, has 1,040 records of nearly the maximum size.
     let written = record_writer(&[(100, 900), (1_040, 900)]);
     let failed = written.batches.last().expect("a batch");
     assert!(failed.end - failed.durable > 1_000_000, "nearly a mebibyte");

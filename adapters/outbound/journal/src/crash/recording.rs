@@ -40,14 +40,18 @@ pub(super) struct Recording {
     pub(super) batches: Vec<Batch>,
 }
 
+/// The recording in progress.
 #[derive(Default)]
 struct Tape {
     bytes: Vec<u8>,
+    /// How many of the bytes are synced.
     durable: usize,
+    /// The sequence number of the last acknowledged record.
     acknowledged: u64,
     batches: Vec<Batch>,
 }
 
+/// The in-memory disk, which also feeds the writer's queue.
 struct Recorder {
     tape: Arc<Mutex<Tape>>,
     published: Arc<Published>,
@@ -57,7 +61,8 @@ struct Recorder {
 }
 
 impl Recorder {
-    fn queue(&mut self) {
+    /// Queues the next batch, or closes the queue after the last.
+    fn queue_next_batch(&mut self) {
         let Some(records) = self.coming.next() else {
             return self.queue.close();
         };
@@ -73,6 +78,7 @@ impl Recorder {
         }
     }
 
+    /// Locks the tape, and asserts that readers can see only synced records.
     fn tape(&self) -> std::sync::MutexGuard<'_, Tape> {
         let tape = self.tape.lock().expect("unpoisoned");
         assert!(
@@ -95,7 +101,7 @@ impl Storage for Recorder {
     fn sync_data(&mut self) -> io::Result<()> {
         // The last batch is the one whose sync fails.
         let synced = self.coming.len() > 0;
-        self.queue();
+        self.queue_next_batch();
 
         let mut tape = self.tape();
         let batch = Batch {
@@ -135,6 +141,7 @@ fn record(number: usize, filler: usize) -> NewRecord {
 
 /// Appends batches, each given as (record count, padding bytes). The last batch's sync fails.
 pub(super) fn record_writer(batches: &[(usize, usize)]) -> Recording {
+    // A writer needs exclusive access to a real file, although nothing is written to it.
     let folder = tempdir().expect("a folder");
     let path = folder.path().join("claimed");
     let opened_file = OpenedFile::open(&path, Access::Write).expect("a file to claim");
@@ -155,7 +162,7 @@ pub(super) fn record_writer(batches: &[(usize, usize)]) -> Recording {
         queue: Arc::clone(&queue),
         coming: coming.into_iter(),
     };
-    recorder.queue();
+    recorder.queue_next_batch();
     Writer::new(claim, Box::new(recorder), queue, published).run();
 
     let tape = std::mem::take(&mut *tape.lock().expect("unpoisoned"));
@@ -167,6 +174,7 @@ fn ends(bytes: &[u8]) -> Vec<usize> {
     let mut ends = Vec::new();
     let mut at = 0;
     while at < bytes.len() {
+        // A header is a type code and the length of the body in two bytes.
         at += 3 + usize::from(u16::from_le_bytes([bytes[at + 1], bytes[at + 2]]));
         ends.push(at);
     }

@@ -2,7 +2,7 @@
 //! Its payload:
 //!
 //! ```text
-//! 1–4                    the occurrence
+//! 1–4                    the occurrence: seconds, nanoseconds, note and correlation ID
 //! 5 assetOwnerId         BYTES of 16
 //! 6 assetOwnerType       ASCII, NATURAL_PERSON or LEGAL_PERSON
 //! 7 name                 UTF-8

@@ -1,7 +1,7 @@
 //! `JournalFormatVersionChanged` version 1: the records after it are in another format.
 //!
 //! ```text
-//! 1–4                    the occurrence
+//! 1–4                    the occurrence: seconds, nanoseconds, note and correlation ID
 //! 5 target version       integer, from 1
 //! ```
 //!

@@ -72,6 +72,7 @@ pub struct Utc<'a>(&'a [u8]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Object<'a> {
     body: &'a [u8],
+    /// The body's offset from where the outermost reader began, for errors.
     at: usize,
 }
 

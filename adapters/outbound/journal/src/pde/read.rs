@@ -219,6 +219,7 @@ pub fn check(input: &[u8]) -> Result<(), Error> {
     check_nested(Reader::new(input))
 }
 
+/// Like [`check`], for a reader whose errors count from an earlier offset.
 pub(crate) fn check_nested(outermost: Reader<'_>) -> Result<(), Error> {
     check_values(outermost, 0)
 }

@@ -91,6 +91,7 @@ pub(crate) fn write(
     batch.extend_from_slice(&[code::OBJECT_TWO_LENGTH_BYTES, low, high]);
 
     let mut fields = Encoder::behind(mem::take(batch));
+    // A placeholder for the checksum, which covers everything after it.
     fields.bytes(Some(Sha256Digest::OF_NOTHING.as_bytes()));
     let covered_from = fields.as_bytes().len();
     fields
@@ -101,6 +102,7 @@ pub(crate) fn write(
     *batch = fields.into_bytes();
     batch.extend_from_slice(payload);
 
+    // `seal` hashes the covered bytes, and returns the head that has this checksum.
     let after =
         head.seal(&batch[covered_from..], size as u64).map_err(|_| NotWritten::Exhausted)?;
     batch[covered_from - Sha256Digest::LENGTH..covered_from]

@@ -79,7 +79,7 @@ pub(crate) enum Input {
 /// Returns `Ok(None)` if more bytes are needed.
 pub(crate) fn framed_len(available: &[u8], input: Input) -> Result<Option<usize>, FramingError> {
     let at_end = input == Input::Ended;
-    let truncated = |needed| {
+    let require_bytes = |needed| {
         let present = available.len();
         if present >= needed {
             Ok(Some(needed))
@@ -96,14 +96,14 @@ pub(crate) fn framed_len(available: &[u8], input: Input) -> Result<Option<usize>
         return Err(FramingError::NotARecord(first));
     }
     let [_, low, high, ..] = *available else {
-        return truncated(HEADER_BYTES);
+        return require_bytes(HEADER_BYTES);
     };
 
     let declared = HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
     if declared > MAX_RECORD_BYTES {
         return Err(FramingError::TooLong { declared });
     }
-    truncated(declared)
+    require_bytes(declared)
 }
 
 /// Distinguishes an interrupted write from a corrupt length. If a seemingly truncated record has
@@ -111,11 +111,11 @@ pub(crate) fn framed_len(available: &[u8], input: Input) -> Result<Option<usize>
 pub(crate) fn framing_fault(error: FramingError, available: &[u8]) -> Fault {
     let body = available.get(HEADER_BYTES..).unwrap_or_default();
     let mut fields = Reader::nested(body, HEADER_BYTES);
-    let is_complete = matches!(error, FramingError::TruncatedTail { .. })
+    let has_all_fields = matches!(error, FramingError::TruncatedTail { .. })
         && (0..6).all(|_| fields.value().is_ok())
         && parse_fields(&available[..HEADER_BYTES + fields.position()]).is_ok();
-    if is_complete {
-        shape("length", "the size of the record's six fields")
+    if has_all_fields {
+        invalid_field("length", "the size of the record's six fields")
     } else {
         Fault::Framing(error)
     }
@@ -138,32 +138,33 @@ fn parse_fields(record: &[u8]) -> Result<Parsed<'_>, Fault> {
     let body = &record[HEADER_BYTES..];
     let mut fields = Reader::nested(body, HEADER_BYTES);
     let checksum = checksum(&mut fields, "checksum")?;
+    // The checksum covers all fields after itself.
     let covered = &body[fields.position()..];
     let previous = self::checksum(&mut fields, "previousChecksum")?;
-    let sequence = match field(&mut fields)? {
+    let sequence = match next_field(&mut fields)? {
         Some(Value::Int(Some(integer))) => integer.as_u64(),
         _ => None,
     }
-    .ok_or(shape("sequence", "a positive integer"))?;
+    .ok_or(invalid_field("sequence", "a positive integer"))?;
 
-    let event_type = match field(&mut fields)? {
+    let event_type = match next_field(&mut fields)? {
         Some(Value::Ascii(Some(text))) => Some(text.as_str()),
         _ => None,
     }
     .filter(|text| (1..=EventType::MAX_LEN).contains(&text.len()))
-    .ok_or(shape("eventType", "1 to 32 ASCII characters"))?;
+    .ok_or(invalid_field("eventType", "1 to 32 ASCII characters"))?;
 
-    let event_version = match field(&mut fields)? {
+    let event_version = match next_field(&mut fields)? {
         Some(Value::Int(Some(integer))) => integer.as_u64(),
         _ => None,
     }
     .and_then(|version| u32::try_from(version).ok())
     .and_then(EventVersion::new)
-    .ok_or(shape("eventVersion", "an integer from 1 to 4294967295"))?;
+    .ok_or(invalid_field("eventVersion", "an integer from 1 to 4294967295"))?;
 
     let payload_from = fields.position();
-    let Some(Value::Object(Some(object))) = field(&mut fields)? else {
-        return Err(shape("payload", "an object"));
+    let Some(Value::Object(Some(object))) = next_field(&mut fields)? else {
+        return Err(invalid_field("payload", "an object"));
     };
 
     pde::check_inside(object).map_err(Fault::Pde)?;
@@ -181,7 +182,7 @@ fn parse_fields(record: &[u8]) -> Result<Parsed<'_>, Fault> {
 }
 
 #[inline]
-fn field<'a>(fields: &mut Reader<'a>) -> Result<Option<Value<'a>>, Fault> {
+fn next_field<'a>(fields: &mut Reader<'a>) -> Result<Option<Value<'a>>, Fault> {
     if fields.is_at_end() {
         return Ok(None);
     }
@@ -190,13 +191,13 @@ fn field<'a>(fields: &mut Reader<'a>) -> Result<Option<Value<'a>>, Fault> {
 
 #[inline]
 fn checksum(fields: &mut Reader<'_>, name: &'static str) -> Result<Sha256Digest, Fault> {
-    match field(fields)? {
+    match next_field(fields)? {
         Some(Value::Bytes(Some(bytes))) => bytes.try_into().ok().map(Sha256Digest::from_bytes),
         _ => None,
     }
-    .ok_or(shape(name, "32 bytes"))
+    .ok_or(invalid_field(name, "32 bytes"))
 }
 
-fn shape(name: &'static str, expected: &'static str) -> Fault {
+fn invalid_field(name: &'static str, expected: &'static str) -> Fault {
     Fault::Integrity(IntegrityError::Field { name, expected })
 }

@@ -5,8 +5,8 @@
 //! and stored version, and always yields the current domain type, so domain type names carry no
 //! version.
 //!
-//! Invariant: schemas are checked only on canonical PDE, and cover the whole payload: exact types,
-//! ranges and the number of values.
+//! Invariant: schemas are checked only on payloads in the journal's canonical binary encoding
+//! ([`crate::pde`]), and cover the whole payload: exact types, ranges and the number of values.
 
 mod codec;
 mod error;

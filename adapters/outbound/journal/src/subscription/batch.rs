@@ -13,7 +13,9 @@ use crate::scan::Record;
 /// The records of one commit. Clones share the bytes.
 #[derive(Clone)]
 pub(crate) struct Batch {
+    /// The journal's head (its record count, end offset and checksum) before these records.
     pub(crate) before: ChainHead,
+    /// Its head after them.
     pub(crate) after: ChainHead,
     pub(crate) bytes: Arc<Vec<u8>>,
 }

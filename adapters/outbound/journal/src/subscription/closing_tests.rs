@@ -42,6 +42,7 @@ fn journal_of(records: usize, path: &Path) -> Journal {
     journal
 }
 
+/// Registers a subscription without starting its thread, so that the test decides when it runs.
 fn registered(journal: &Journal, consumer: &Arc<Collector>, replay_from: u64) -> Worker {
     let consumer = Arc::clone(consumer) as Arc<dyn Consumer>;
     let options = SubscribeOptions {
@@ -55,14 +56,15 @@ fn registered(journal: &Journal, consumer: &Arc<Collector>, replay_from: u64) ->
 #[test]
 fn closing_stops_a_replay_before_its_first_record() {
     let dir = tempdir().expect("a directory");
+    // The first record of the file is either the first to deliver, or one to skip.
     for replay_from in [1, 3] {
         let journal = journal_of(3, &dir.path().join(replay_from.to_string()));
-        let notes = Arc::new(Collector::default());
-        let mut worker = registered(&journal, &notes, replay_from);
+        let collector = Arc::new(Collector::default());
+        let mut worker = registered(&journal, &collector, replay_from);
         journal.close();
         assert!(matches!(worker.follow(), Err(Halt::Closed)));
         assert_eq!(worker.scanner.head().records(), 1, "it read no further");
-        assert!(notes.0.lock().expect("unpoisoned").is_empty());
+        assert!(collector.0.lock().expect("unpoisoned").is_empty());
     }
 }
 
@@ -70,10 +72,13 @@ fn closing_stops_a_replay_before_its_first_record() {
 fn closing_wakes_barrier_waiters() {
     let dir = tempdir().expect("a directory");
     let journal = journal_of(1, &dir.path().join("j"));
+    // A seat is a subscription's index. This one never runs, so a barrier, which waits for it to
+    // process a record, blocks.
     let seat = registered(&journal, &Arc::new(Collector::default()), 1).seat();
     let waiting = thread::spawn({
         let published = Arc::clone(&journal.published);
-        move || published.barrier(seat, Sequence::FIRST, true)
+        let may_wait = true;
+        move || published.barrier(seat, Sequence::FIRST, may_wait)
     });
 
     let begun = Instant::now();

@@ -26,8 +26,8 @@ pub trait Consumer: Send + Sync + 'static {
     /// Applies one event.
     ///
     /// # Errors
-    /// An error or panic degrades the subscription, and this event and all later ones count as
-    /// unprocessed. The consumer MUST then leave its visible model unchanged.
+    /// An error or panic *degrades* the subscription: it stops for good, and this event and all
+    /// later ones count as unprocessed. The consumer MUST then leave its visible model unchanged.
     fn apply(&self, sequence: Sequence, event: &dyn Event) -> Result<(), ConsumerError>;
 
     /// Called once, when the replay is complete. Events after this call are live. It should only

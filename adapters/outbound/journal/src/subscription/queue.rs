@@ -29,10 +29,11 @@ pub(crate) struct Queue {
 }
 
 enum State {
+    /// The queue collects every commit.
     Joined(VecDeque<Batch>),
     /// The queue overflowed, so records must be read from the file.
     Behind,
-    /// The subscription is degraded.
+    /// The subscription has failed or ended, so nothing is queued any more.
     Left,
 }
 
@@ -59,7 +60,8 @@ impl Queue {
             return;
         };
 
-        // Batches are contiguous, so two heads give the queue's size.
+        // Batches are contiguous, so the journal's positions before the oldest batch and after the
+        // new one give the queue's size.
         let first = waiting.front().unwrap_or(batch).before;
         let records = batch.after.records() - first.records();
         let bytes = batch.after.end_offset() - first.end_offset();

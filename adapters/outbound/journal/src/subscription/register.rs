@@ -1,4 +1,5 @@
-//! Registers subscriptions.
+//! Registers subscriptions to a journal. One whose consumer fails is *degraded*, and receives no
+//! more records.
 //!
 //! Invariant: every fallible step precedes the registration, so it never needs a rollback. There is
 //! no way to unsubscribe other than closing the journal.
@@ -42,7 +43,9 @@ impl Default for SubscribeOptions {
 #[derive(Clone)]
 pub struct Subscription {
     published: Arc<Published>,
+    /// This subscription's index in `published`, which holds its progress.
     seat: usize,
+    /// The thread that runs the consumer's callbacks, and so must not wait for them.
     worker: thread::ThreadId,
 }
 

@@ -40,6 +40,7 @@ struct Dispatcher {
     replay_from: Sequence,
 }
 
+/// Why a subscription stops.
 enum Halt {
     Closed,
     Failed(Failure),
@@ -146,10 +147,11 @@ impl Worker {
     /// Processes the next records: from the file, up to `end`, if the queue lacks them, and
     /// otherwise from the queue.
     fn process_some(&mut self, end: u64) -> Result<(), Halt> {
-        let owed = self.file_through.end_offset();
-        if self.scanner.head().end_offset() < owed {
-            let unread = |source| Halt::Failed(Failure::Read(source));
-            while let Some(record) = self.scanner.next(end.min(owed)).map_err(unread)? {
+        // `end` and this are byte offsets in the file.
+        let file_end = self.file_through.end_offset();
+        if self.scanner.head().end_offset() < file_end {
+            let read_failed = |source| Halt::Failed(Failure::Read(source));
+            while let Some(record) = self.scanner.next(end.min(file_end)).map_err(read_failed)? {
                 self.dispatcher.process(&record)?;
             }
             return Ok(());
@@ -177,7 +179,8 @@ impl Worker {
 impl Dispatcher {
     fn process(&self, record: &Record<'_>) -> Result<(), Halt> {
         let sequence = record.sequence;
-        // After the first processed record, each step reports the closing instead.
+        // Up to the first record to deliver, closing must be checked here. For later records,
+        // `step` has reported it after the previous one.
         if sequence <= self.replay_from && self.published.is_closed() {
             return Err(Halt::Closed);
         }
@@ -204,6 +207,7 @@ impl Dispatcher {
         self.step(Step::Processed(sequence))
     }
 
+    /// Records the subscription's progress, and halts if the journal has been closed.
     fn step(&self, step: Step) -> Result<(), Halt> {
         match self.published.step(self.seat, step) {
             Ok(true) => Ok(()),

@@ -7,6 +7,10 @@
 //! before taking the next batch; otherwise they would split into two groups that wait for each
 //! other's syncs.
 //!
+//! The *head* identifies the last record, and *publishing* it makes the records visible to readers.
+//! A *ticket* delivers one append's outcome to its caller. A *latched* journal accepts no more
+//! records in this process.
+//!
 //! Invariant: a head is published only after its bytes are synced. A failed, short or interrupted
 //! write or sync ends the writer. Its batch becomes `Uncertain`, queued records become `Latched`
 //! and are never written, and nothing is retried, repaired or truncated.
@@ -28,6 +32,7 @@ use crate::subscription::Batch;
 pub(crate) use queue::{Pending, Queue};
 
 pub(crate) struct Writer {
+    /// Exclusive write access to the file.
     claim: Claim,
     storage: Box<dyn Storage>,
     queue: Arc<Queue>,
@@ -68,8 +73,8 @@ impl Writer {
 
     /// Commits batches until the queue is closed and empty, or a commit fails.
     pub(crate) fn run(mut self) {
-        let mut expected = 0;
-        while let Some(pending) = self.queue.next_batch(expected) {
+        let mut expected_records = 0;
+        while let Some(pending) = self.queue.next_batch(expected_records) {
             let (head, tickets) = self.encode(pending);
             if tickets.is_empty() {
                 continue;
@@ -78,7 +83,9 @@ impl Writer {
             match self.store() {
                 Ok(()) => {
                     self.publish(head);
-                    expected = self.queue.waiting() + tickets.len();
+                    // The next batch should have the queued records, and one more from each
+                    // producer that is answered now.
+                    expected_records = self.queue.waiting() + tickets.len();
                     for (ticket, sequence) in tickets {
                         ticket.answer(AppendOutcome::Committed { sequence });
                     }

@@ -1,5 +1,5 @@
 //! Queues appends for the journal's writer thread, which takes them in batches.
-//! A failed commit *latches* the queue.
+//! A failed commit *latches* the queue: every later append is answered with that failure.
 //!
 //! Invariant: the queue is bounded in both records and memory. An oversized payload is dropped
 //! immediately, and only its size is queued. A latched or closed queue accepts no more records.
@@ -14,10 +14,10 @@ use crate::record::{self, EventType, EventVersion, MAX_RECORD_BYTES};
 use crate::sync::{Condvar, Mutex, MutexGuard, thread};
 
 /// The maximum number of consecutive yields without a new append.
-const IDLE_YIELDS: u32 = 10;
+const MAX_IDLE_YIELDS: u32 = 10;
 
 /// The maximum total time to yield. On a busy machine each yield can last a whole time slice.
-const YIELDING: Duration = Duration::from_millis(1);
+const MAX_YIELD_TIME: Duration = Duration::from_millis(1);
 
 pub(crate) struct Pending {
     pub(crate) event_type: EventType,
@@ -25,9 +25,10 @@ pub(crate) struct Pending {
     /// Empty when `payload_len` alone exceeds what a record may take.
     pub(crate) payload: Vec<u8>,
     pub(crate) payload_len: usize,
+    /// Delivers the append's outcome to its caller.
     pub(crate) ticket: Ticket,
     // An upper bound on the bytes that this record adds to a batch.
-    charge: usize,
+    max_encoded_len: usize,
 }
 
 pub(crate) struct Queue {
@@ -60,7 +61,7 @@ impl Pending {
             version,
             payload_len,
             ticket,
-            charge: worst.min(MAX_RECORD_BYTES),
+            max_encoded_len: worst.min(MAX_RECORD_BYTES),
         }
     }
 }
@@ -111,7 +112,7 @@ impl Queue {
     /// Waits for records and takes as many as one batch holds; `None` once closed and empty.
     ///
     /// While fewer than `expected` are queued, yields to other threads for as long as more records
-    /// arrive.
+    /// arrive, so that producers that were just acknowledged can share the next sync.
     pub(crate) fn next_batch(&self, expected: usize) -> Option<Vec<Pending>> {
         let mut state = self.lock();
         while state.pending.is_empty() {
@@ -123,7 +124,10 @@ impl Queue {
 
         let mut idle = 0;
         let begun = Instant::now();
-        while state.pending.len() < expected && idle < IDLE_YIELDS && begun.elapsed() < YIELDING {
+        while state.pending.len() < expected
+            && idle < MAX_IDLE_YIELDS
+            && begun.elapsed() < MAX_YIELD_TIME
+        {
             let before = state.pending.len();
             drop(state);
             thread::yield_now();
@@ -137,7 +141,7 @@ impl Queue {
             .iter()
             .take(self.limits.max_batch_records)
             .take_while(|pending| {
-                bytes += pending.charge;
+                bytes += pending.max_encoded_len;
                 bytes <= self.limits.max_batch_bytes
             })
             .count();

@@ -1,6 +1,11 @@
 //! The journal commits appends in bounded batches, and a record is visible only after its sync. A
 //! rejected record takes no sequence number and affects no other. A `Gate` blocks the writer thread
-//! in a sync, so that a test can queue the next batch behind it.
+//! in a sync, so that a test can queue the next batch behind it. `pass` releases one sync, and
+//! dropping the gate releases all.
+//!
+//! `numbered(n)` is a small record that holds the number `n`, and `filled(n, bytes)` one with that
+//! much padding. `committed` asserts a commit and returns its sequence, and `contents` lists a
+//! closed file's records as (sequence, number).
 
 use std::future::Future;
 use std::pin::pin;
@@ -98,7 +103,9 @@ fn one_oversized_record_in_a_batch_fails_alone_with_the_real_sequence() {
 fn the_largest_record_is_committed_and_one_byte_more_is_not() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
-    // 3 header, 34 and 34 checksums, 2 sequence, 9 type, 2 version, 3 object, 2 number, 3 bytes.
+    // Besides its padding, a record takes 92 bytes: 3 for the header, 34 for each of two checksums,
+    // 2 for the sequence, 9 for the type, 2 for the version, 3 for the payload's header, 2 for the
+    // number and 3 for the padding's header.
     let largest = 1_024 - 92;
     assert_eq!(committed(journal.append(filled(1, largest)).wait()), 1);
     assert_eq!(journal.head().end_offset(), 1_024);
@@ -131,8 +138,9 @@ fn batches_are_bounded_in_records_and_bytes() {
             assert_eq!(committed(append.wait()), index as u64 + 1);
         }
 
-        let one = writes.sizes()[0];
-        let expected: Vec<usize> = batches.iter().map(|records| records * one).collect();
+        // The first write has exactly one record.
+        let record_bytes = writes.sizes()[0];
+        let expected: Vec<usize> = batches.iter().map(|records| records * record_bytes).collect();
         assert_eq!(writes.sizes(), expected, "{name}");
     }
 }
@@ -140,7 +148,8 @@ fn batches_are_bounded_in_records_and_bytes() {
 #[test]
 fn full_queue_rejects_appends_and_excludes_the_in_flight_batch() {
     let dir = tempdir().expect("a directory");
-    let limits = Limits::new(10, 10_240, 2).expect("valid");
+    let (batch_records, batch_bytes, queued_records) = (10, 10_240, 2);
+    let limits = Limits::new(batch_records, batch_bytes, queued_records).expect("valid");
     let (gate, journal) = hooked::gated(&dir.path().join("j"), limits);
     let in_flight = journal.append(numbered(1));
     gate.await_sync();

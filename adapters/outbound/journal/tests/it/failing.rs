@@ -1,6 +1,10 @@
 //! After a failed write or sync, the batch's appends are *uncertain*: they may or may not be in the
 //! file. The journal is then *latched*: this process can neither append to the file nor reopen it,
-//! and retries and repairs nothing. Hooks around the real file inject the failures.
+//! and retries and repairs nothing. Hooks around the real file inject the failures, and a *gate*
+//! blocks the writer in each sync until the test lets it pass or fail.
+//!
+//! `numbered(n)` is a record that holds the number `n`. A journal's records are listed as
+//! (sequence, number), and those that are *published* are the ones that readers can see.
 
 use std::fs;
 use std::io;
@@ -119,6 +123,7 @@ fn a_failed_write_is_uncertain_and_not_tried_again() {
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     assert_eq!(committed(journal.append(numbered(1)).wait()), 1);
 
+    // Both records have the same size, so this is also the length of the failed write.
     let offset = journal.head().end_offset();
     let failure = expect_uncertain(journal.append(numbered(2)).wait());
     assert_eq!(failure, format!("cannot write {offset} bytes at offset {offset}"));
@@ -146,6 +151,7 @@ fn disk_full_mid_record_leaves_a_truncated_tail() {
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     assert_eq!(committed(journal.append(numbered(1)).wait()), 1);
 
+    // Both records have the same size, so this is also the length of the attempted write.
     let end = journal.head().end_offset();
     let failure = expect_uncertain(journal.append(numbered(2)).wait());
     assert_eq!(

@@ -10,7 +10,7 @@ use crate::appender::{assert_acknowledged_records_survive, example_path, run_unt
 use crate::numbered;
 
 /// Copies the journal to the tmpfs, fills the remaining space, appends until that fails, and copies
-/// the journal back.
+/// the journal back. `$0` is the example program that appends, and `$1` the test's directory.
 const SCRIPT: &str = r#"
 set -e
 mount -t tmpfs -o size=64k tmpfs "$1/full"
@@ -27,6 +27,7 @@ fn a_journal_opens_on_a_full_disk_and_fails_closed_when_its_last_page_is_full() 
     let dir = tempdir().expect("a directory");
     std::fs::create_dir(dir.path().join("full")).expect("a directory");
     let path = dir.path().join("j");
+    // The journal starts with four records.
     numbered::write(&path, 1..=4);
 
     let ended = run_until_failure(

@@ -27,6 +27,7 @@ pub(crate) fn until(expected: &str, holds: impl Fn() -> bool) {
     }
 }
 
+/// One function for each method of [`Storage`]. By default, each passes the call on to the file.
 pub(crate) struct Hooks {
     pub(crate) write: Box<Write>,
     pub(crate) sync_data: Box<Sync>,
@@ -75,12 +76,14 @@ impl Storage for Hooked {
     }
 }
 
+/// Opens a journal of the tests' `Numbered` events.
 pub(crate) fn open(path: &Path, limits: Limits, hooks: Hooks) -> Result<Journal, OpenError> {
     Journal::open_with_storage(path, numbered::registry(), limits, |file| {
         Box::new(Hooked::new(file, hooks))
     })
 }
 
+/// Opens a journal with any registry, and the default limits.
 pub(crate) fn open_with(
     path: &Path,
     registry: Arc<Registry>,
@@ -103,6 +106,7 @@ pub(crate) fn gated(path: &Path, limits: Limits) -> (Gate, Journal) {
 pub(crate) struct Writes(Arc<Mutex<Vec<usize>>>);
 
 impl Writes {
+    /// A write hook that records each write's size here.
     pub(crate) fn noted(&self) -> Box<Write> {
         let noted = self.clone();
         Box::new(move |file, bytes, offset| {

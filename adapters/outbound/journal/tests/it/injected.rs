@@ -16,7 +16,8 @@ use crate::appender::{
 };
 use crate::numbered;
 
-/// Runs an appender with the given fault, and returns the system calls that strace logged.
+/// Runs the `append_numbers` example, which appends in rounds of `CONCURRENT_APPENDS` until a call
+/// fails. Returns its counts of outcomes, and the system calls that strace logged.
 fn injected(path: &Path, fault: &str) -> (AppenderExit, Vec<String>) {
     let log = path.with_extension("strace");
     let ended = run_until_failure(
@@ -56,6 +57,7 @@ fn write_or_sync_error_latches_the_journal_without_retry() {
             "every append of a round should have exactly one outcome"
         );
 
+        // No write or sync follows the failed one, so nothing was retried.
         let last = calls.last().expect("calls");
         assert!(last.contains("INJECTED"), "{fault}: something follows in {calls:#?}");
         let count = assert_acknowledged_records_survive(&path, ended.acknowledged);
@@ -69,6 +71,7 @@ fn write_or_sync_error_latches_the_journal_without_retry() {
 
 #[test]
 fn sync_error_on_open_fails_the_open() {
+    // Opening syncs the file first, and then its directory.
     for call in ["fsync:error=EIO:when=1", "fsync:error=EIO:when=2"] {
         let dir = tempdir().expect("a directory");
         let path = dir.path().join("j");

@@ -1,5 +1,6 @@
-//! Codecs that simulate other builds: some accept payloads that this build rejects, and one writes
-//! another version.
+//! Journal codecs that simulate other builds of a program. Two accept payloads that this build
+//! rejects, so that tests can write such files. [`Counted`] stores one event in either of two
+//! versions.
 
 use std::sync::Arc;
 
@@ -17,23 +18,24 @@ static FORMAT_CHANGED: EventType = EventType::literal("JournalFormatVersionChang
 static COUNTED: EventType = EventType::literal("Counted");
 static OWNER_REGISTERED: EventType = EventType::literal("AssetOwnerRegistered");
 
-/// Accepts any target format.
+/// A codec of `JournalFormatVersionChanged` that accepts any target format.
 struct AnyTarget;
 
-/// Accepts any payload.
+/// A codec of `AssetOwnerRegistered` that accepts any payload.
 struct AnyOwner;
 
+/// The event that [`AnyOwner`] returns without reading the payload.
 #[derive(Debug)]
-struct Unseen;
+struct Unread;
 
-impl Event for Unseen {
+impl Event for Unread {
     fn occurred_at(&self) -> OccurredAt {
         OccurredAt::new(0, 0).expect("in range")
     }
 }
 
 impl Codec for AnyOwner {
-    type Event = Unseen;
+    type Event = Unread;
 
     fn event_type(&self) -> &EventType {
         &OWNER_REGISTERED
@@ -43,8 +45,8 @@ impl Codec for AnyOwner {
         EventVersion::ONE
     }
 
-    fn decode(&self, _payload: Fields<'_>) -> Result<Unseen, Error> {
-        Ok(Unseen)
+    fn decode(&self, _payload: Fields<'_>) -> Result<Unread, Error> {
+        Ok(Unread)
     }
 }
 
@@ -75,7 +77,7 @@ impl WritingCodec for AnyTarget {
     }
 }
 
-/// A number of things, in the unit of its version.
+/// A codec that stores a [`Numbered`] event's number as a multiple of `unit`.
 #[derive(Clone, Copy)]
 pub(crate) struct Counted {
     version: EventVersion,
@@ -112,6 +114,7 @@ impl WritingCodec for Counted {
     }
 }
 
+/// The built-in event types, with the lenient codecs.
 pub(crate) fn registry() -> Arc<Registry> {
     let entries = [Entry::reading(AnyOwner), Entry::writing(AnyTarget)];
     Arc::new(Registry::new(entries).expect("two events"))

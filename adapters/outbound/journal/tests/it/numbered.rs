@@ -1,4 +1,5 @@
-//! `Numbered` v1, the event of these tests: one integer, then bytes.
+//! `Numbered` v1, the event of the journal's tests: a number that identifies it, and `filler` bytes
+//! of padding. The helpers write and read journals of such events.
 //!
 //! Its timestamp, in seconds, equals its number.
 

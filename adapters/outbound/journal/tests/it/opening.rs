@@ -1,6 +1,9 @@
 //! A journal opens only a regular, intact file, for one writer at a time, and never repairs damage.
 //! An offline reader reads a file that has no writer. After a failed sync the file is latched: this
 //! process cannot open it again.
+//!
+//! `numbered::write` appends one record for each number and closes the file. `contents` lists the
+//! records as (sequence, number), and `rejection` asserts that opening found an invalid record.
 
 use std::fs::{self, File};
 use std::io;
@@ -166,20 +169,20 @@ fn a_torn_tail_is_refused_with_its_offset_and_not_repaired() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     numbered::write(&path, [1]);
-    let one = fs::metadata(&path).expect("there").len();
+    let first_record_end = fs::metadata(&path).expect("there").len();
     numbered::write(&path, [2]);
 
     let whole = fs::read(&path).expect("readable");
     for length in 0..whole.len() as u64 {
         fs::write(&path, &whole[..length as usize]).expect("writable");
-        if length == 0 || length == one {
+        if length == 0 || length == first_record_end {
             let journal = open(&path).expect("whole records open, shorter");
-            assert_eq!(journal.head().records(), u64::from(length == one));
+            assert_eq!(journal.head().records(), u64::from(length == first_record_end));
             continue;
         }
         let refused = rejection(open(&path));
         assert!(refused.is_truncated_tail(), "{refused:?}");
-        assert_eq!(refused.offset, if length < one { 0 } else { one });
+        assert_eq!(refused.offset, if length < first_record_end { 0 } else { first_record_end });
         assert_eq!(fs::metadata(&path).expect("there").len(), length);
     }
 }

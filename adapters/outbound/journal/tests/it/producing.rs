@@ -1,5 +1,8 @@
 //! Concurrent appends to a journal get contiguous sequence numbers, in each producer's order. A
 //! concurrent reader and the closed file both show exactly the acknowledged records.
+//!
+//! `numbered(n)` is a record that holds the number `n`, and `committed` asserts a commit and
+//! returns its sequence. Records are compared as (sequence, number).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,14 +14,14 @@ use crate::hooked::TIMEOUT;
 use crate::numbered::{committed, contents, number_of, numbered, open};
 
 const PRODUCERS: i64 = 8;
-const EACH: i64 = 60;
+const RECORDS_PER_PRODUCER: i64 = 60;
 
 #[test]
 fn sequences_are_contiguous_and_every_acknowledged_record_is_there() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     let journal = Arc::new(open(&path).expect("it opens"));
-    let total = (PRODUCERS * EACH) as u64;
+    let total = (PRODUCERS * RECORDS_PER_PRODUCER) as u64;
 
     let follower = {
         let journal = Arc::clone(&journal);
@@ -48,9 +51,9 @@ fn sequences_are_contiguous_and_every_acknowledged_record_is_there() {
             let journal = Arc::clone(&journal);
             thread::spawn(move || {
                 let mut before = 0;
-                (0..EACH)
+                (0..RECORDS_PER_PRODUCER)
                     .map(|index| {
-                        let number = producer * EACH + index;
+                        let number = producer * RECORDS_PER_PRODUCER + index;
                         let sequence = committed(journal.append(numbered(number)).wait());
                         assert!(sequence > before, "a producer's own records keep their order");
                         before = sequence;

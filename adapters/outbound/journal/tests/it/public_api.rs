@@ -37,10 +37,14 @@ fn registration_head_offline_unregister_and_recovery_do_not_exist() {
     let surface = surface();
     let names: Vec<&str> =
         surface.split(|character: char| !character.is_alphanumeric() && character != '_').collect();
+    // These guard against a surface that is empty, and so lacks every name.
     for known in ["Subscription", "barrier", "processed_through", "subscribe"] {
         assert!(names.contains(&known), "{known} is seen");
     }
 
+    // The design has no offline state or callback, does not expose the journal's head at the time
+    // of registration, and cannot unsubscribe or recover. `OfflineReader` is unrelated, so
+    // `offline` must match a whole name.
     let forbidden = |name: &&&str| {
         let name = name.to_lowercase().replace('_', "");
         name == "offline"

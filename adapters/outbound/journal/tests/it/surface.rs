@@ -23,7 +23,7 @@ pub(crate) fn of(root: &Path) -> String {
     let folder = root.parent().expect("a folder");
     let root = Module::load(root, folder);
     let mut items = public_items(&root, &root);
-    let names = defined(&items);
+    let names = defined_names(&items);
     let mut impls = Vec::new();
     root.public_impls(&names, &mut impls);
 
@@ -59,7 +59,8 @@ impl Module {
     fn public_impls(&self, names: &[String], found: &mut Vec<ItemImpl>) {
         for item in &self.items {
             let Item::Impl(item) = item else { continue };
-            if !subject(&item.self_ty).is_some_and(|name| names.contains(&name.to_string())) {
+            if !self_type_name(&item.self_ty).is_some_and(|name| names.contains(&name.to_string()))
+            {
                 continue;
             }
 
@@ -71,7 +72,7 @@ impl Module {
                 continue;
             }
 
-            item.items.retain_mut(bare_member);
+            item.items.retain_mut(strip_and_keep_if_public);
             // One block a type, however many there are in the sources.
             let same = |known: &&mut ItemImpl| {
                 (&known.trait_, &known.generics, &known.self_ty)
@@ -91,7 +92,7 @@ impl Module {
 }
 
 /// The name of the type that an implementation is for.
-fn subject(implementer: &Type) -> Option<&Ident> {
+fn self_type_name(implementer: &Type) -> Option<&Ident> {
     let path = match implementer {
         Type::Path(implementer) => &implementer.path,
         Type::TraitObject(object) => match object.bounds.first()? {
@@ -103,6 +104,7 @@ fn subject(implementer: &Type) -> Option<&Ident> {
     path.segments.last().map(|segment| &segment.ident)
 }
 
+/// A module's public definitions, with its public submodules inlined.
 fn public_items(module: &Module, root: &Module) -> Vec<Item> {
     let mut found = Vec::new();
     for item in &module.items {
@@ -116,16 +118,22 @@ fn public_items(module: &Module, root: &Module) -> Vec<Item> {
                 found.push(Item::Mod(item));
             }
             Item::Use(item) if is_public(&item.vis) => {
-                follow(&item.tree, module, root, item, &mut found);
+                add_reexported(&item.tree, module, root, item, &mut found);
             }
-            other => found.extend(bare(other.clone())),
+            other => found.extend(public_definition(other.clone())),
         }
     }
     found
 }
 
 /// Inlines a re-exported item, unless a public module or another crate already exposes it.
-fn follow(tree: &UseTree, module: &Module, root: &Module, whole: &ItemUse, found: &mut Vec<Item>) {
+fn add_reexported(
+    tree: &UseTree,
+    module: &Module,
+    root: &Module,
+    whole: &ItemUse,
+    found: &mut Vec<Item>,
+) {
     let UseTree::Path(path) = tree else {
         panic!("a re-export of a single name");
     };
@@ -150,6 +158,7 @@ fn follow(tree: &UseTree, module: &Module, root: &Module, whole: &ItemUse, found
     }
 }
 
+/// The names that a `use` path ends with: `a` or `{a, b}`.
 fn last_names(tree: &UseTree) -> Vec<Ident> {
     match tree {
         UseTree::Name(name) => vec![name.ident.clone()],
@@ -170,19 +179,21 @@ fn name_of(item: &Item) -> Option<&Ident> {
     }
 }
 
-fn defined(items: &[Item]) -> Vec<String> {
+fn defined_names(items: &[Item]) -> Vec<String> {
     let mut names = Vec::new();
     for item in items {
         match item {
-            Item::Mod(ItemMod { content: Some((_, items)), .. }) => names.extend(defined(items)),
+            Item::Mod(ItemMod { content: Some((_, items)), .. }) => {
+                names.extend(defined_names(items))
+            }
             item => names.extend(name_of(item).map(Ident::to_string)),
         }
     }
     names
 }
 
-/// Strips the private parts from a public definition.
-fn bare(mut item: Item) -> Option<Item> {
+/// A definition without its bodies, private fields and comments; `None` unless it is public.
+fn public_definition(mut item: Item) -> Option<Item> {
     let (public, attributes) = match &mut item {
         Item::Struct(item) => {
             hide_private(&mut item.fields);
@@ -220,14 +231,15 @@ fn bare(mut item: Item) -> Option<Item> {
         _ => return None,
     };
 
-    attributes.retain(matters);
+    attributes.retain(is_part_of_api);
     public.then_some(item)
 }
 
-fn bare_member(member: &mut ImplItem) -> bool {
+/// Strips an impl item's body and irrelevant attributes, and returns whether it is public.
+fn strip_and_keep_if_public(member: &mut ImplItem) -> bool {
     match member {
         ImplItem::Fn(member) => {
-            member.attrs.retain(matters);
+            member.attrs.retain(is_part_of_api);
             member.block = empty_block();
             is_public(&member.vis)
         }
@@ -270,7 +282,7 @@ fn hide_private(fields: &mut Fields) {
     }
 }
 
-fn matters(attribute: &Attribute) -> bool {
+fn is_part_of_api(attribute: &Attribute) -> bool {
     ["derive", "non_exhaustive", "must_use"].iter().any(|name| attribute.path().is_ident(name))
 }
 

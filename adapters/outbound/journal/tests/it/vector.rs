@@ -48,13 +48,16 @@ fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
+/// A subscription, whose consumer records its calls.
 struct Follower {
     recorder: Arc<Recorder>,
     subscription: Subscription,
+    /// The sequence of the first record that it asked for.
     from: usize,
 }
 
-/// Skips the first `syncs` syncs, then fails.
+/// Storage hooks under which the first `syncs` syncs succeed without touching the disk, and the
+/// next one fails.
 fn hooks(mut syncs: u32) -> Hooks {
     Hooks {
         sync_data: Box::new(move |_| {
@@ -96,6 +99,8 @@ fn append(journal: &Journal, vector: &mut Vec<i64>, appends: &[Append]) -> bool 
     !latched
 }
 
+/// Performs [`Operation::Subscribe`]. Returns `None` if the start is rightly rejected as lying
+/// beyond the next record.
 fn subscribe(journal: &Journal, vector: &[i64], back: i64, room: u64) -> Option<Follower> {
     let next = vector.len() as i64 + 1;
     let from = (next - back).max(1);
@@ -164,7 +169,8 @@ proptest! {
             }
         }
         // Even after a failure, a late subscriber receives the records published before it.
-        followers.extend(subscribe(&journal, &vector, i64::MAX, 3));
+        let (back_to_the_start, room) = (i64::MAX, 3);
+        followers.extend(subscribe(&journal, &vector, back_to_the_start, room));
         check(&followers, &vector);
         drop(journal);
         // A latched file stays locked until this process exits, so read a copy.

@@ -20,6 +20,7 @@ impl BestEffortBroker for Kafka {
         record: &WireRecord,
     ) -> Result<i64, Failure> {
         let parts = &self.parts;
+        // Keeps that producer running from now on, even while no outbox event needs it.
         parts.keep_isolated.store(true, Ordering::Relaxed);
 
         // A known outage fails at once instead of after the deadline.
@@ -30,14 +31,17 @@ impl BestEffortBroker for Kafka {
         let (topic, producer) =
             prepared.map_err(|failure| Failure { certainty: Certainty::NotAccepted, ..failure })?;
 
-        let mut sent = formatted_record(&topic, 0, record);
+        // librdkafka chooses the partition, unless the topic has another partitioner than its
+        // default one and the record has a key.
+        let placeholder_partition = 0;
+        let mut sent = formatted_record(&topic, placeholder_partition, record);
         sent.partition = None;
-        // The client implements the default itself.
         let partitioner = parts.setup().options.partitioners.get(&topic).copied();
         if let Some((partitioner, key)) = partitioner
             .filter(|partitioner| *partitioner != Partitioner::default())
             .zip(record.key.as_ref())
         {
+            // `topics` has the partition count of each destination.
             let partitions = self.topics().remove(destination).ok_or_else(closed)?;
             sent.partition = Some(partitioner.partition_of(key, partitions));
         }
@@ -46,8 +50,10 @@ impl BestEffortBroker for Kafka {
         match (outcome.offsets.first(), outcome.record_error) {
             (Some(offset), _) => Ok(*offset),
             (None, Some(record_error)) => {
+                // A rejected timestamp is the record's fault if the record supplied it.
                 let record_error = record_error.blame_timestamp([record]);
-                if !names_record(record_error.code) {
+                let is_caused_by_record = names_record(record_error.code);
+                if !is_caused_by_record {
                     // Closing the producer stops its own retries of the record.
                     parts.retire(&producer);
                     parts.cluster.request_probe(None);

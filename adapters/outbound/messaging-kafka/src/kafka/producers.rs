@@ -1,4 +1,6 @@
-//! The running producers, and the assignment of lanes to them.
+//! The running producers, and the assignment of lanes to them. A *lane* is the part of the outbox
+//! that goes to one partition. A producer's [`Role`] is either to serve one numbered *group* of
+//! healthy lanes, or to send the records of failed lanes one by one.
 //!
 //! librdkafka sends one request per partition, and a broker serves a connection's requests in turn.
 //! Many lanes are therefore spread over several producers, each with its own connections.
@@ -20,6 +22,7 @@ const MAX_SHARED_PRODUCERS: usize = 15;
 #[derive(Default)]
 pub(super) struct Producers {
     running: HashMap<Role, Arc<Producer>>,
+    /// By lane number. Groups are filled in the order of the lanes' first batches.
     lanes: HashMap<i32, Role>,
 }
 

@@ -1,4 +1,5 @@
-//! The broker port's conformance suite on Kafka.
+//! Runs on Kafka the conformance suite that every broker adapter must pass. It publishes on two
+//! *lanes*, each of which goes to one partition.
 
 use crate::shared_topic::{LOW_LIMIT, SharedTopic, lane};
 use application_core::relay::ports::RelayBroker;
@@ -21,16 +22,19 @@ impl BrokerSubject for Subject {
         [0, 1].map(lane)
     }
 
+    /// A payload that exceeds the topic's `max.message.bytes`.
     fn refused_payload(&self) -> String {
         format!(r#"{{"text":"{}"}}"#, "x".repeat(LOW_LIMIT as usize))
     }
 
+    /// The events that have arrived in a lane's partition, in order.
     async fn log(&self, lane: &Lane) -> Vec<Arrived> {
         self.topic.records(lane.partition)
     }
 }
 
-fn run(_: &str, case: BrokerCase) {
+/// Runs one case on a new topic. The macro below defines a test for each case.
+fn run(_name: &str, case: BrokerCase) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let (topic, kafka) = SharedTopic::with_low_limit().await;

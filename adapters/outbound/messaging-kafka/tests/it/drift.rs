@@ -1,5 +1,10 @@
 //! The adapter follows added partitions, stops a lane while its topic is missing or unsafe, and
-//! never creates a topic.
+//! never creates a topic. A *lane* sends to one partition.
+//!
+//! `topic.kafka` administers the test's topic, and `kafka` is the adapter under test.
+//! `SharedTopic::new` takes the partition count and the settings, `batch` a partition and its
+//! events, and `event` a number and a payload size. `probe_until` waits until the adapter's check
+//! of its topics fails with the given class, or succeeds for `None`.
 
 use crate::brokers::BROKER_TIMEOUT;
 use crate::harness::configuration;
@@ -77,6 +82,8 @@ async fn never_asks_the_broker_to_create_a_topic() {
     let published = kafka.publish(batch(0, vec![event(1, 10)])).await;
     assert!(matches!(published.end, BatchOutcome::Failed(_)), "{published:?}");
 
+    // A default client creates the topic `control` by asking for it, which shows that the cluster
+    // would have created `missing` too.
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", cluster.bootstrap_servers());
     let default_producer: BaseProducer = config.create().expect("producer");
@@ -87,6 +94,7 @@ async fn never_asks_the_broker_to_create_a_topic() {
     assert_eq!(names, ["control"]);
 }
 
+/// Waits until the adapter reports its only topic as usable, with this many partitions.
 async fn await_partitions(kafka: &Kafka, count: i32) {
     let deadline = Instant::now() + BROKER_TIMEOUT;
     while kafka.probe().await.is_err() || !kafka.topics().into_values().eq([count]) {
@@ -95,6 +103,8 @@ async fn await_partitions(kafka: &Kafka, count: i32) {
     }
 }
 
+/// Amazon MSK logs each operation that a principal lacks as a denial when they are requested. The
+/// gateway is a proxy, which copies the metadata responses for the test.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_watch_does_not_ask_for_authorized_operations() {
     let topic = SharedTopic::new(1, &[]).await;

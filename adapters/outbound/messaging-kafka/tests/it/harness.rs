@@ -50,6 +50,7 @@ impl Timer for RealTime {
     }
 }
 
+/// Collects the relay's reports, except those of routine polls and deliveries.
 #[derive(Default)]
 struct Observations(Mutex<Vec<Observation>>);
 
@@ -71,8 +72,9 @@ pub(crate) struct RelayHarness {
     appended: BTreeMap<String, Vec<i64>>,
     /// The number of events appended so far. Event N has the id `e-N` and the sequence N.
     events: i64,
-    /// The lane of each position.
+    /// The lane number of each event, by its position in the outbox.
     lanes: BTreeMap<i64, i32>,
+    /// Dropping this stops the relay.
     stop: Option<oneshot::Sender<()>>,
     relaying: JoinHandle<()>,
 }
@@ -111,6 +113,7 @@ impl RelayHarness {
         Self::with(plain(brokers, listener, topic))
     }
 
+    /// Starts a relay whose adapter has this configuration, which must bind `shop-events`.
     pub(crate) fn with(configuration: Configuration) -> Self {
         let shop =
             configuration.destinations.iter().find(|(name, _)| name.as_str() == "shop-events");
@@ -218,6 +221,7 @@ impl RelayHarness {
 
     /// Waits until exactly `failed` events remain, all of which have failed.
     pub(crate) async fn settled_except(&self, failed: usize) {
+        // `waiting` lists the positions of the undelivered events.
         let settled =
             || self.store.waiting().len() == failed && self.failed_events().len() == failed;
         self.until("everything is settled", settled).await;

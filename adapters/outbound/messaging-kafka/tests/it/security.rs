@@ -1,4 +1,9 @@
 //! TLS, SASL and ACL failures, and credential rotation under a running relay.
+//!
+//! `Brokers` is a real cluster with the nodes 1 to 3. Its `topic` takes a partition count and each
+//! partition's replicas, and `reissue` gives the brokers new certificates from a CA. `RelayHarness`
+//! runs the relay, which sends the events that a test appends. `probe_until(kafka, None)` waits
+//! until the adapter can use its topic.
 
 use crate::acls::{self, Operation, PRODUCER};
 use crate::authority::Authority;
@@ -45,19 +50,17 @@ async fn rejection(attempt: impl AsyncFn() -> Failure) -> Failure {
     attempt().await
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn classifies_access_failures_and_rotates_secrets_under_load() {
-    let (brokers, _lock) = Brokers::exclusive().await;
-    let topic = brokers
-        .topic(PARTITIONS, |partition| vec![partition % 3 + 1, (partition + 1) % 3 + 1])
-        .await;
+/// Each wrong setting has its own failure class. Only the first of the `USERS` has ACLs on `topic`.
+async fn assert_wrong_settings_are_classified(
+    brokers: &Brokers,
+    topic: &str,
+    other_ca: &Authority,
+) {
     let [(user, password), (other_user, other_password)] = USERS;
     let trusted = brokers.authority.pem.as_str();
-    let other_ca = Authority::create("another authority");
-    acls::grant(brokers.controller(), user, &topic, &PRODUCER);
 
-    // Each wrong setting has its own failure class. The certificates do not name the IP address.
-    let mut by_address = secure(brokers, &topic, user, password, trusted);
+    // The certificates do not name the IP address.
+    let mut by_address = secure(brokers, topic, user, password, trusted);
     for broker in &mut by_address.connection.brokers {
         *broker = broker.replace("localhost", "127.0.0.1");
     }
@@ -65,18 +68,18 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     for (case, wrong, class) in [
         (
             "password",
-            secure(brokers, &topic, user, "guessed", trusted),
+            secure(brokers, topic, user, "guessed", trusted),
             FailureClass::AuthenticationFailed,
         ),
         (
             "authority",
-            secure(brokers, &topic, user, password, &other_ca.pem),
+            secure(brokers, topic, user, password, &other_ca.pem),
             FailureClass::TlsFailed,
         ),
         ("host name", by_address, FailureClass::TlsFailed),
         (
             "rights",
-            secure(brokers, &topic, other_user, other_password, trusted),
+            secure(brokers, topic, other_user, other_password, trusted),
             FailureClass::Unauthorized,
         ),
     ] {
@@ -84,6 +87,20 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
         let failure = rejection(async || kafka.probe().await.expect_err(case)).await;
         assert_eq!(failure.class, class, "{case}: {failure}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn classifies_access_failures_and_rotates_secrets_under_load() {
+    let (brokers, _lock) = Brokers::exclusive().await;
+    let topic = brokers
+        .topic(PARTITIONS, |partition| vec![partition % 3 + 1, (partition + 1) % 3 + 1])
+        .await;
+    let [(user, password), (_, other_password)] = USERS;
+    let trusted = brokers.authority.pem.as_str();
+    let other_ca = Authority::create("another authority");
+    acls::grant(brokers.controller(), user, &topic, &PRODUCER);
+
+    assert_wrong_settings_are_classified(brokers, &topic, &other_ca).await;
 
     let mut harness = RelayHarness::with(secure(brokers, &topic, user, password, trusted));
     harness.append(1_000);
@@ -96,9 +113,7 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     acls::grant(brokers.controller(), user, &topic, &[Operation::Write]);
     harness.settled().await;
 
-    // Rotate the password and the CA while events are appended.
-    const NEW_PASSWORD: &str = "pa55-of-the-next-month-c0de";
-    let old_and_new_ca = format!("{trusted}{}", other_ca.pem);
+    // A reload with a wrong password is rejected.
     let guessed = secure(brokers, &topic, user, "guessed", trusted);
 
     // A reload accepts the wrong password if validation times out.
@@ -114,6 +129,9 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     };
     assert_eq!(rejection(renew).await.class, FailureClass::AuthenticationFailed);
 
+    // Rotate the password and the CA while events are appended.
+    const NEW_PASSWORD: &str = "pa55-of-the-next-month-c0de";
+    let old_and_new_ca = format!("{trusted}{}", other_ca.pem);
     harness
         .append_during(async {
             brokers.set_password(user, NEW_PASSWORD).await;
@@ -152,6 +170,8 @@ async fn refuses_a_broker_certificate_that_is_not_valid_yet() {
     assert_refused_until_renewed("future", Authority::future_broker).await;
 }
 
+/// Installs the invalid broker certificate that `certificate` issues, and asserts that TLS fails
+/// with it and works again once it is renewed. The cluster is restored before the final assertion.
 async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) -> String) {
     let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(1, |_| vec![1]).await;

@@ -60,6 +60,7 @@ pub(crate) fn event(number: i64, bytes: usize) -> OutboxEvent {
     }
 }
 
+/// Sends batches to one partition of the destination `shop-events`.
 struct Sender {
     kafka: Kafka,
     partition: i32,
@@ -109,6 +110,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     // A lane sends to one partition, and a producer serves 16 lanes, so these need two producers.
     const LANES: i32 = 17;
     let (brokers, _lock) = Brokers::exclusive().await;
+    // The closure gives each partition's replicas.
     let topic = brokers.topic(17, |_| vec![1, 2]).await;
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
     let plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
@@ -116,6 +118,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     kafka.partitions().await.expect("a usable topic");
 
     let mut sender = Sender { kafka, partition: 0 };
+    // Sends one event on each lane, and returns the names of the producers that were used.
     let producers = async |sender: &mut Sender| {
         let mut names = Vec::new();
         for partition in 0..LANES {
@@ -152,61 +155,13 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let partitions = sender.kafka.partitions().await.expect("a usable topic");
     assert_eq!(partitions, [(destination.clone(), 2)].into());
 
-    let events = |numbers: std::ops::Range<i64>, bytes| {
-        numbers.map(|number| event(number, bytes)).collect::<Vec<_>>()
-    };
+    // Each step continues at the offset at which the previous one ended.
+    sends_only_the_first_record(&sender).await;
+    sends_whole_batches_in_order(&sender).await;
+    let next = cuts_a_batch_to_the_buffer(&sender).await;
+    stops_at_a_rejected_record(&sender, next).await;
 
-    // A batch is not sent if its predecessor is unknown or was only partly sent.
-    let stray = sender.send(batch_id(1).following(9), events(0..3, 10)).await;
-    assert_eq!((stray.offsets, stray.end), (vec![], BatchOutcome::Short));
-
-    let (first, follower) = tokio::join!(
-        sender.send(batch_id(2), events(0..3, 10)),
-        sender.send(batch_id(3).following(2), events(3..6, 10))
-    );
-    assert_eq!((first.offsets, first.end), (vec![0], BatchOutcome::Short));
-    assert_eq!((follower.offsets, follower.end), (vec![], BatchOutcome::Short));
-
-    // Now that a record is acknowledged, whole batches are sent.
-    let called = Instant::now();
-    let whole = sender.send(batch_id(4), events(1..4, 10));
-    let follower = sender.send(batch_id(5).following(4), events(4..6, 10));
-    let time_to_call = called.elapsed();
-    let (whole, follower) = tokio::join!(whole, follower);
-
-    // A batch reaches the client only after its predecessor ends.
-    // That wait counts as send time, not broker time.
-    assert!(time_to_call + follower.send >= whole.took);
-    assert!(follower.took > follower.send);
-    assert_eq!((whole.offsets, whole.end), (vec![1, 2, 3], BatchOutcome::Complete));
-    assert_eq!((follower.offsets, follower.end), (vec![4, 5], BatchOutcome::Complete));
-    assert_eq!(whole.producer, follower.producer);
-
-    // A batch that exceeds the buffer is cut to the prefix that fits.
-    let large = sender.send(batch_id(6), events(6..16, 500_000)).await;
-    assert_eq!(large.end, BatchOutcome::Short);
-    assert!((1..10).contains(&large.offsets.len()), "{:?}", large.offsets);
-    let next = 6 + i64::try_from(large.offsets.len()).expect("few");
-
-    // When the client rejects a record, earlier records are acknowledged and later ones are not
-    // sent.
-    let mut with_giant = events(next..next + 3, 10);
-    with_giant[1] = event(next + 1, 1_100_000);
-
-    for alone in [false, true] {
-        let refused = sender.send(Sending { alone, ..batch_id(7) }, with_giant.clone()).await;
-        assert_eq!(refused.offsets.len(), 1, "{refused:?}");
-        let BatchOutcome::Refused(failure) = refused.end else {
-            panic!("{:?}", refused.end);
-        };
-        assert_eq!(failure.class, FailureClass::RecordTooLarge);
-    }
-
-    let lane = Lane {
-        number: 1,
-        destination: LogicalDestinationId::parse("shop-events").expect("valid"),
-        partition: 1,
-    };
+    let lane = Lane { number: 1, destination: destination.clone(), partition: 1 };
     assert_eq!(sender.kafka.check_topic(&lane).await, TopicCheck::AsBound);
 
     // A best-effort record, which bypasses the outbox, is acknowledged with its offset.
@@ -224,6 +179,66 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let record =
         tokio::task::block_in_place(|| read_one(&servers, &topic, sender.partition, offset));
     assert_is_recent_record_of_event_2(&record);
+}
+
+/// The events with these numbers, each with a payload of about `bytes`.
+fn events(numbers: std::ops::Range<i64>, bytes: usize) -> Vec<OutboxEvent> {
+    numbers.map(|number| event(number, bytes)).collect()
+}
+
+/// Stores event 0 on a new producer.
+async fn sends_only_the_first_record(sender: &Sender) {
+    // A batch is not sent if its predecessor is unknown or was only partly sent.
+    let stray = sender.send(batch_id(1).following(9), events(0..3, 10)).await;
+    assert_eq!((stray.offsets, stray.end), (vec![], BatchOutcome::Short));
+
+    let (first, follower) = tokio::join!(
+        sender.send(batch_id(2), events(0..3, 10)),
+        sender.send(batch_id(3).following(2), events(3..6, 10))
+    );
+    assert_eq!((first.offsets, first.end), (vec![0], BatchOutcome::Short));
+    assert_eq!((follower.offsets, follower.end), (vec![], BatchOutcome::Short));
+}
+
+/// Now that a record is acknowledged, whole batches are sent. Stores events 1 to 5.
+async fn sends_whole_batches_in_order(sender: &Sender) {
+    let called = Instant::now();
+    let whole = sender.send(batch_id(4), events(1..4, 10));
+    let follower = sender.send(batch_id(5).following(4), events(4..6, 10));
+    let time_to_call = called.elapsed();
+    let (whole, follower) = tokio::join!(whole, follower);
+
+    // A batch reaches the client only after its predecessor ends.
+    // That wait counts as send time, not broker time.
+    assert!(time_to_call + follower.send >= whole.took);
+    assert!(follower.took > follower.send);
+    assert_eq!((whole.offsets, whole.end), (vec![1, 2, 3], BatchOutcome::Complete));
+    assert_eq!((follower.offsets, follower.end), (vec![4, 5], BatchOutcome::Complete));
+    assert_eq!(whole.producer, follower.producer);
+}
+
+/// A batch that exceeds the buffer is cut to the prefix that fits. Returns the number of the first
+/// event that was not stored.
+async fn cuts_a_batch_to_the_buffer(sender: &Sender) -> i64 {
+    let large = sender.send(batch_id(6), events(6..16, 500_000)).await;
+    assert_eq!(large.end, BatchOutcome::Short);
+    assert!((1..10).contains(&large.offsets.len()), "{:?}", large.offsets);
+    6 + i64::try_from(large.offsets.len()).expect("few")
+}
+
+/// When the client rejects a record, earlier records are acknowledged and later ones are not sent.
+async fn stops_at_a_rejected_record(sender: &Sender, next: i64) {
+    let mut with_giant = events(next..next + 3, 10);
+    with_giant[1] = event(next + 1, 1_100_000);
+
+    for alone in [false, true] {
+        let refused = sender.send(Sending { alone, ..batch_id(7) }, with_giant.clone()).await;
+        assert_eq!(refused.offsets.len(), 1, "{refused:?}");
+        let BatchOutcome::Refused(failure) = refused.end else {
+            panic!("{:?}", refused.end);
+        };
+        assert_eq!(failure.class, FailureClass::RecordTooLarge);
+    }
 }
 
 /// Checks the record's value, key and headers, and that its timestamp is under two minutes old.

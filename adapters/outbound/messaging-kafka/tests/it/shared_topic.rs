@@ -19,6 +19,7 @@ pub(crate) const LOW_LIMIT: u32 = 50_000;
 
 pub(crate) struct SharedTopic {
     pub(crate) name: String,
+    /// Administers the topic on the broker.
     pub(crate) kafka: Topic,
 }
 
@@ -34,6 +35,7 @@ impl SharedTopic {
     /// broker rejects a record above [`LOW_LIMIT`].
     pub(crate) async fn with_low_limit() -> (Self, Kafka) {
         let topic = Self::new(2, &[("max.message.bytes", &LOW_LIMIT.to_string())]).await;
+        // The client's limit is the largest of its destinations', so a second topic raises it.
         let other = Self::new(1, &[]).await;
         let kafka = start(&[
             ("shop-events", &topic.name, LOW_LIMIT),
@@ -70,6 +72,7 @@ impl SharedTopic {
     }
 }
 
+/// The lane, or part of the outbox, that goes to this partition of the destination `shop-events`.
 pub(crate) fn lane(partition: i32) -> Lane {
     Lane {
         number: partition,
@@ -104,6 +107,7 @@ pub(crate) async fn probe_until(kafka: &Kafka, class: Option<FailureClass>) -> O
     }
 }
 
+/// Starts an adapter. Each topic is given as (destination, topic, maximum message bytes).
 fn start(topics: &[(&str, &str, u32)]) -> Kafka {
     let mut configuration = configuration(vec![bootstrap()], Security::Plaintext, topics);
     configuration.connection.timeout = Connection::TIMEOUT;

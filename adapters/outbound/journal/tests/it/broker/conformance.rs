@@ -1,5 +1,5 @@
-//! Runs the broker conformance suite.
-//! A journal is one partition, so each lane gets its own journal.
+//! Runs the conformance suite that every broker adapter must pass. It publishes on two *lanes*,
+//! which are independent ordered streams. A journal is one partition, so each lane gets its own.
 
 use application_core::relay::ports::Routes;
 use application_core::relay::ports::{Batch, PublishResult, RelayBroker, TopicCheck};
@@ -68,10 +68,12 @@ impl BrokerSubject for Journals {
         })
     }
 
+    /// A payload that makes the envelope too large for a record.
     fn refused_payload(&self) -> String {
         format!(r#"{{"text":"{}"}}"#, "x".repeat(MAX_ENVELOPE_BYTES))
     }
 
+    /// The events that have arrived on a lane, in order.
     async fn log(&self, lane: &Lane) -> Vec<Arrived> {
         let mut reader = self.of(lane).journal().reader().expect("a reader");
         let mut log = Vec::new();
@@ -88,7 +90,8 @@ impl BrokerSubject for Journals {
     }
 }
 
-fn run(_: &str, case: BrokerCase) {
+/// Runs one case on new journals. The macro below defines a test for each case.
+fn run(_name: &str, case: BrokerCase) {
     let folder = tempfile::tempdir().expect("a folder");
     let open = |name| JournalBroker::open(&folder.path().join(name)).expect("opened");
     let journals = Journals(["first", "second"].map(open));

@@ -24,6 +24,7 @@ const MAX_SECONDS: i64 = 31_556_889_864_403_199;
 /// Each row has seconds, nanoseconds, the key, whether it is traced, and the envelope.
 fn published() -> Vec<EnvelopePublished> {
     let key = |number: u8| *Sha256Digest::of(format!("golden-key-{number}").as_bytes()).as_bytes();
+    // Arbitrary but fixed bytes, which differ between records. The script uses the same formula.
     let patterned = |number: usize, length: usize| -> Vec<u8> {
         (0..length).map(|index| (number * 31 + index * 7) as u8).collect()
     };

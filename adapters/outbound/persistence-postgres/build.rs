@@ -1,6 +1,9 @@
 //! Lists the files of `migrations/` for `src/migrate/source.rs`, so that adding a file is enough to
 //! add a migration.
 //!
+//! A *versioned* migration, `0001_NAME.sql`, is applied once. A *repeatable* one, `R__NAME.sql`,
+//! has current definitions, and is applied again whenever those change.
+//!
 //! Invariant: versioned migrations are numbered from 1 without gaps or duplicates, or the build
 //! fails.
 

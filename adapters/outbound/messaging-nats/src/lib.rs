@@ -1,4 +1,11 @@
-//! The NATS adapter: provisioning, the executor's transport, and a [`Worker`] for peers.
+//! The NATS adapter.
+//!
+//! A NATS *contract* declares operations, and the streams and consumers that they need. The
+//! *executor* coordinates an operation through a [`Connection`], and a [`Worker`] does one of its
+//! steps. Separately, [`jetstream`] lets the outbox publish its events to streams.
+//!
+//! This file has the [`Provisioner`], which compares a contract's streams and consumers with those
+//! on the server, and creates missing ones.
 //!
 //! Invariant: provisioning only creates missing resources that a contract owns, and compares the
 //! configuration that the server reports.
@@ -166,7 +173,9 @@ impl Provisioner {
     }
 }
 
-fn state_from(wanted: &Wanted, response: &Value, equal: State) -> Result<State, Error> {
+/// Interprets JetStream's response to an info or create request. `state_if_equal` is the result if
+/// the reported configuration is the wanted one.
+fn state_from(wanted: &Wanted, response: &Value, state_if_equal: State) -> Result<State, Error> {
     if let Some(error) = response.get("error") {
         // JetStream also returns 404 for a consumer whose stream is missing.
         if error.get("code") == Some(&json!(404)) {
@@ -182,7 +191,7 @@ fn state_from(wanted: &Wanted, response: &Value, equal: State) -> Result<State, 
 
     let found = response.get("config").ok_or_else(|| Error::Answer(name(wanted)))?;
     let differences = differences(&wanted.config, found);
-    Ok(if differences.is_empty() { equal } else { State::Different(differences) })
+    Ok(if differences.is_empty() { state_if_equal } else { State::Different(differences) })
 }
 
 fn name(wanted: &Wanted) -> String {

@@ -1,5 +1,6 @@
 //! Recognizes denied publishes.
-//! The server reports one as an error of the connection, and the request times out.
+//! The server reports one as an error of the connection, and the request times out. So this module
+//! keeps the connection's recent errors, and searches their text for the subject.
 
 use async_nats::{Client, HeaderMap, ServerError, SubscribeError};
 use std::collections::HashMap;
@@ -8,14 +9,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// An error that recurs after a gap of this length is logged again.
-const QUIET: Duration = Duration::from_secs(60);
+/// How long an error is remembered. One that recurs after a longer gap is logged again.
+const ERROR_MEMORY: Duration = Duration::from_secs(60);
 /// The server rejects a publish with this reserved reply subject, but only after it has checked the
 /// permission.
 const RESERVED_REPLY: &str = "_R_.countersign-preflight";
 
 /// The end of a subject to which no server accepts a subscription, because `>` must be last.
-const MALFORMED: &str = ">.countersign-barrier";
+const MALFORMED_SUBJECT_END: &str = ">.countersign-barrier";
 /// The server's answer to that subscription, unless it is denied.
 const INVALID_SUBJECT: &str = "Invalid Subject";
 
@@ -23,7 +24,7 @@ const INVALID_SUBJECT: &str = "Invalid Subject";
 #[derive(Clone, Default)]
 pub(crate) struct ServerErrors {
     recent: watch::Sender<HashMap<String, Instant>>,
-    /// When the last barrier that was passed had started.
+    /// When the latest completed call of [`Self::barrier`] provoked its error.
     barrier: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
@@ -32,18 +33,21 @@ impl ServerErrors {
     pub(crate) fn record(&self, error: &ServerError) {
         let error = error.to_string();
         self.recent.send_modify(|recent| {
-            recent.retain(|_, at| at.elapsed() < QUIET);
-            // An executor can do without STREAM.INFO, and a relay reports that denial itself.
-            let is_probe = [RESERVED_REPLY, MALFORMED, INVALID_SUBJECT, ".STREAM.INFO."]
-                .iter()
-                .any(|text| error.contains(text));
-            if !recent.contains_key(&error) && !is_probe {
+            recent.retain(|_, at| at.elapsed() < ERROR_MEMORY);
+            // This module provokes the first three errors on purpose. A caller that is denied
+            // STREAM.INFO either does without it or reports the denial itself.
+            let is_expected =
+                [RESERVED_REPLY, MALFORMED_SUBJECT_END, INVALID_SUBJECT, ".STREAM.INFO."]
+                    .iter()
+                    .any(|text| error.contains(text));
+            if !recent.contains_key(&error) && !is_expected {
                 tracing::warn!(%error, "the NATS server reported an error");
             }
             recent.insert(error, Instant::now());
         });
     }
 
+    /// Whether the server has denied a publish to the subject since this time.
     pub(crate) fn denied_publish(&self, subject: &str, since: Instant) -> bool {
         mentions(&self.recent.borrow(), &denial(subject), since)
     }
@@ -61,15 +65,17 @@ impl ServerErrors {
     pub(crate) async fn barrier(&self, client: &Client) -> Result<(), SubscribeError> {
         let called = Instant::now();
         let mut last = self.barrier.lock().await;
+        // A barrier that started while this call waited for the lock covers its messages too.
         if last.is_some_and(|started| started > called) {
             return Ok(());
         }
 
         let started = Instant::now();
         let mut errors = self.recent.subscribe();
-        let _rejected = client.subscribe(format!("_INBOX.{MALFORMED}")).await?;
+        let _rejected = client.subscribe(format!("_INBOX.{MALFORMED_SUBJECT_END}")).await?;
         let answered = errors.wait_for(|recent| {
-            mentions(recent, INVALID_SUBJECT, started) || mentions(recent, MALFORMED, started)
+            mentions(recent, INVALID_SUBJECT, started)
+                || mentions(recent, MALFORMED_SUBJECT_END, started)
         });
         drop(answered.await);
 
@@ -82,7 +88,7 @@ impl ServerErrors {
         let denial = denial(subject);
         let mut errors = self.recent.subscribe();
         let denied = errors.wait_for(|recent| {
-            recent.iter().any(|(error, at)| at.elapsed() < QUIET && error.contains(&denial))
+            recent.iter().any(|(error, at)| at.elapsed() < ERROR_MEMORY && error.contains(&denial))
         });
         drop(denied.await);
     }
@@ -122,10 +128,12 @@ impl ServerErrors {
     }
 }
 
+/// The text with which the server denies a publish to the subject.
 fn denial(subject: &str) -> String {
     format!("Permissions Violation for Publish to {subject:?}")
 }
 
+/// Whether an error that contains `text` has occurred since this time.
 fn mentions(recent: &HashMap<String, Instant>, text: &str, since: Instant) -> bool {
     recent.iter().any(|(error, at)| *at >= since && error.contains(text))
 }

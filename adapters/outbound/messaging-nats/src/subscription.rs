@@ -26,7 +26,7 @@ pub(crate) struct CoreSubscription(Subscriber);
 pub(crate) struct PullSubscription {
     connection: Connection,
     /// The subject for pull requests.
-    next: String,
+    pull_subject: String,
     /// The prefix of the reply subjects. Each pull request appends its number, from `pulls`.
     inbox: String,
     /// Outlives each pull request, so that late messages go into the next batch instead of waiting
@@ -34,7 +34,7 @@ pub(crate) struct PullSubscription {
     messages: Subscriber,
     pulls: u64,
     /// The acknowledgement subjects of the last batch.
-    receipts: Vec<Subject>,
+    ack_subjects: Vec<Subject>,
 }
 
 impl CoreSubscription {
@@ -52,6 +52,7 @@ impl Subscription for CoreSubscription {
         Ok(batch.map(|message| incoming(&message, None)).collect())
     }
 
+    /// Core NATS has no acknowledgements.
     async fn settle(&mut self, _: &[Disposition]) -> Result<(), Cause> {
         Ok(())
     }
@@ -62,14 +63,14 @@ impl PullSubscription {
         let inbox = connection.client.new_inbox();
         Ok(Self {
             connection: connection.clone(),
-            next: format!(
+            pull_subject: format!(
                 "{}.CONSUMER.MSG.NEXT.{}.{}",
                 connection.api, consumer.stream, consumer.name
             ),
             messages: CoreSubscription::open(connection, &format!("{inbox}.*")).await?.0,
             inbox,
             pulls: 0,
-            receipts: Vec::new(),
+            ack_subjects: Vec::new(),
         })
     }
 }
@@ -78,7 +79,7 @@ impl PullSubscription {
 impl Subscription for PullSubscription {
     async fn next(&mut self, limit: usize) -> Result<Vec<Incoming>, Cause> {
         self.connection.require_connected().await?;
-        self.receipts.clear();
+        self.ack_subjects.clear();
         self.pulls += 1;
         let reply = format!("{}.{}", self.inbox, self.pulls);
 
@@ -87,7 +88,7 @@ impl Subscription for PullSubscription {
         let pull =
             json!({"batch": limit, "no_wait": true, "expires": PULL_EXPIRY.as_nanos()}).to_string();
         let sent = self.connection.client.publish_with_reply(
-            self.next.clone(),
+            self.pull_subject.clone(),
             reply.clone(),
             pull.into(),
         );
@@ -99,18 +100,18 @@ impl Subscription for PullSubscription {
             let message = match timeout(max_wait, self.messages.next()).await {
                 Ok(message) => message.ok_or(CLOSED)?,
                 Err(_) if batch.is_empty() => {
-                    return Err(format!("{}: no response in time", self.next).into());
+                    return Err(format!("{}: no response in time", self.pull_subject).into());
                 }
                 Err(_) => break,
             };
 
             match message.status {
                 None => {
-                    if let Some(receipt) = &message.reply
-                        && let Some(stored_ms) = stored_ms(receipt)
+                    if let Some(ack_subject) = &message.reply
+                        && let Some(stored_ms) = stored_ms(ack_subject)
                     {
                         batch.push(incoming(&message, Some(stored_ms)));
-                        self.receipts.push(receipt.clone());
+                        self.ack_subjects.push(ack_subject.clone());
                     }
                 }
                 // A status for an earlier pull request.
@@ -122,7 +123,7 @@ impl Subscription for PullSubscription {
                 Some(status) => {
                     let reason =
                         message.description.as_deref().unwrap_or("the consumer is unavailable");
-                    return Err(format!("{}: {reason} ({status})", self.next).into());
+                    return Err(format!("{}: {reason} ({status})", self.pull_subject).into());
                 }
             }
         }
@@ -131,16 +132,16 @@ impl Subscription for PullSubscription {
 
     async fn settle(&mut self, dispositions: &[Disposition]) -> Result<(), Cause> {
         let client = &self.connection.client;
-        let receipts = std::mem::take(&mut self.receipts);
+        let ack_subjects = std::mem::take(&mut self.ack_subjects);
         let settled = async {
-            for (receipt, disposition) in receipts.into_iter().zip(dispositions) {
+            for (ack_subject, disposition) in ack_subjects.into_iter().zip(dispositions) {
                 let acknowledgement = match disposition {
                     Disposition::Acknowledge => "+ACK".to_owned(),
                     Disposition::Redeliver(delay) => {
                         format!("-NAK {}", json!({"delay": delay.as_nanos()}))
                     }
                 };
-                client.publish(receipt, acknowledgement.into()).await?;
+                client.publish(ack_subject, acknowledgement.into()).await?;
             }
             Ok(client.flush().await?)
         };
@@ -152,10 +153,10 @@ fn incoming(message: &Message, stored_ms: Option<u64>) -> Incoming {
     Incoming { subject: message.subject.to_string(), payload: message.payload.to_vec(), stored_ms }
 }
 
-/// Reads the time from
+/// Reads when the stream stored a message, in Unix milliseconds, from its acknowledgement subject:
 /// `$JS.ACK.[DOMAIN.ACCOUNT.]STREAM.CONSUMER.DELIVERIES.SEQUENCE.SEQUENCE.NANOSECONDS.PENDING`.
-fn stored_ms(receipt: &str) -> Option<u64> {
-    let tokens: Vec<&str> = receipt.strip_prefix("$JS.ACK.")?.split('.').collect();
+fn stored_ms(ack_subject: &str) -> Option<u64> {
+    let tokens: Vec<&str> = ack_subject.strip_prefix("$JS.ACK.")?.split('.').collect();
     let nanoseconds = match tokens[..] {
         [_stream, _consumer, _, _, _, nanoseconds, _pending] => nanoseconds,
         [_domain, _account, _stream, _consumer, _, _, _, nanoseconds, ..] => nanoseconds,

@@ -115,6 +115,7 @@ impl Worker {
         }
     }
 
+    /// Runs the handler on one request, stores its result, and then acknowledges the request.
     async fn handle<R, A, E, F>(&self, message: Message, handler: &impl Fn(R) -> F)
     where
         R: DeserializeOwned,
@@ -122,13 +123,14 @@ impl Worker {
         E: Display,
         F: Future<Output = Result<A, E>>,
     {
-        let Some(receipt) = &message.reply else {
+        let Some(ack_subject) = &message.reply else {
             return;
         };
 
         // A lost acknowledgement only causes a redelivery.
+        // `+ACK` completes the request, `+TERM` discards it, and `+WPI` reports work in progress.
         let acknowledge = async |word: &'static str| {
-            let _ = self.connection.client.publish(receipt.clone(), word.into()).await;
+            let _ = self.connection.client.publish(ack_subject.clone(), word.into()).await;
         };
 
         let id = message.headers.as_ref().and_then(|headers| headers.get("Nats-Msg-Id"));
@@ -144,8 +146,15 @@ impl Worker {
         let work = async {
             let result = handler(request).await.map_err(|error| error.to_string())?;
             let payload = serde_json::to_vec(&result).map_err(|error| error.to_string())?;
-            let id = id.map(|id| format!("{id}.result"));
-            let stored = self.connection.store(&self.result_subject, None, id.as_deref(), payload);
+            // The derived id lets the stream deduplicate the result of a redelivered request.
+            let result_id = id.map(|id| format!("{id}.result"));
+            let any_stream = None;
+            let stored = self.connection.store(
+                &self.result_subject,
+                any_stream,
+                result_id.as_deref(),
+                payload,
+            );
             stored.await.map_err(|error| error.to_string())
         };
 

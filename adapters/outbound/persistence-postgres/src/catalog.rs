@@ -1,5 +1,9 @@
 //! Reads and writes the whole catalog for `contracts publish`, `preflight` and `dev`. The
 //! statements are those of `relay/catalog.rs` and its neighbours.
+//!
+//! The *catalog* is the published configuration. It has the *bindings*, each of which maps a
+//! logical destination to a topic, and the *contract versions*, which are event types with their
+//! schemas. *Append rules* are the conditions that they impose on a writer of events.
 
 use crate::{AppendRules, PostgresStore};
 use application_core::catalog::{Binding, Catalog, CatalogStore, ContractVersion, Version};
@@ -22,6 +26,7 @@ impl CatalogStore for PostgresStore {
         };
         let mut rules = self.append_rules().await?;
 
+        // The settings are read as separate maps, and merged into the bindings and the versions.
         let mut formats = self.destination_formats().await?;
         let mut options = self.destination_options().await?;
         for binding in &mut catalog.bindings {
@@ -40,6 +45,7 @@ impl CatalogStore for PostgresStore {
             version.locks_aggregates = rules.locks_aggregates.remove(&key).unwrap_or_default();
         }
 
+        // A pin ties a contract version to its schema in a schema registry.
         for pin in self.schema_pins().await? {
             catalog.add_registry_schema(&pin.contract, pin.schema);
         }
@@ -85,6 +91,7 @@ impl CatalogStore for PostgresStore {
         self.place_unsent_events(destination).await
     }
 
+    /// The name of each published version, and whether it is retired.
     async fn retirements(&self) -> Result<Vec<(String, bool)>, StoreError> {
         self.contract_retirements().await
     }

@@ -1,5 +1,6 @@
 //! Asks whether the database may be a copy, such as a restored backup, which must not send or
-//! consume events. A *sign* of that is other object ids, or another server at an unknown address.
+//! consume events. There are two *signs* of that: its objects have other PostgreSQL OIDs than
+//! before, or it is on another server that is reached at an unknown address.
 //! To *enter service* is to pass this check, and be recorded as a process that uses the database.
 //! `R__05_inbox_copies_signs.sql` has the rules.
 //!
@@ -40,7 +41,7 @@ impl PostgresStore {
         decode(sign, addresses)
     }
 
-    /// The sign that `status` shows, whatever this store's URL is.
+    /// The sign that the `status` command shows, whatever this store's URL is.
     pub(crate) async fn reported_copy(&self) -> Result<Option<CopySign>, StoreError> {
         let read = || {
             sqlx::query(
@@ -60,6 +61,8 @@ impl PostgresStore {
     }
 }
 
+/// Converts the name of a sign, as the SQL functions return it. `addresses` are those that an
+/// `ADDRESS` sign is about.
 fn decode(sign: Option<String>, addresses: Option<Vec<String>>) -> Result<Option<CopySign>> {
     Ok(match sign.as_deref() {
         None => None,

@@ -43,6 +43,7 @@ impl PostgresStore {
             return self.migrate_schema(report).await;
         }
 
+        // Check first, so that a database in use is not even migrated.
         self.run(async |mut tx| {
             require_unused(&mut tx).await?;
             tx.commit().await
@@ -50,10 +51,12 @@ impl PostgresStore {
         .await?;
 
         self.migrate_schema(&mut report).await?;
+        // All that can remain is the import of layout 1, the tables of the first prototype.
         if !self.is_migrated().await? {
             return Err(in_use("has a layout 1 outbox").into());
         }
 
+        // Check again while appends are blocked, because one may have committed since.
         self.run(async |mut tx| {
             tx.simple("SELECT countersign.hold_appends()").await?;
             require_unused(&mut tx).await?;
@@ -68,15 +71,17 @@ impl PostgresStore {
         Ok(())
     }
 
-    /// The name of a running `serve` from which `dev` would take events. Requires the schema's owner.
+    /// The name of a running `countersign serve` process that sends this outbox to a broker, and
+    /// from which `dev` would take events. Requires the schema's owner.
     #[doc(hidden)]
     pub async fn broker_relay(&self) -> Result<Option<String>, StoreError> {
         let find = || sqlx::query(include_str!("broker_relay.sql"));
         Ok(self.run_query(find).await?.optional_scalar()?)
     }
 
-    /// Records that `dev` has taken the events up to a position, so that a later `serve` does not
-    /// miss them in a topic.
+    /// Records that `dev` has published the events up to an outbox position to its logs, so that a
+    /// later `serve` does not report them as missing from a topic. It does nothing unless the
+    /// database is marked, because `journal_end()` is null there.
     #[doc(hidden)]
     pub async fn mark_journaled(&self, position: i64) -> Result<(), StoreError> {
         let mark = "UPDATE countersign.outbox_reconciliation SET start_position = $1 + 1 WHERE countersign.journal_end() IS NOT NULL AND start_position <= $1";
@@ -102,15 +107,16 @@ impl PostgresStore {
                 ));
             }
 
+            // This trigger rejects any change or deletion of a published contract.
             tx.simple("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows").await?;
             for contract in contracts {
-                let changed = "DELETE FROM countersign.outbox_contract \
+                let delete_if_changed = "DELETE FROM countersign.outbox_contract \
                                WHERE contract_id = $1 AND payload_version = $2 \
                     AND (destination, aggregate_type, ordered, requeue_horizon, \
                     sensitivity, schema, event_type, tombstone) \
                         IS DISTINCT FROM ($3, $4, $5, $6 * interval '1 second', $7, $8, \
                         $9, $10)";
-                tx.execute(with_contract(changed, contract, formats)).await?;
+                tx.execute(with_contract(delete_if_changed, contract, formats)).await?;
                 tx.execute(with_contract(PUBLISH_CONTRACT, contract, formats)).await?;
             }
 
@@ -142,7 +148,7 @@ fn in_use(reason: &str) -> Fault {
     ))
 }
 
-/// False if the table does not exist.
+/// Whether a table has a row that meets the SQL condition. False if the table does not exist.
 async fn has_row(tx: &mut Tx, table: &str, condition: &str) -> Result<bool, Fault> {
     for query in [
         format!("SELECT WHERE to_regclass('countersign.{table}') IS NOT NULL"),

@@ -148,7 +148,8 @@ impl From<sqlx::Error> for Fault {
             (UNIQUE_VIOLATION, _) if server_error.schema() == Some("countersign") => {
                 Self::Again(what)
             }
-            // Retention raced with a legal hold or a resend of the same event.
+            // The deletion of an old event raced with a legal hold on it, or with a resend, which
+            // writes `outbox_placement`.
             (FOREIGN_KEY_VIOLATION, _)
                 if matches!(
                     server_error.table(),
@@ -175,7 +176,7 @@ impl From<sqlx::Error> for Fault {
                     "{what}; the server rejected a connection setting, so check `options` in the database URL and the server log"
                 ))
             }
-            // Invalid data, a bug, or an error raised by Countersign's SQL functions.
+            // Invalid data (22, 23), a bug (3F, 42), or an error from Countersign's SQL functions.
             (_, "22" | "23" | "3F" | "42" | "CS") => Self::Refused(what),
             _ => Self::Unavailable(what),
         }

@@ -16,12 +16,13 @@ pub struct Exposure(Vec<OpenDatabase>);
 /// A row of `exposure.sql`. Its names are SQL identifiers.
 struct OpenDatabase {
     name: String,
+    /// Whether it is the database that this store is connected to.
     is_here: bool,
     /// The members of our roles that can also enter another outbox.
     crossing: Vec<String>,
-    /// The users that evidently belong to it.
+    /// The users that rely on `PUBLIC` and evidently belong to it. The fix grants them access.
     keeping: Vec<String>,
-    /// The other users that rely on `PUBLIC`.
+    /// The other users that rely on `PUBLIC`, and would lose access.
     losing: Vec<String>,
 }
 from_row!(OpenDatabase: name, is_here, crossing, keeping, losing);

@@ -53,7 +53,8 @@ pub enum Ended {
     /// another transaction.
     #[error("a handler replaced its transaction; return the one that it was given")]
     Replaced,
-    /// The same, and the connection is in autocommit mode.
+    /// Any handler since the guard was last checked may have done it, and the connection is in
+    /// autocommit mode.
     #[error(
         "a handler in this event's batch sent COMMIT or ROLLBACK as SQL. This event's writes may have committed, \
          and a retry would repeat them"
@@ -65,6 +66,7 @@ pub enum Ended {
 pub struct Released {
     /// Whether the handler committed the original transaction.
     pub committed: bool,
+    /// The result of the statement that [`Guard::release_before`] ran in the same round trip.
     pub(crate) rows: Vec<PgRow>,
 }
 
@@ -154,16 +156,19 @@ pub fn database_error<'e>(
     found.map(|error| &**error)
 }
 
-/// Needs no round trip, but misses a COMMIT or ROLLBACK that was sent as SQL, and a replaced
-/// transaction.
+/// Fails unless the driver believes that the connection is in a transaction.
+/// That needs no round trip, but misses a COMMIT or ROLLBACK that was sent as SQL, and a
+/// replaced transaction.
 pub(crate) fn require_open(tx: &PgConnection) -> Result<(), Ended> {
     tx.is_in_transaction().then_some(()).ok_or(Ended::ByHandler)
 }
 
+/// Closes the guard's cursor and runs `next`. Fails with [`Ended`] if the cursor is gone.
 async fn close_cursor(tx: &mut PgConnection, next: &str) -> Result<Vec<PgRow>, Cause> {
     let close = AssertSqlSafe(format!("CLOSE countersign_guard; {next}"));
     match tx.fetch_all(close).await {
-        // The error has aborted the connection's transaction, if it is in one.
+        // The error has aborted the connection's transaction, if it is in one. So an empty SELECT
+        // fails in a replacement transaction, and succeeds in autocommit mode.
         Err(error) if has_code(&error, NO_SUCH_CURSOR) => Err(match tx.execute("SELECT").await {
             Err(error) if has_code(&error, ABORTED) => Ended::Replaced.into(),
             _ => Ended::Autocommit.into(),

@@ -1,6 +1,10 @@
-//! Lets idle consumers skip their polls for retries, released records and replays. One shared query
-//! a second, the *heartbeat*, returns a version for each partition. A partition that had no work is
-//! read again when that changes.
+//! Lets idle consumers skip their database polls. A consumer stores the Kafka records that it could
+//! not apply, and polls for those that are due for a retry or that an operator has released. It
+//! also polls for *replays*, which are requests to read a range of its topic again.
+//!
+//! One shared query a second, the *heartbeat*, returns a version for each partition. A partition
+//! that had no work is read again when that changes. This file caches the results, and
+//! `inbox/idle.rs` runs the query.
 //!
 //! Invariant: only polls that would find nothing are skipped.
 //! Without a recent heartbeat, every poll runs.
@@ -66,11 +70,13 @@ impl Consumer {
         }
     }
 
+    /// The latest heartbeat, unless it is older than [`MAX_AGE`].
     fn beat(&self) -> Option<&(Beat, Instant)> {
         self.beat.as_ref().filter(|(_, at)| at.elapsed() < MAX_AGE)
     }
 
-    /// `None` if the partition must be read in any case.
+    /// The partition's current version. It is `None` if the partition must be read in any case:
+    /// the heartbeat is missing or older than this process's last write, or a retry is due.
     fn version(&self, partition: &String) -> Option<String> {
         let (beat, began_at) = self.beat()?;
         let index = beat.partitions.iter().position(|name| name == partition);
@@ -99,7 +105,7 @@ impl Heartbeat {
         digest
     }
 
-    /// The consumers to query for.
+    /// Forgets the consumers that have stopped asking, and returns those to query for.
     pub(crate) fn consumers(&self) -> Vec<String> {
         let mut consumers = lock(&self.consumers);
         consumers.retain(|_, entry| {

@@ -23,8 +23,11 @@ impl PostgresStore {
         self.read_text("SELECT quote_ident(current_user)").await
     }
 
-    /// Converts to the port's error.
+    /// Converts a fault to a [`StoreError`] that names its true cause and the remedy. It queries
+    /// the database to find those.
     pub(crate) async fn explain(&self, fault: Fault) -> StoreError {
+        // `Unready` blames a missing table or function. The schema may have been installed only to
+        // deduplicate consumed events, without an outbox.
         if matches!(fault, Fault::Unready(_)) && self.is_receipts_only().await {
             return Fault::Unready(RECEIPTS_ONLY.to_owned()).into();
         }
@@ -69,6 +72,7 @@ impl PostgresStore {
         fault.into_error(self.read_text(advice).await.as_deref().unwrap_or(ANY_ROLE))
     }
 
+    /// The first value of a query's result; `None` if there is none, or after any error.
     pub(crate) async fn read_text(&self, query: &str) -> Option<String> {
         let (tx, rows) = self.begin(self.deadline, query).await.ok()?;
         tx.rollback().await.ok()?;

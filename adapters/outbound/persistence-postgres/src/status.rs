@@ -1,5 +1,5 @@
 //! Saves each process's health findings, and reads the data for `countersign status`.
-//! See `R__10_status.sql`.
+//! A *finding* is a problem to show to operators. See `R__10_status.sql`.
 
 use crate::PostgresStore;
 use crate::errors::Fault;
@@ -42,6 +42,7 @@ impl StatusStore for PostgresStore {
         })?)
     }
 
+    /// The finding for harmful changes to the store's tables, with the database's time.
     async fn changed_schema(&self) -> Result<Option<(Finding, DatabaseInstant)>, StoreError> {
         let Some(finding) = self.tables_finding().await? else {
             return Ok(None);
@@ -56,6 +57,7 @@ impl StatusStore for PostgresStore {
             Fault::Refused(format!("cannot decode the list of relays: {error}"))
         })?;
 
+        // An adopted table is an application's own outbox table, which the relay also publishes.
         let (tables, mut findings) = inspect_adoptions(self).await?;
         findings.extend(self.citus_finding().await?);
         let copy = self.reported_copy().await?;

@@ -63,6 +63,7 @@ impl CommandStore for SqliteStore {
         Ok(receipt)
     }
 
+    /// Leases the session's next command to the worker, if there is one that it may take.
     async fn dispatch(
         &self,
         session: &SessionId,

@@ -1,8 +1,8 @@
 //! The outbox store for SQLite, in the same file as the application's tables.
-//! It serves the relay and operators.
+//! It serves operators, and the *relay*, which sends the outbox's events to the broker.
 //!
-//! Invariant: every write is one `BEGIN IMMEDIATE` transaction, and there is a single lane. Events
-//! are appended only by the `countersign` client, in the application's transaction.
+//! Invariant: every write is one `BEGIN IMMEDIATE` transaction, and all pending events are in one
+//! queue. Events are appended only by the `countersign` client, in the application's transaction.
 #![forbid(unsafe_code)]
 
 mod columns;

@@ -1,4 +1,5 @@
-//! Publishes the contracts and destinations that appends need.
+//! Stores (*publishes*) the definitions that appends are checked against: *contracts*, which are
+//! versioned event types with their schemas, and the *destinations* to which their events go.
 
 use crate::SqliteStore;
 use crate::errors::Fault;
@@ -79,11 +80,11 @@ impl SqliteStore {
             let published: Option<String> =
                 published.fetch_optional(&mut *tx).await.map_err(Fault::from)?;
 
-            let same = |text: &&String| {
+            let has_same_identity = |text: &&String| {
                 identity(text).is_some_and(|hash| Some(hash) == identity(&contract.schema))
             };
 
-            let schema = published.as_ref().filter(same).unwrap_or(&contract.schema);
+            let schema = published.as_ref().filter(has_same_identity).unwrap_or(&contract.schema);
             let publish = sqlx::query(include_str!("sql/publish.sql"))
                 .bind(&contract.name)
                 .bind(contract.version)
@@ -97,6 +98,7 @@ impl SqliteStore {
                 .bind(maximum_envelope_bytes)
                 .bind(tenants.as_str());
 
+            // The statement returns no row if the version exists with other content.
             if publish.fetch_optional(&mut *tx).await.map_err(Fault::from)?.is_none() {
                 let what =
                     "already published with different content; publish the change as a new version";

@@ -72,6 +72,7 @@ async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, F
     let lane = |row: &SqliteRow| {
         Ok(Lane {
             number: row.try_get("lane")?,
+            // The one lane serves every destination, so this name is a placeholder.
             destination: LogicalDestinationId::parse("all").expect("a name"),
             partition: 0,
         })
@@ -236,7 +237,8 @@ async fn record_batch(
     Ok(write.execute(tx).await?.rows_affected() == 1)
 }
 
-/// Moves events out of the lane. Events that have already left it are unaffected.
+/// Moves events out of the lane, to wait for a failure or pause of their ordering key to end.
+/// Events that have already left it are unaffected.
 async fn park(tx: &mut SqliteConnection, positions: &[i64]) -> Result<(), Fault> {
     let park = sqlx::query(include_str!("sql/park.sql")).bind(json_list(positions));
     park.execute(tx).await?;

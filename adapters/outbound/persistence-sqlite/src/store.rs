@@ -1,4 +1,5 @@
-//! Opens and migrates the file, and begins and commits transactions.
+//! Opens and migrates the file, and begins and commits transactions. *Layout 1* is the tables of
+//! the first prototype, which are imported if the file has them.
 
 use crate::errors::{Fault, is_busy};
 use crate::layout1;
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// A separate history table, because the application may also use sqlx to migrate its tables in
 /// this file.
-const TABLE: &str = "outbox_migration";
+const OUTBOX_HISTORY_TABLE: &str = "outbox_migration";
 
 const MIGRATIONS: [(&str, &str); 4] = [
     ("outbox", include_str!("../migrations/0001_outbox.sql")),
@@ -46,7 +47,7 @@ impl SqliteStore {
         path: impl AsRef<Path>,
         report: impl FnMut(String) + Send,
     ) -> Result<Self, StoreError> {
-        Self::open_migrated(path.as_ref(), TABLE, &MIGRATIONS, report).await
+        Self::open_migrated(path.as_ref(), OUTBOX_HISTORY_TABLE, &MIGRATIONS, report).await
     }
 
     /// Opens the file with these migrations, whose history is kept in `table`.
@@ -85,8 +86,8 @@ impl SqliteStore {
 
         let pool = SqlitePoolOptions::new()
             .max_connections(4)
-            // sqlx still counts a transaction that a handler has ended with SQL, and could begin no
-            // other.
+            // Discard a connection that sqlx believes to be in a transaction. That happens if the
+            // application's event handler has ended one with SQL, and sqlx could begin no other.
             .after_release(|connection, _| {
                 Box::pin(async {
                     Ok(connection.ping().await.is_ok() && !connection.is_in_transaction())
@@ -136,7 +137,7 @@ async fn migrate(
     let mut migrator = Migrator::with_migrations(migrations.collect());
     migrator.dangerous_set_table_name(table);
     let mut tx = connection.begin_with("BEGIN IMMEDIATE").await.map_err(Fault::from)?;
-    let has_layout1 = table == TABLE && layout1::set_aside(&mut tx).await?;
+    let has_layout1 = table == OUTBOX_HISTORY_TABLE && layout1::set_aside(&mut tx).await?;
 
     // `run` takes any `Acquire`, which makes this future not `Send`.
     migrator.run_direct(None, &mut *tx, false).await.map_err(|error| match error {

@@ -103,6 +103,8 @@ impl Cache {
         entry.codec.clone()
     }
 
+    /// Fetches and compiles a schema, and caches the result. The first lookup of an id tolerates a
+    /// registry replica that has not seen it yet.
     async fn fetch(self, key: Key, is_new: bool) {
         let (id, subject) = &key;
         let (id, subject) = (*id, subject.as_deref());
@@ -111,6 +113,7 @@ impl Cache {
 
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));
         let codec = match found {
+            // `for_reading` names the registry's rules that change values, such as encryption.
             Ok((schema, rules)) => match rules.for_reading() {
                 None => {
                     Codec::compile(&schema).map(Arc::new).map_err(|error| unreadable(error.into()))

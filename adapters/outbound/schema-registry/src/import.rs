@@ -1,4 +1,6 @@
-//! Reads schema files for `contracts add`, and derives their contracts.
+//! Reads Avro and Protobuf files for `countersign contracts add`, and derives each one's
+//! *contract*: the JSON Schema of the payloads that it can encode. `admit` enforces the limits on a
+//! schema's size.
 
 use crate::codec::{Codec, MAX_REFERENCES, MAX_SCHEMA_BYTES, admit};
 use crate::error::SchemaError;
@@ -42,6 +44,8 @@ fn choose_record(documents: &[Value], message: Option<&str>) -> Result<String, S
         .filter_map(|schema| avro::full_name(schema, ""))
         .collect();
 
+    // Without a name, the intended record is the one that cannot be resolved if any file is
+    // omitted.
     let needs_every_file = |name: &str| {
         (0..documents.len()).all(|omitted| {
             avro::inline(&name.into(), &[&documents[..omitted], &documents[omitted + 1..]].concat())
@@ -80,6 +84,8 @@ pub fn read_protobuf(file: &Path) -> Result<RegistrySchema, String> {
     Ok(schema)
 }
 
+/// Adds an import to the schema's references, after the files that it imports. `origin` is the root
+/// file, and `depth` counts the imports that lead here.
 fn add_import(
     schema: &mut RegistrySchema,
     origin: &Path,

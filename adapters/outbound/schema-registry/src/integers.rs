@@ -5,31 +5,33 @@
 
 use std::borrow::Cow;
 
-/// From this magnitude on, a double may have been rounded.
+/// 2^53. From this magnitude on, a double may have been rounded.
 pub(crate) const EXACT_INTEGERS: f64 = 9_007_199_254_740_992.0;
-/// No integer type holds a larger number.
+/// 2^64. No integer type holds a larger number.
 const LARGEST: f64 = 18_446_744_073_709_551_616.0;
 
 /// The same JSON, without a fraction or exponent in any integer that a double could round.
 pub(crate) fn with_plain_integers(json: &str) -> Cow<'_, str> {
     let bytes = json.as_bytes();
-    let mut place = 0;
+    let mut position = 0;
     let mut rewritten = String::new();
+    // The end of the input that `rewritten` covers. It stays 0 if no number needs rewriting.
     let mut copied = 0;
     let mut in_string = false;
-    while let Some(byte) = bytes.get(place) {
-        let start = place;
-        place += 1;
+    while let Some(byte) = bytes.get(position) {
+        let start = position;
+        position += 1;
         match byte {
             b'"' => in_string = !in_string,
-            b'\\' => place += 1,
+            b'\\' => position += 1,
             b'0'..=b'9' if !in_string => {
-                while let Some(b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-') = bytes.get(place) {
-                    place += 1;
+                while let Some(b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-') = bytes.get(position)
+                {
+                    position += 1;
                 }
-                if let Some(plain) = plain(&json[start..place]) {
+                if let Some(plain) = plain(&json[start..position]) {
                     rewritten.extend([&json[copied..start], &plain]);
-                    copied = place;
+                    copied = position;
                 }
             }
             _ => {}
@@ -50,6 +52,8 @@ fn plain(number: &str) -> Option<String> {
         return None;
     }
 
+    // Move the decimal point by the exponent, in text so that nothing is rounded. The number is an
+    // integer if only zeros follow the point.
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let point = whole.len().checked_add_signed(exponent.parse().ok()?)?;

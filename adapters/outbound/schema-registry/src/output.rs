@@ -4,6 +4,9 @@ use crate::error::BodyError;
 use serde::Serialize;
 use std::io;
 
+/// The JSON may have a base size plus a multiple of its body's size, up to [`MAX_BYTES`].
+const BASE_BYTES: usize = 16 << 10;
+const BYTES_PER_BODY_BYTE: usize = 100;
 const MAX_BYTES: usize = 8 << 20;
 
 pub(crate) struct Output {
@@ -14,7 +17,10 @@ pub(crate) struct Output {
 impl Output {
     /// The limit depends on the body, because a few bytes can declare any number of empty items.
     pub(crate) fn for_body(body: &[u8]) -> Self {
-        Self { json: Vec::new(), limit: MAX_BYTES.min((16 << 10) + body.len() * 100) }
+        Self {
+            json: Vec::new(),
+            limit: MAX_BYTES.min(BASE_BYTES + body.len() * BYTES_PER_BODY_BYTE),
+        }
     }
 
     pub(crate) fn raw(&mut self, text: &str) -> Result<(), BodyError> {

@@ -1,4 +1,6 @@
-//! The registry as the core's catalog sees it.
+//! Implements the [`SchemaRegistry`] trait, through which event types get their schema ids, with
+//! the registry client. `Rules` describes the rules that the registry attaches to a schema, such as
+//! field encryption, which Countersign does not run when it writes a record.
 
 use crate::{Registry, RegistryError};
 use application_core::catalog::registry::{Rules, SchemaRegistry};
@@ -8,6 +10,7 @@ use application_core::wire::{RegistrySchema, SchemaId, SchemaPin};
 impl SchemaRegistry for Registry {
     type Error = RegistryError;
 
+    /// The schema's id and rules under a subject. With `register`, a missing schema is registered.
     async fn look_up(
         &self,
         subject: &str,
@@ -23,19 +26,21 @@ impl SchemaRegistry for Registry {
         subject: &str,
         schema: &RegistrySchema,
     ) -> Result<Option<u32>, RegistryError> {
-        optional(self.id_and_rules(subject, schema, false).await.map(|(id, _)| id))
+        let register = false;
+        none_if_not_found(self.id_and_rules(subject, schema, register).await.map(|(id, _)| id))
     }
 
+    /// The schema that the registry has under a *pin*: the id that was stored for an event type.
     async fn pinned_schema(
         &self,
         pin: &SchemaPin,
     ) -> Result<Option<(RegistrySchema, Rules)>, RegistryError> {
         let found = self.by_id(SchemaId::Number(pin.id), pin.schema.subject.as_deref());
-        Ok(optional(found.await)?.map(|(schema, rules)| (schema, rules.for_writing())))
+        Ok(none_if_not_found(found.await)?.map(|(schema, rules)| (schema, rules.for_writing())))
     }
 }
 
-fn optional<T>(result: Result<T, RegistryError>) -> Result<Option<T>, RegistryError> {
+fn none_if_not_found<T>(result: Result<T, RegistryError>) -> Result<Option<T>, RegistryError> {
     match result {
         Err(RegistryError::NotFound) => Ok(None),
         result => result.map(Some),

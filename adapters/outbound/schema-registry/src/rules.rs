@@ -25,7 +25,8 @@ struct Rule {
 }
 
 impl RuleSet {
-    /// The rules that change or check data, which the relay's records would bypass.
+    /// Names the rules that records written by Countersign would bypass: all of them, and those
+    /// that change data on a write. A `CONDITION` only checks data.
     pub fn for_writing(&self) -> Rules {
         let transforms = |rule: &Rule| {
             rule.kind.as_deref() != Some("CONDITION") && rule.mode.as_deref() != Some("READ")
@@ -40,6 +41,7 @@ impl RuleSet {
         })
     }
 
+    /// Lists the enabled rules that `applies` accepts; `None` if there are none.
     fn describe(&self, applies: impl Fn(&Rule) -> bool) -> Option<String> {
         let rules = self.domain_rules.iter().chain(&self.encoding_rules).flatten();
         let active = rules.filter(|rule| rule.disabled != Some(true) && applies(rule));

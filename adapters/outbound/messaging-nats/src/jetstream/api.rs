@@ -75,7 +75,7 @@ struct Cluster {
 }
 
 impl StreamInfo {
-    /// The limits that can explain a lost prefix.
+    /// The limits that can explain why the stream's oldest messages are gone.
     /// A size limit does so only while the stream is near it.
     pub(super) fn cleanup(&self) -> Cleanup {
         let Self { config, state, .. } = self;
@@ -99,7 +99,8 @@ impl StreamInfo {
         (self.config.discard == "old" && sum > 0).then_some(sum)
     }
 
-    /// Sequences start at 1, but a start offset above 0 means that records were deleted.
+    /// The stream's first sequence, as a Kafka start offset. Callers take a start offset above 0 to
+    /// mean that records were deleted, so the initial sequence, 1, is reported as 0.
     pub(super) fn start_offset(&self) -> i64 {
         match self.state.first_seq {
             1 => 0,
@@ -180,6 +181,8 @@ pub(super) async fn exchange<T>(
     })
 }
 
+/// The failure for a response that JetStream cannot have sent. Another subscriber has replied, so
+/// it is unknown what the stream did.
 pub(super) fn foreign_response(subject: &str) -> Failure {
     let reason = format!(
         "{subject}: the response is not from JetStream; check that no other subscriber replies on this subject"
@@ -187,7 +190,8 @@ pub(super) fn foreign_response(subject: &str) -> Failure {
     Failure::new(Certainty::Indeterminate, FailureClass::Unknown, reason)
 }
 
-/// Calls an endpoint such as `STREAM.INFO` for a stream.
+/// Calls an endpoint such as `STREAM.INFO` for a stream. The outer error means that JetStream did
+/// not respond, and the inner one that it rejected the request.
 pub(super) async fn call<T: DeserializeOwned>(
     connection: &Connection,
     endpoint: &str,
@@ -196,8 +200,9 @@ pub(super) async fn call<T: DeserializeOwned>(
 ) -> Result<Result<T, ApiError>, Failure> {
     let subject = format!("{}.{endpoint}.{stream}", connection.api);
     let request = Request::new().payload(body.to_string().into());
-    let absent = "no responders; JetStream is disabled, or the stream is missing or has no leader";
-    let request = connection.exchange(&subject, request, TIMEOUT, absent);
+    let no_responders_reason =
+        "no responders; JetStream is disabled, or the stream is missing or has no leader";
+    let request = connection.exchange(&subject, request, TIMEOUT, no_responders_reason);
     match serde_json::from_slice(&exchange(connection, &subject, request).await?) {
         Ok(Response::Success(response)) => Ok(Ok(response)),
         Ok(Response::Error { error }) => Ok(Err(error)),

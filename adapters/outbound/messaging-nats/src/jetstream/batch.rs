@@ -32,7 +32,7 @@ pub(super) async fn publish(
     events: &[OutboxEvent],
     headers_of: impl Fn(&OutboxEvent) -> Result<HeaderMap, Failure>,
 ) -> (Vec<i64>, BatchOutcome) {
-    // The failure of the event at `end`. No event from there on is started.
+    // The failure of the earliest event that has failed. No event from there on is started.
     let mut failure = None;
     let mut headers = Vec::with_capacity(events.len());
     for event in events {
@@ -45,9 +45,11 @@ pub(super) async fn publish(
         }
     }
 
-    let mut end = headers.len();
-    let (mut ready, successors) = link_by_key(&events[..end]);
-    let mut sequences = vec![None; end];
+    // The index of the event that `failure` belongs to, or the number of events if there is none.
+    let mut sendable_end = headers.len();
+    // An event is ready once the previous event of its key, if any, has been acknowledged.
+    let (mut ready, successors) = link_by_key(&events[..sendable_end]);
+    let mut sequences = vec![None; sendable_end];
 
     // One past the last event that the stream may have stored.
     let mut possibly_stored_end = 0;
@@ -57,7 +59,7 @@ pub(super) async fn publish(
     loop {
         while in_flight.len() < MAX_IN_FLIGHT
             && started.elapsed() < TIME_LIMIT
-            && let Some(index) = ready.pop_first().filter(|index| *index < end)
+            && let Some(index) = ready.pop_first().filter(|index| *index < sendable_end)
         {
             let headers = std::mem::take(&mut headers[index]);
             let stored =
@@ -76,8 +78,8 @@ pub(super) async fn publish(
                 if error.certainty != Certainty::NotAccepted {
                     possibly_stored_end = possibly_stored_end.max(index + 1);
                 }
-                if index < end {
-                    (end, failure) = (index, Some(error));
+                if index < sendable_end {
+                    (sendable_end, failure) = (index, Some(error));
                 }
             }
         }
@@ -86,7 +88,7 @@ pub(super) async fn publish(
     let offsets: Vec<_> = sequences.into_iter().map_while(|sequence| sequence).collect();
     let outcome = match failure {
         None if offsets.len() == events.len() => BatchOutcome::Complete,
-        failure => incomplete(failure, possibly_stored_end > offsets.len()),
+        failure => incomplete_outcome(failure, possibly_stored_end > offsets.len()),
     };
     (offsets, outcome)
 }
@@ -106,9 +108,10 @@ fn link_by_key(events: &[OutboxEvent]) -> (BTreeSet<usize>, Vec<Option<usize>>) 
     (firsts, successors)
 }
 
-/// The delivery history records one certainty for all events after the prefix, so it must cover any
-/// that may be stored.
-fn incomplete(failure: Option<Failure>, may_be_stored: bool) -> BatchOutcome {
+/// The outcome of the events after the acknowledged prefix. Without a `failure`, the batch ran out
+/// of time. The delivery history records one certainty for all of these events, so it is
+/// indeterminate if any of them `may_be_stored`.
+fn incomplete_outcome(failure: Option<Failure>, may_be_stored: bool) -> BatchOutcome {
     let mut failure = match failure {
         Some(failure) => failure,
         None if may_be_stored => api::rejected(
@@ -147,6 +150,7 @@ async fn store(
     let ack = api::exchange(connection, &binding.subject, request).await?;
     match ack.error {
         Some(error) => Err(error.failure(&binding.stream)),
+        // Stream sequences start at 1, so this is not a stream's acknowledgement.
         None if ack.seq == 0 => Err(api::foreign_response(&binding.subject)),
         None => Ok(ack.seq.cast_signed()),
     }

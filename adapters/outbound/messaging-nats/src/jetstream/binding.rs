@@ -1,4 +1,6 @@
-//! Checks that a JetStream stream's settings are safe for the destination that is bound to it.
+//! Checks that a JetStream stream's settings are safe for the destination that is bound to it. A
+//! *destination* is the logical name to which the outbox sends events, and the *profile* is the
+//! configuration file that binds it to a stream.
 //!
 //! Invariant: a stream is rejected if it can drop an acknowledged message for any reason but its
 //! size and age limits. A low limit is a warning, unless the profile sets a minimum.
@@ -11,7 +13,7 @@ use domain_core::topic::StreamSubject;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The same thresholds as for a Kafka topic.
+/// A stream limit below these values causes a warning. They are the same as for a Kafka topic.
 const ADVISED_AGE: Duration = Duration::from_hours(24);
 const ADVISED_BYTES: i64 = 1 << 30;
 /// About as many small events as fit into [`ADVISED_BYTES`].
@@ -53,8 +55,10 @@ impl Binding {
         max_payload: usize,
     ) -> Result<usize, Failure> {
         let mut problems = Vec::new();
-        let subject = Pattern::parse(&self.subject, |_| None);
-        if !subject.is_ok_and(|subject| subject.missed_by(&config.subjects).is_none()) {
+        // The closure resolves placeholders such as `{peer}`, and this subject has none.
+        let is_captured = Pattern::parse(&self.subject, |_| None)
+            .is_ok_and(|subject| subject.missed_by(&config.subjects).is_none());
+        if !is_captured {
             problems.push(format!("its subjects do not include {}", self.subject));
         }
 
@@ -66,6 +70,8 @@ impl Binding {
             }
         }
 
+        // Each of these settings can prevent an acknowledgement, store a message under another
+        // subject, or lose an acknowledged message.
         for (name, is_set) in [
             ("no_ack", config.no_ack),
             ("sealed", config.sealed),
@@ -76,6 +82,7 @@ impl Binding {
             problems.extend(is_set.then(|| format!("{name} must not be set")));
         }
 
+        // A limit that is not positive means no limit.
         let max_msg_size = usize::try_from(config.max_msg_size)
             .ok()
             .filter(|size| *size > 0)

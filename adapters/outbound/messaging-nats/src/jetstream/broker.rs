@@ -36,12 +36,15 @@ pub struct JetStream {
     generations: Arc<dyn DeliveryGenerations>,
     /// Each lane's latest batch, by lane number. The lane's next batch waits for it to end.
     latest_batches: Mutex<HashMap<i32, LatestBatch>>,
+    /// The destinations to which other outboxes also publish; see [`Self::set_shared`].
     shared_destinations: Mutex<Vec<String>>,
+    /// The background task that keeps checking the servers and streams.
     probing: JoinHandle<()>,
 }
 
 struct LatestBatch {
     id: [u8; 16],
+    /// Receives, when the batch ends, whether all its events were acknowledged.
     is_complete: oneshot::Receiver<bool>,
 }
 
@@ -74,6 +77,7 @@ impl JetStream {
         let next = State::new(connection, bindings).await;
         next.probe.servers()?;
 
+        // A destination that works now, and whose binding stays, must reach the same stream.
         for (destination, binding) in next.bindings.iter() {
             if current.bindings.get(destination) == Some(binding)
                 && let Ok(in_use) = current.probe.stream(destination)
@@ -123,7 +127,7 @@ impl Drop for JetStream {
 impl RelayBroker for JetStream {
     fn publish(&self, mut batch: Batch) -> BoxFuture<'static, PublishResult> {
         let records = std::mem::take(&mut batch.records);
-        let called = Instant::now();
+        let called_at = Instant::now();
         let monitor = Arc::clone(&self.monitor);
         let generations = Arc::clone(&self.generations);
         let (completed, is_complete) = oneshot::channel();
@@ -133,7 +137,7 @@ impl RelayBroker for JetStream {
             .insert(batch.lane.number, LatestBatch { id, is_complete });
 
         let task = tokio::spawn(async move {
-            let result = send(&monitor, &*generations, &batch, &records, previous, called)
+            let result = send(&monitor, &*generations, &batch, &records, previous, called_at)
                 .await
                 .unwrap_or_else(|failure| PublishResult::nothing(batch::failed(failure)));
             if matches!(result.end, BatchOutcome::Failed(_)) {
@@ -181,29 +185,32 @@ impl RelayBroker for JetStream {
         }
     }
 
+    /// Only a broker inside the database publishes when the relay records a batch's result.
     fn publishes_on_settle(&self) -> bool {
         false
     }
 }
 
 /// Sends a batch once the lane's previous one has ended. After an error, nothing was sent.
+/// `called_at` is when the relay passed the batch, from which the result's durations are measured.
 async fn send(
     monitor: &Monitor,
     generations: &dyn DeliveryGenerations,
     batch: &Batch,
     records: &WireRecords,
     previous: Option<LatestBatch>,
-    called: Instant,
+    called_at: Instant,
 ) -> Result<PublishResult, Failure> {
     // Read while the previous batch is in flight. No operator action changes an in-flight event.
     let positions: Vec<_> = batch.events.iter().map(|event| event.position).collect();
     let generations = generations.generations(&positions).await;
-    let completed = match previous {
+    let completed_batch_id = match previous {
         Some(LatestBatch { id, is_complete }) => (is_complete.await == Ok(true)).then_some(id),
         None => None,
     };
-    // Sending behind an incomplete batch would leave a gap. After `Short`, the relay sends again.
-    if batch.follows.is_some() && batch.follows != completed {
+    // `follows` names the batch that was in flight when the relay passed this one. Sending behind
+    // an incomplete batch would leave a gap. After `Short`, the relay sends the events again.
+    if batch.follows.is_some() && batch.follows != completed_batch_id {
         return Ok(PublishResult::nothing(BatchOutcome::Short));
     }
 
@@ -228,10 +235,16 @@ async fn send(
         )
     };
 
-    let send = called.elapsed();
+    let time_until_send = called_at.elapsed();
     let (offsets, end) =
         batch::publish(connection, binding, &stream.domain, &batch.events, headers_of).await;
-    Ok(PublishResult { offsets, end, producer: "jetstream".into(), send, took: called.elapsed() })
+    Ok(PublishResult {
+        offsets,
+        end,
+        producer: "jetstream".into(),
+        send: time_until_send,
+        took: called_at.elapsed(),
+    })
 }
 
 #[async_trait::async_trait]
@@ -273,6 +286,7 @@ impl TopicInspector for JetStream {
         Err(BrokerError::new("a relay for JetStream cannot read a Kafka consumer group"))
     }
 
+    /// `group_offsets` opens no connection, so there is none to close.
     fn disconnect(&self) {}
 
     fn allows_compaction(&self, _destination: &str) -> bool {

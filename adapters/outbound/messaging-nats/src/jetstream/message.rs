@@ -22,6 +22,10 @@ const HEADER_FRAMING: usize = "NATS/1.0\r\n\r\n".len();
 const MESSAGE_ID_DIGITS: usize = 32;
 
 /// The event's headers, unless its message would exceed `max_bytes`.
+///
+/// The message's body is always the event's *envelope*, its stored JSON document. `record` is the
+/// Kafka record that was rendered for the event, if there is one. It may only add headers.
+/// `generation` is `None` for the first delivery, and identifies each deliberate resend.
 pub(super) fn headers(
     event: &OutboxEvent,
     record: Option<&WireRecord>,
@@ -36,10 +40,11 @@ pub(super) fn headers(
         )
     })?;
 
-    if record.is_some_and(|record| {
+    let changes_value_or_key = |record: &WireRecord| {
         record.value.as_ref() != Some(&event.envelope)
             || record.key.as_deref() != Some(event.key.as_bytes())
-    }) {
+    };
+    if record.is_some_and(changes_value_or_key) {
         let reason = format!(
             "an event has a wire format that cannot be sent to stream {stream}; JetStream supports only the envelope format with the hash key"
         );
@@ -47,14 +52,14 @@ pub(super) fn headers(
     }
 
     let rendered = record.iter().flat_map(|record| &record.headers);
-    let declared = rendered
+    let custom_headers = rendered
         .map(|(name, value)| (name.as_str(), value.as_deref()))
         .filter(|(name, _)| !header::ALL.contains(name));
     let message_id = message_id(event, generation);
 
     let mut headers = HeaderMap::new();
     let mut bytes = HEADER_FRAMING + event.envelope.len();
-    let own = [
+    let standard_headers = [
         ("Nats-Msg-Id", Some(message_id.as_str())),
         (ORDERING_KEY, Some(event.key.as_str())),
         (header::ID, Some(event.event_id.as_str())),
@@ -64,7 +69,7 @@ pub(super) fn headers(
         (header::TRACESTATE, event.tracestate.as_deref()),
     ];
 
-    for (name, value) in own.into_iter().chain(declared) {
+    for (name, value) in standard_headers.into_iter().chain(custom_headers) {
         if let Some(value) = value {
             bytes += name.len() + ": \r\n".len() + value.len();
             // A line break would end the header, and let a payload's value start another.
@@ -83,7 +88,7 @@ pub(super) fn headers(
 }
 
 /// Uses the envelope's hash, not the event id: a stream deduplicates across subjects, and two
-/// outboxes can choose one id.
+/// outboxes can choose one id. A resend gets a suffix, so that the stream stores it again.
 fn message_id(event: &OutboxEvent, generation: Option<&DeliveryGeneration>) -> String {
     let mut id = Sha256Digest::from_bytes(event.envelope_sha256).to_hex();
     id.truncate(MESSAGE_ID_DIGITS);

@@ -45,13 +45,14 @@ struct Cursor {
     subject: String,
     /// The next sequence to read.
     next: i64,
+    /// One past the stream's last sequence at the time when the cursor was opened.
     end: Offsets,
     /// How many sequences to request at once. It shrinks where other subjects fill the stream.
     requests: usize,
 }
 
 #[derive(Deserialize)]
-struct Found {
+struct GetMessageResponse {
     message: StoredMessage,
 }
 
@@ -59,8 +60,10 @@ struct Found {
 struct StoredMessage {
     seq: i64,
     time: String,
+    /// The header block, in base64.
     #[serde(default)]
     hdrs: String,
+    /// The payload, in base64.
     #[serde(default)]
     data: String,
 }
@@ -152,6 +155,7 @@ impl TopicDescriber for StreamReader {
         })
     }
 
+    /// JetStream has no transactions.
     async fn wait_for_transactions(&self, _topic: &str) -> Result<(), TopicReadError> {
         Ok(())
     }
@@ -203,7 +207,9 @@ impl Cursor {
         let topic = &self.topic;
         let stream = &self.stream;
 
-        match api::call::<Found>(&self.connection, "STREAM.MSG.GET", stream, request).await {
+        match api::call::<GetMessageResponse>(&self.connection, "STREAM.MSG.GET", stream, request)
+            .await
+        {
             Ok(Ok(found)) => match found.message.record() {
                 Some(record) => Ok(Some(record)),
                 None => Err(unavailable(topic, "the server returned a malformed message")),

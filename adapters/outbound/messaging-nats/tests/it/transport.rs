@@ -45,6 +45,9 @@ async fn stores_each_id_once_and_reports_refusals() {
         assert_refused(&publish(&connection, message("s.ask", "2")).await, "10077");
         assert!(stored("1").await, "a full stream recognizes a stored id");
         assert!(!stored("2").await, "{} on {nodes} nodes acknowledged a refused id", version.0);
+
+        // These are refused too: a subject without a stream, another expected stream, and a message
+        // that is too large.
         assert_refused(&publish(&connection, message("other", "3")).await, "no stream captures");
 
         let elsewhere = Outgoing { stream: Some("T".to_owned()), ..message("s.ask", "4") };
@@ -79,6 +82,7 @@ async fn is_drained_only_when_earlier_messages_are_acknowledged() {
         connection.publish(&[message("s.ask", "0")]).await;
         assert!(drained(u64::MAX).await, "other subjects do not count");
 
+        // An unacknowledged message counts from the millisecond in which it was stored.
         connection.publish(&[message("s.answer", "1")]).await;
         let mut subscription =
             connection.subscribe(&Source::Consumer(answers.clone())).await.unwrap();
@@ -87,6 +91,7 @@ async fn is_drained_only_when_earlier_messages_are_acknowledged() {
         assert_eq!((first.subject.as_str(), &first.payload[..]), ("s.answer", &b"1"[..]));
         assert_eq!((drained(stored_ms - 1).await, drained(stored_ms).await), (true, false));
 
+        // After a redelivery and an acknowledgement, only the later message is outstanding.
         subscription.settle(&[Disposition::Redeliver(Duration::from_millis(10))]).await.unwrap();
         assert_eq!(receive_one(&mut *subscription).await, first);
         connection.publish(&[message("s.answer", "2")]).await;
@@ -94,6 +99,7 @@ async fn is_drained_only_when_earlier_messages_are_acknowledged() {
         eventually("the first message is acknowledged", async || drained(stored_ms).await).await;
         assert!(!drained(u64::MAX).await);
 
+        // Subscribing to a missing consumer fails with the command that creates it.
         let missing =
             connection.subscribe(&Source::Consumer(consumer("absent"))).await.err().unwrap();
         assert!(missing.to_string().contains("bundle provision --apply"), "{missing}");
@@ -125,12 +131,14 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
         // Nothing subscribes to the subject yet.
         assert!(matches!(ask("rpc", TIMEOUT).await, Response::Refused(_)));
 
+        // The stream's acknowledgement must not be taken for a reply.
         let captured = ask("s.rpc", TIMEOUT).await;
         assert!(
             matches!(&captured, Response::Unknown(text) if text.starts_with("stream S captures s.rpc")),
             "{captured:?}"
         );
 
+        // A subscriber that does not reply may still have acted on the request.
         let _silent = connection.subscribe(&Source::Core("silent".to_owned())).await.unwrap();
         assert!(matches!(ask("silent", Duration::from_millis(100)).await, Response::Unknown(_)));
 
@@ -141,6 +149,7 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
         std::thread::spawn(move || {
             let inbox = Message::read(&mut responder).unwrap().reply.unwrap();
             write!(responder.get_mut(), "PUB {inbox} {}\r\n{reply}\r\n", reply.len()).unwrap();
+            // Keep the connection open while the reply is delivered.
             Message::read(&mut responder)
         });
 

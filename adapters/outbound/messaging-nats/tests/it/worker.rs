@@ -1,6 +1,11 @@
 //! A `Worker` pulls requests from a JetStream consumer, and publishes its handler's results. It
 //! retries a request whose handler fails or panics, and discards a malformed one. It keeps pulling
 //! while it is busy, because that shows the requester that it is alive.
+//!
+//! `prepare(nats, replicas, limit)` creates stream `S` with room for `limit` messages, and the
+//! consumers `ask` for requests and `answer` for results. `are_pulling` says for each consumer
+//! whether a pull request is open, and `is_drained(_, u64::MAX)` whether all its messages are
+//! acknowledged.
 
 use crate::server::{Nats, VERSIONS};
 use crate::{consumer, eventually, message, prepare, receive_one};
@@ -35,6 +40,7 @@ async fn retries_failures_discards_malformed_requests_and_pulls_while_busy() {
         };
 
         let checks = async {
+            // The handler never sees the malformed request. Its second call waits for `release`.
             connection.publish(&[message("s.ask", "malformed"), message("s.ask", "21")]).await;
             eventually("the request is redelivered", async || calls.load(Ordering::SeqCst) >= 2)
                 .await;
@@ -71,6 +77,7 @@ async fn a_handler_that_panics_or_hangs_affects_only_its_own_request() {
         result_subject: "s.answer".to_owned(),
     };
 
+    // Request 0 hangs forever. Request 21 panics once, and is answered after its redelivery.
     let calls = &AtomicU32::new(0);
     let handler = |number: u32| async move {
         match number {

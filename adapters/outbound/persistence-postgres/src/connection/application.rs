@@ -1,5 +1,7 @@
 //! An application's own pool, on which its handlers run or from which their connections are copied.
 //!
+//! A *handler* is the application's function that applies a consumed event in a transaction.
+//!
 //! Connect options are only part of a session. A pool's `after_connect` hook can also set a role, a
 //! search path and an isolation level, on which row security and the handler's table names depend.
 
@@ -9,6 +11,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx::{Executor as _, FromRow as _, PgConnection, PgPool};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// The application's pool, and the connect options that were last copied from it.
 pub(crate) struct Application {
     /// The pool, if handlers run on it.
     pub(super) shared: Option<PgPool>,
@@ -19,6 +22,8 @@ pub(crate) struct Application {
 }
 
 impl Application {
+    /// With `runs_handlers`, handlers take their connections from `pool`. Otherwise they use
+    /// separate connections with its options.
     pub(crate) fn new(pool: &PgPool, runs_handlers: bool) -> Self {
         Self {
             shared: runs_handlers.then(|| pool.clone()),
@@ -73,6 +78,7 @@ impl Application {
 /// Whether the pool's transactions read from one snapshot, as at REPEATABLE READ and SERIALIZABLE.
 pub(super) async fn has_snapshot_isolation(pool: &PgPool) -> sqlx::Result<bool> {
     let settings = settings(&mut *pool.acquire().await?).await?;
+    // The other two levels are `read committed` and `read uncommitted`.
     Ok(!settings.isolation.starts_with("read "))
 }
 

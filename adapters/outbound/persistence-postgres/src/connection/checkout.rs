@@ -4,7 +4,8 @@
 //! one of the pool's limited slots, meanwhile.
 //!
 //! A [`Checkout`] gives that ping a deadline. A handler's `sqlx::Transaction` cannot be wrapped, so
-//! [`Places`] detects the places that it has lost, and the pool is then replaced.
+//! [`Places`] detects the places that it has lost, and the pool is then replaced. A *handler* is
+//! the application's function that applies a consumed event.
 
 use sqlx::pool::PoolConnection;
 use sqlx::{PgConnection, PgPool, Postgres};
@@ -23,6 +24,7 @@ const CONNECTION_IS_PRESENT: &str = "only a method that consumes the checkout ta
 pub(crate) struct Checkout {
     connection: Option<PoolConnection<Postgres>>,
     return_deadline: Duration,
+    /// The count that includes this connection, if it is from a pool of handlers' connections.
     places: Option<Arc<Places>>,
 }
 
@@ -33,6 +35,7 @@ pub(super) struct Places(Mutex<Usage>);
 #[derive(Default)]
 struct Usage {
     in_use: usize,
+    /// When a connection last went out of use, which is when its ping begins.
     last_vacated: Option<Instant>,
 }
 

@@ -1,4 +1,7 @@
 //! One host of a URL, and the sqlx options that reach it.
+//!
+//! Where sqlx cannot honour the URL's address or TLS settings, it connects through a *tunnel*: a
+//! Unix socket in this process, from which this crate forwards the bytes to the *upstream* server.
 
 use super::tls::{Pem, Tls};
 use super::tunnel::{Tunnel, Upstream};
@@ -14,6 +17,7 @@ pub(crate) struct Endpoint {
     pub(crate) options: PgConnectOptions,
     /// Present if sqlx cannot dial the host or apply the TLS settings itself.
     upstream: Option<Arc<Upstream>>,
+    /// The cached result of [`Self::route`].
     route: Mutex<Option<Arc<Route>>>,
 }
 
@@ -38,11 +42,14 @@ impl Endpoint {
 
         // sqlx reads PGHOSTADDR into all options, where only another IP address can replace it.
         let is_misdirected = ip.is_none() && setting(&options, "hostaddr").is_some();
+        // sqlx trusts its built-in CAs besides `sslrootcert`. A revocation list, and a `hostaddr`
+        // beside the name to verify, are also handled by the tunnel.
         let needs_own_tls = setting(&options, "sslrootcert").is_some()
             || tls.crl.is_some()
             || hostaddr.is_some()
             // sqlx panics in this mode if the program enables two rustls providers.
             || matches!(tls.mode, PgSslMode::VerifyCa);
+        // The client's certificate or key may be in a file that sqlx cannot be left to read.
         let identity = [&tls.certificate, &tls.key];
         let needs_own_reader = identity.into_iter().flatten().any(Pem::needs_own_reader);
         let needs_tunnel = is_misdirected
@@ -129,6 +136,7 @@ pub(super) fn setting(options: &PgConnectOptions, name: &str) -> Option<String> 
         .map(|(_, value)| value.into_owned())
 }
 
+/// The options as a URL, whose query has their settings.
 fn settings(options: &PgConnectOptions) -> url::Url {
     // `to_url_lossy` panics on a host or user that is not valid in a URL.
     options.clone().socket("/").username("user").to_url_lossy()

@@ -25,7 +25,9 @@ pub(crate) struct Hosts {
     /// Whether a primary with `default_transaction_read_only` is skipped like a standby.
     pub(super) rejects_read_only: bool,
     pub(super) connect_timeout: Option<Duration>,
+    /// Whether prepared statements may be reused, which a connection pooler can prevent.
     pub(crate) statements: Statements,
+    /// The index of the endpoint in use. With several, it is `None` until a search has found one.
     selected: Mutex<Option<usize>>,
     /// When the last search ended, and its result. Locked during a search.
     last_search: tokio::sync::Mutex<Option<(Instant, Result<usize, String>)>>,
@@ -63,8 +65,8 @@ impl Hosts {
         *self.selected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time of a search in which every host uses up its timeout, and closing the probe does
-    /// too.
+    /// The longest time that a search can take: a timeout for each host, and one for closing the
+    /// connection that was found.
     pub(super) fn longest_search(&self, default_timeout: Duration) -> Duration {
         let hosts = u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX);
         let each = self.connect_timeout.unwrap_or(default_timeout);
@@ -139,10 +141,12 @@ impl Hosts {
             "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')::boolean";
         let role = connection.fetch_one(role).await?;
         let (is_standby, is_read_only) = <(bool, bool)>::from_row(&role)?;
-        let unsuitable = match (is_standby, is_read_only) {
-            (true, _) => STANDBY,
-            (_, true) if self.rejects_read_only => READ_ONLY,
-            _ => return Ok(Ok(connection)),
+        let unsuitable = if is_standby {
+            STANDBY
+        } else if is_read_only && self.rejects_read_only {
+            READ_ONLY
+        } else {
+            return Ok(Ok(connection));
         };
         let _ = connection.close().await;
         Ok(Err(unsuitable))

@@ -27,7 +27,7 @@ struct Address {
     port: u16,
 }
 
-/// Parses a URL.
+/// Parses a URL into one endpoint per host, with a warning for each parameter that is not honoured.
 pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
     let requires_tls = policy != TlsPolicy::Optional;
     let (mut url, host_list) = split_host_list(text).ok_or(UrlError::Malformed)?;
@@ -41,6 +41,7 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
     let application =
         parameters.take("application_name").or(parameters.take("fallback_application_name"));
 
+    // Besides `options`, sqlx accepts each server setting as `options[NAME]=VALUE`.
     let mut forwarded = parameters.take_all(|name| {
         name == "options" || (name.starts_with("options[") && name.ends_with(']'))
     });
@@ -112,16 +113,16 @@ fn effective_mode(
 
 /// Applies the parameters that concern all hosts, and warns of those that remain unused.
 fn hosts_of(endpoints: Vec<Endpoint>, mut parameters: Parameters) -> Hosts {
-    let several = endpoints.len() > 1;
+    let has_several_hosts = endpoints.len() > 1;
     let mut hosts = Hosts::new(endpoints);
     hosts.rejects_read_only = match parameters.take("target_session_attrs").as_deref() {
-        None => several,
+        None => has_several_hosts,
         Some("read-write") => true,
         Some("primary" | "any") => false,
         Some(_) => {
             let problem = "is ignored: Countersign needs the primary; use read-write or primary";
             parameters.warn("target_session_attrs", problem);
-            several
+            has_several_hosts
         }
     };
 
@@ -222,6 +223,7 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
     let addresses = entries.map(|((host, hostaddr), port)| {
         let port = if port.is_empty() { defaults.get_port() } else { port.parse().ok()? };
         let ip = (!hostaddr.is_empty()).then(|| hostaddr.parse()).transpose().ok()?;
+        // A `hostaddr` stands in for a missing host name, and takes precedence over a socket.
         let host = match ip {
             Some(_) if host.is_empty() || host.starts_with('/') => hostaddr,
             None if host.is_empty() => default_host.clone(),
@@ -232,6 +234,7 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
     addresses.collect()
 }
 
+/// Warns about each TLS parameter that has no effect in the host's mode.
 fn report_unused_tls(tls: &Tls, parameters: &mut Parameters) {
     if matches!(tls.mode, PgSslMode::Allow) {
         parameters.warn("sslmode", "is treated as disable; use prefer or a stricter mode for TLS");

@@ -26,7 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct RecentFirst {
     pub(super) pool: PgPool,
     /// Detects lost *places*: slots of the pool that are stuck in sqlx's ping to a silent server.
-    /// It is present only for our own pool of handlers' connections.
+    /// It is present only for our own pool of connections for *handlers*, the application's
+    /// functions that apply consumed events.
     places: Option<Arc<Places>>,
     /// How many idle connections are kept here instead of being returned to sqlx.
     most_kept: usize,
@@ -44,8 +45,10 @@ struct State {
     kept: Vec<(Checkout, Instant)>,
     /// How many tasks are inside `acquire`.
     waiting: usize,
-    /// The waiting tasks that take a freed connection, oldest first.
+    /// The tasks that sqlx has not served within [`POLL_INTERVAL`], oldest first. A released
+    /// connection is sent to the first of them.
     overdue: VecDeque<oneshot::Sender<Checkout>>,
+    /// Set by [`RecentFirst::note_timeout`], and never cleared.
     has_lost_places: bool,
     closed: bool,
 }
@@ -128,7 +131,8 @@ impl RecentFirst {
             return result;
         }
 
-        // Race the attempt against a connection that is released here, or becomes idle in sqlx.
+        // sqlx is slow, perhaps because it is logging in. Race the attempt against a connection
+        // that is released here, or becomes idle in sqlx.
         let (sender, mut receiver) = oneshot::channel();
         self.state().overdue.retain(|task| !task.is_closed());
         self.state().overdue.push_back(sender);
@@ -147,7 +151,8 @@ impl RecentFirst {
             idle.discard();
         };
 
-        // The pool could not grow if every slow login were cancelled.
+        // Let the attempt finish in the background, which leaves its connection in the pool. The
+        // pool could not grow if every slow login were cancelled.
         if let Ok(permit) = Arc::clone(logins).try_acquire_owned() {
             let mut closed = self.pool.close_event();
             tokio::spawn(async move { drop((closed.do_until(attempt).await, permit)) });
@@ -162,11 +167,11 @@ impl RecentFirst {
     ) -> impl Future<Output = sqlx::Result<Checkout>> + use<> {
         let pool = self.pool.clone();
         let places = self.places.clone();
-        async move { Ok(Checkout::new(acquire(pool).await?, deadline, places)) }
+        async move { Ok(Checkout::new(acquire_with_retries(pool).await?, deadline, places)) }
     }
 
-    /// Handlers return their connections to sqlx, which notifies only the tasks that have not begun
-    /// to connect.
+    /// Polls sqlx until it has an idle connection. Handlers return their connections to sqlx, which
+    /// notifies only the tasks that have not begun to connect.
     async fn next_idle(&self) -> PoolConnection<Postgres> {
         let _poller = self.poller.lock().await;
         let mut poll = interval(POLL_INTERVAL);
@@ -212,7 +217,7 @@ impl RecentFirst {
 
 /// sqlx retries a login to a full server.
 /// PgBouncer has no SQLSTATE for being full, so that case is retried here.
-async fn acquire(pool: PgPool) -> sqlx::Result<PoolConnection<Postgres>> {
+async fn acquire_with_retries(pool: PgPool) -> sqlx::Result<PoolConnection<Postgres>> {
     let limit = pool.options().get_acquire_timeout();
     let start = Instant::now();
     let mut backoff = POLL_INTERVAL;

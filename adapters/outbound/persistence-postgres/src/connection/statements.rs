@@ -22,9 +22,9 @@ const CACHE_CAPACITY: usize = 100;
 pub(super) const BACKEND: &str =
     "pg_backend_pid() AS backend, current_setting('countersign.pooled', true) = 'on' AS pooled";
 
-/// Precedes `BEGIN`, in the same message, once statements are not reused. It frees the names for
-/// inbox handlers, whose queries are named by default, and flags the backend for processes that
-/// have not detected the pooler yet.
+/// Precedes `BEGIN`, in the same message, once statements are not reused. `DEALLOCATE ALL` frees
+/// the names for the application's event handlers, whose queries are named by default. The setting
+/// flags the backend for processes that have not detected the pooler yet.
 pub(super) const RESET: &str = "BEGIN; SET countersign.pooled = on; DEALLOCATE ALL; COMMIT;";
 
 /// Whether prepared statements outlive a transaction.
@@ -63,18 +63,21 @@ pub(super) async fn verify_backend(
     row: &PgRow,
 ) -> Result<(), Fault> {
     // The statement cache is the only per-connection state that sqlx exposes, so a marker statement
-    // records the backend. Preparing a cached statement needs no round trip. A full cache hides a
-    // move, which leaves detection by error.
+    // records the backend. On the same backend as before, the marker is cached, and preparing it
+    // needs no round trip. On another one, the cache grows. A full cache cannot grow, so a move is
+    // then noticed only if a statement fails.
     let backend: i32 = Columns(row).get("backend")?;
     let marker = format!("SELECT /* backend {backend} */");
-    let cached = connection.cached_statements_size();
+    let cached_before = connection.cached_statements_size();
     connection.prepare(AssertSqlSafe(marker).into_sql_str()).await?;
 
-    let moved = cached > 0 && connection.cached_statements_size() > cached;
+    let moved = cached_before > 0 && connection.cached_statements_size() > cached_before;
     if moved || Columns(row).get::<Option<bool>>("pooled")? == Some(true) {
-        let renamed = "SELECT bool_and(NOT starts_with(name, 'sqlx_s_')) IS TRUE FROM pg_prepared_statements \
+        // There is a pooler. It is safe only if the markers on this backend lack sqlx's names,
+        // which shows that it renames statements to track them.
+        let are_markers_renamed = "SELECT bool_and(NOT starts_with(name, 'sqlx_s_')) IS TRUE FROM pg_prepared_statements \
                         WHERE starts_with(statement, 'SELECT /* backend ')";
-        if !scalar::<bool>(&connection.fetch_one(renamed).await?)? {
+        if !scalar::<bool>(&connection.fetch_one(are_markers_renamed).await?)? {
             return Err(Fault::Pooled(
                 "the connection pooler does not track prepared statements".to_owned(),
             ));

@@ -31,7 +31,11 @@ const BUFFER_BYTES: usize = 16 * 1024;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Linux's abstract namespace needs no writable file system.
-const ABSTRACT: bool = cfg!(target_os = "linux");
+const USES_ABSTRACT_SOCKET: bool = cfg!(target_os = "linux");
+
+/// The SQLSTATEs with which a failure to reach the server is reported to sqlx.
+const CANNOT_CONNECT_NOW: &str = "57P03";
+const UNABLE_TO_ESTABLISH_CONNECTION: &str = "08001";
 
 /// A listening socket. Dropping it leaves established connections open.
 pub(super) struct Tunnel {
@@ -52,7 +56,7 @@ impl Tunnel {
         let mut random = [0; 8];
         openssl::rand::rand_bytes(&mut random)?;
         let name = format!("countersign-{:x}", u64::from_ne_bytes(random));
-        let directory = if ABSTRACT {
+        let directory = if USES_ABSTRACT_SOCKET {
             PathBuf::from(format!("\0{name}"))
         } else {
             let directory = std::env::temp_dir().join(name);
@@ -77,7 +81,7 @@ impl Tunnel {
 impl Drop for Tunnel {
     fn drop(&mut self) {
         self.listener.abort();
-        if !ABSTRACT {
+        if !USES_ABSTRACT_SOCKET {
             let _ = std::fs::remove_dir_all(&self.directory);
         }
     }
@@ -132,6 +136,7 @@ async fn with_empty_error_queue<T>(future: impl Future<Output = T>) -> T {
 
 /// Ends when either side closes, so sqlx's timeouts also bound the connection to the server.
 async fn forward(mut client: UnixStream, upstream: Arc<Upstream>) -> io::Result<()> {
+    // Read the startup message, whose length includes the four bytes of the length itself.
     let length = client.read_u32().await?;
     let mut startup = length.to_be_bytes().to_vec();
     let mut body = (&mut client).take(length.saturating_sub(4).into());
@@ -139,6 +144,7 @@ async fn forward(mut client: UnixStream, upstream: Arc<Upstream>) -> io::Result<
 
     let connected = tokio::select! {
         connected = upstream.connect(&startup) => connected,
+        // The client sends nothing before the server's reply, so this read ends when it closes.
         _ = client.read_u8() => return Ok(()),
     };
     let (mut from_server, mut to_server) = match connected {
@@ -160,9 +166,10 @@ fn error_response(error: &Cause) -> Vec<u8> {
     // sqlx's pool retries cannot_connect_now as it retries a refused connection, which bridges a
     // restart.
     let code = match error.downcast_ref().map(io::Error::kind) {
-        Some(io::ErrorKind::ConnectionRefused) => "57P03",
-        _ => "08001",
+        Some(io::ErrorKind::ConnectionRefused) => CANNOT_CONNECT_NOW,
+        _ => UNABLE_TO_ESTABLISH_CONNECTION,
     };
+    // Each field starts with its type: S and V are the severity, C the SQLSTATE and M the message.
     let fields = format!("SFATAL\0VFATAL\0C{code}\0M{error}\0\0");
     let length = u32::try_from(fields.len() + 4).unwrap_or(u32::MAX);
     [b"E", &length.to_be_bytes()[..], fields.as_bytes()].concat()

@@ -22,7 +22,9 @@ const QUIET_BURST: f64 = 40.0;
 /// Held while a transaction has one of the few connections.
 pub(crate) type Turn = Option<OwnedSemaphorePermit>;
 
+/// Hands out the turns of one pool, and measures whether that pool is busy.
 pub(super) struct Turns {
+    /// How many transactions may have a turn at once.
     pub(super) connections: usize,
     permits: Arc<Semaphore>,
     excess: Mutex<LeakyBucket>,

@@ -27,13 +27,13 @@ use std::time::Duration;
 
 /// Unconfirmed events are counted up to this number.
 const COUNT_LIMIT: i64 = 100_000;
-/// Events that one transaction resends. It locks every lane.
+/// Events that one transaction resends. It locks every lane (a partition's queue).
 const RESEND_BATCH: i32 = 500;
 /// The deadline of a statement that waits for open transactions.
 const WRITER_WAIT: Duration = Duration::from_secs(60);
 
 /// The events that one connector must publish.
-struct Pending {
+struct UnconfirmedEvents {
     store: PostgresStore,
     connector: i32,
     name: String,
@@ -49,6 +49,7 @@ impl PostgresStore {
 
 #[async_trait]
 impl CdcStore for PostgresStore {
+    /// Reads what is needed to plan a connector: its name, routes, and the reasons against it.
     async fn survey(
         &self,
         prefix: &str,
@@ -144,6 +145,8 @@ impl CdcStore for PostgresStore {
         .map(drop)
     }
 
+    /// Records a connector's progress. `connect` is Kafka Connect's offset and `slot` the slot's
+    /// position; the WAL up to the lower one is covered.
     async fn checkpoint(
         &self,
         connector: &Connector,
@@ -165,6 +168,7 @@ impl CdcStore for PostgresStore {
         self.run_query(|| query(report).bind(connector.id).bind(cause.as_str())).await.map(drop)
     }
 
+    /// Ends the monitoring of a connector and removes its triggers, before its slot is dropped.
     async fn begin_retirement(&self, connector: &Connector) -> Result<(), StoreError> {
         self.cdc_step("SELECT countersign.cdc_begin_retirement($1)", connector).await
     }
@@ -178,7 +182,7 @@ impl CdcStore for PostgresStore {
     }
 
     fn pending(&self, connector: &Connector) -> Box<dyn ExpectedEvents> {
-        Box::new(Pending {
+        Box::new(UnconfirmedEvents {
             store: self.clone(),
             connector: connector.id,
             name: connector.name.clone(),
@@ -187,7 +191,9 @@ impl CdcStore for PostgresStore {
 }
 
 #[async_trait]
-impl ExpectedEvents for Pending {
+impl ExpectedEvents for UnconfirmedEvents {
+    /// The connector's topics, each with the offsets at which the last read ended. With `rewind`,
+    /// the offsets are from before the oldest unconfirmed event instead.
     async fn topics(&self, rewind: bool) -> Result<Vec<(String, Offsets)>, StoreError> {
         let statement =
             || query(include_str!("sql/cdc_topics.sql")).bind(self.connector).bind(rewind);
@@ -197,6 +203,7 @@ impl ExpectedEvents for Pending {
         })?)
     }
 
+    /// Confirms the events that were seen in a topic, and saves the offsets to read `next`.
     async fn mark_found(
         &self,
         topic: &str,
@@ -219,6 +226,8 @@ impl ExpectedEvents for Pending {
         self.store.run_query(statement).await.map(drop)
     }
 
+    /// Hands one batch of unconfirmed events to the relay, the outbox's own publisher. An approval
+    /// also allows events that are too old for consumers to recognize as duplicates.
     async fn resend_missing(&self, context: &ActionContext) -> Result<Resent, StoreError> {
         let resend = async |mut tx: Tx| {
             let backfill = query("SELECT taken, resent FROM countersign.cdc_backfill($1, $2, $3)")
@@ -228,6 +237,7 @@ impl ExpectedEvents for Pending {
 
             let rows = tx.fetch(backfill).await?;
             let row = rows.row()?;
+            // Of the events that were taken, only those that were still stored could be resent.
             let taken = count(row, "taken")?;
             let resent = count(row, "resent")?;
             let batch = Resent {
@@ -245,6 +255,8 @@ impl ExpectedEvents for Pending {
     }
 }
 
+/// Decodes a row of `cdc_connector.sql`. `gap_cause` is null without a gap, and `slot_active`
+/// without a slot.
 fn connector(row: Columns<'_>, role: ConnectorRole) -> Decoded<Connector> {
     let optional_lsn = |column| row.get::<Option<&str>>(column)?.map(lsn).transpose();
     let age = |column| -> Decoded<Duration> {
@@ -306,7 +318,8 @@ fn invalid(column: &str) -> InvalidData {
     InvalidData(format!("column {column} of a CDC connector has an unexpected value"))
 }
 
-/// No role can grant access to slots, so the usual advice for a missing privilege does not apply.
+/// Replaces the advice for a missing privilege, which the store reports as `unready`. No role can
+/// grant access to slots, so the usual advice does not apply.
 fn explain_replication(error: StoreError) -> StoreError {
     match error {
         StoreError::Refused { unready: true, .. } => StoreError::Refused {

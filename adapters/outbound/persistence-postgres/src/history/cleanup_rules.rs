@@ -1,6 +1,12 @@
 //! Records a topic's retention and compaction settings over time, so that a record that Kafka
 //! deleted under them is not reported as lost. The SQL functions are in
 //! `R__07_history_reconciliation_rules.sql`.
+//!
+//! Two jobs read those settings: *reconciliation*, which continuously checks that events reached
+//! their topic, and a *verification*, which compares a topic's records with the events. A *rule*
+//! has a kind and a setting: `AGE` the retention, `SIZE` the size limit, and `COMPACTION` how long
+//! tombstones are kept. Times are in milliseconds. In a call's JSON settings, null means that the
+//! topic has no such rule, and an absent kind stays as it was.
 
 use crate::columns::Columns;
 use crate::store::Statement;
@@ -18,7 +24,7 @@ pub(super) fn retention_millis(cleanup: Cleanup) -> Option<i64> {
 }
 
 /// Saves the cleanup rules that reconciliation has read.
-/// Compaction that the profile forbids does not explain a missing record.
+/// Compaction explains a missing record only if the configuration allows it (`topic.compacted`).
 pub(super) fn record_watched<'q>(
     destination: &str,
     topic: &WatchedTopic<'_>,
@@ -32,7 +38,7 @@ pub(super) fn record_watched<'q>(
     });
 
     let partitions = (0_i32..).zip(bounds.starts.iter().zip(&bounds.ends));
-    let filled =
+    let nonempty_partitions =
         partitions.filter_map(|(partition, (start, end))| (start < end).then_some(partition));
 
     sqlx::query("SELECT countersign.record_cleanup_rules($1, $2, $3, $4, $5::jsonb, $6, $7, $8)")
@@ -42,16 +48,16 @@ pub(super) fn record_watched<'q>(
         .bind(&bounds.identity.topic_id)
         .bind(settings.to_string())
         .bind(&bounds.starts)
-        .bind(Vec::from_iter(filled))
+        .bind(Vec::from_iter(nonempty_partitions))
         .bind(cleanup.limits_size)
 }
 
-/// Saves the cleanup rules that a verification has read, which include neither the profile nor a
-/// size limit's value.
+/// Saves the cleanup rules that a verification has read. It knows neither whether compaction is
+/// allowed nor a size limit's value, so it sets only `AGE`.
 pub(super) fn record_verified<'q>(
     report: &str,
     facts: &TopicFacts,
-    filled: &[i32],
+    nonempty_partitions: &[i32],
 ) -> Statement<'q> {
     let record = "SELECT countersign.record_cleanup_rules(destination, topic, $2, $3, $4::jsonb, $5, $6, $7) \
                     FROM countersign.outbox_verification WHERE report_id = $1";
@@ -61,7 +67,7 @@ pub(super) fn record_verified<'q>(
         .bind(&facts.identity.topic_id)
         .bind(json!({ "AGE": retention_millis(facts.cleanup) }).to_string())
         .bind(Vec::from_iter(facts.start_offsets.values().copied()))
-        .bind(filled)
+        .bind(nonempty_partitions)
         .bind(facts.cleanup.limits_size)
 }
 
@@ -71,6 +77,8 @@ pub(super) fn select<'q>(report: &str) -> Statement<'q> {
     sqlx::query(rules).bind(report)
 }
 
+/// Decodes one rule. `starts` are the partitions' start offsets under it, and `until` is the time
+/// up to which it explains deletions.
 pub(super) fn decode(row: Columns<'_>) -> Decoded<CleanupRule> {
     let kind: &str = row.get("kind")?;
     let setting: i64 = row.get("setting")?;

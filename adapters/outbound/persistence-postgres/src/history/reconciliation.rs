@@ -4,6 +4,8 @@
 //!
 //! An *account* is the progress of that check for one destination's topic or one subscription. A
 //! *discrepancy* is an event that is missing there, or an unexplained record that has no event.
+//! An event's *requeue horizon* is how long inboxes remember its id. Resending it later can cause a
+//! duplicate effect, and so needs an approval.
 
 use super::cleanup_rules;
 use crate::PostgresStore;
@@ -26,12 +28,13 @@ use std::time::Duration;
 /// The time limit of one step, which covers all subscriptions of a destination and holds no lock
 /// that delivery needs.
 const STEP_DEADLINE: Duration = Duration::from_secs(60);
-/// The events that one repair resends. Its transaction locks every lane.
+/// The events that one repair resends. Its transaction locks every partition's queue.
 const REPAIR_EVENTS: i32 = 5_000;
 const NO_MATCH: &str = "No open discrepancy matches. Check `countersign reconciliation list`.";
 
 #[async_trait::async_trait]
 impl ReconciliationStore for PostgresStore {
+    /// Saves what is known about the topic, and then checks up to `events` more events.
     async fn advance(
         &self,
         destination: &str,
@@ -101,7 +104,7 @@ impl ReconciliationStore for PostgresStore {
 }
 
 /// Saves the topic's identity, start offsets and retention.
-/// Returns its end offsets if they are still current.
+/// Returns its end offsets if they are still current, and otherwise none.
 async fn observe_log<'t>(
     tx: &mut Tx,
     destination: &str,
@@ -110,7 +113,8 @@ async fn observe_log<'t>(
     let observe = "SELECT countersign.observe_log($1, $2, $3, $4, $5, $6, $7 * interval '1 ms', $8 * interval '1 s') AS is_current";
     let bounds = topic.bounds.as_ref();
 
-    // Compaction can move the start of a partition that still has records.
+    // Compaction can move the start of a partition that still has records. Such a start is passed
+    // as 0, so that it does not count as a loss.
     let starts = bounds.map(|bounds| {
         let start = |(start, end): (&i64, &i64)| {
             if bounds.cleanup.compacts && start < end { 0 } else { *start }
@@ -131,7 +135,8 @@ async fn observe_log<'t>(
     Ok(bounds.filter(|_| is_current).map_or(&[][..], |bounds| &bounds.ends))
 }
 
-/// Resends missing events. The republish of their keys' later events gets the action's id.
+/// Resends missing events. To restore the order, a bulk action with the id `id` then sends the
+/// later events of their keys again.
 pub(crate) async fn repair(
     tx: &mut Tx,
     id: &CommandId,
@@ -187,8 +192,8 @@ pub(crate) async fn acknowledge(
     tx: &mut Tx,
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
-    // Waive the verifications first, because that waits for reconciliation, which locks
-    // discrepancies.
+    // Waiving stops the job from repeating a failing comparison with the topic's records. It comes
+    // first, because it waits for reconciliation, which locks discrepancies.
     let waive = "SELECT ARRAY(SELECT countersign.waive_verifications($1::jsonb)) AS waived";
     let waived: Vec<String> = tx.scalar(sqlx::query(waive).bind(filter(action))).await?;
     let acknowledge = sqlx::query("SELECT * FROM countersign.acknowledge_discrepancies($1::jsonb)")
@@ -197,7 +202,8 @@ pub(crate) async fn acknowledge(
     let row = rows.row()?;
     let event_ids: Vec<String> = row.get("event_ids")?;
 
-    // One remaining match is enough to tell the operator to repeat the action.
+    // One remaining match is enough to tell the operator to repeat the action. The `false` keeps
+    // events past their horizon in the result, and the 1 is the limit.
     let open = "SELECT FROM countersign.open_discrepancies($1::jsonb, false, 1)";
     let open = tx.fetch(sqlx::query(open).bind(filter(action))).await?;
 
@@ -212,6 +218,7 @@ pub(crate) async fn acknowledge(
     })
 }
 
+/// The action's options, as the JSON filter that the SQL functions take.
 fn filter(action: &Invocation) -> String {
     let filter = json!({
         "destinations": action.option("destination").map(|name| [name]),
@@ -222,6 +229,8 @@ fn filter(action: &Invocation) -> String {
     filter.to_string()
 }
 
+/// Decodes a row of `accounts.sql`. `stall` is why the check makes no progress, and `not_checked`
+/// why a subscription is left out. `writers` describes the open transactions that it waits for.
 fn account(row: Columns<'_>) -> Decoded<Account> {
     let destination: Option<&str> = row.get("destination")?;
     let behind: Option<i64> = row.get("behind")?;

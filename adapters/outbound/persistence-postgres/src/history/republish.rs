@@ -3,6 +3,9 @@
 //! `R__07_history_republish_preview.sql` has the selection, and `R__07_history_republish_steps.sql`
 //! the work per ordering key.
 //!
+//! A `RunningBulk`'s `pace` limits its rate. Only the relay (`Authority::PollingV2`) can resend
+//! events, and it sends them from *lanes*, the queues of partitions.
+//!
 //! Invariant: a batch commits with its progress and its audit entry, so work resumes after a crash
 //! with the next event.
 
@@ -87,6 +90,7 @@ impl Effect<Tx> for RepublishSelection {
             .bind(self.filter.facts().to_string())
             .bind(i64::from(self.canary))
             .bind(i64::from(self.rate));
+        // No row is inserted if another request has taken this id.
         if tx.execute(create).await? == 0 {
             return Ok(Err(Refusal::Conflict.into()));
         }
@@ -106,6 +110,9 @@ impl Effect<Tx> for RepublishSelection {
 
         let mut outcome = self.arguments();
         outcome["bulkId"] = id.as_str().into();
+        // `selected` counts the matching events, and `scopes` their ordering keys. `matched` also
+        // has the later events of those keys, of which `past_horizon` are so old that they need an
+        // approval.
         for (member, column) in [
             ("selected", "selected"),
             ("matched", "matched"),
@@ -149,6 +156,8 @@ pub(crate) async fn advance(store: &PostgresStore, items: u32) -> Result<u32, St
     Ok(processed)
 }
 
+/// Queues up to `limit` events of the next republish, and saves its progress and audit entry.
+/// Returns the same number as [`advance`], which is 0 if there is nothing to do now.
 async fn run_batch(tx: &mut Tx, limit: u32) -> Result<u32> {
     let next = sqlx::query(include_str!("sql/next_republish.sql"));
     let next = tx.fetch(next).await?;
@@ -169,6 +178,8 @@ async fn run_batch(tx: &mut Tx, limit: u32) -> Result<u32> {
     let batch = batch.row()?;
     let queued = batch.count("queued")?;
     let finished = batch.get("finished")?;
+    // `started_to` is the highest number of an ordering key that has been started. `dropped`
+    // counts, at the end, the previewed events that were not sent.
     let progress = BulkProgress {
         state: bulk.pace.after_republish(stored.state, queued, finished),
         done_to: batch.get("started_to")?,

@@ -1,6 +1,9 @@
 //! Applies a batch of consumed events, and classifies its failure. Transient database errors are
 //! retried. If a handler rolled the transaction back, its event is held instead, because a retry
 //! could repeat later writes that committed.
+//!
+//! The *handler* is the application's function, which runs in the transaction that inserts the
+//! event's inbox row. To *hold* an event is to store it until an operator retries or skips it.
 
 use super::batch::{Batch, BatchError, transaction_limit};
 use super::handle::PostgresInbox;
@@ -68,7 +71,9 @@ pub(super) async fn apply(
             Err(BatchError::Handler(cause)) => cause,
         };
 
-        // The handler failed. If it had committed first, its inbox row has committed too.
+        // The handler failed. If it had committed first, its inbox row has committed too. Only an
+        // event that is alone in its batch may commit, and `unchecked` has it once its handler has
+        // started.
         if let Some(transaction) = batch.guard.owned_transaction(&inbox.store)
             && !batch.unchecked.is_empty()
             && transaction.was_committed().await?
@@ -149,6 +154,7 @@ fn note_commit(inbox: &PostgresInbox, event: &Received) {
 fn hold_unchecked(inbox: &PostgresInbox, ended: Ended, unchecked: &[&Received]) -> bool {
     let (events, reason) = match (ended, unchecked) {
         (_, []) => return false,
+        // The handler at fault is known: it is the latest one, or the only candidate.
         (Ended::ByHandler, [.., last]) | (_, [last]) => {
             (std::slice::from_ref(last), Ended::ByHandler.to_string())
         }
@@ -168,7 +174,7 @@ fn hold_unchecked(inbox: &PostgresInbox, ended: Ended, unchecked: &[&Received]) 
 }
 
 /// Counts a handler's failure against the event, unless the database is unavailable or appends are
-/// frozen.
+/// frozen. An operator's freeze makes every append to the outbox fail, including a handler's.
 async fn classify_handler_failure(inbox: &PostgresInbox, reason: String) -> ApplyError {
     let gate = "SELECT admission = 'FROZEN' FROM countersign.outbox_gate";
     let gate = inbox.store.run_query(|| sqlx::query(gate)).await;
@@ -209,6 +215,8 @@ fn driver_error(cause: &Cause) -> Option<&sqlx::Error> {
     causes(&**cause).find_map(|cause| cause.downcast_ref())
 }
 
+/// Whether the connection was lost. SQLSTATE class 08 is a connection failure, and the 57P codes
+/// report a shutdown or a terminated session.
 fn is_disconnect(cause: &Cause, code: Option<&str>) -> bool {
     matches!(driver_error(cause), Some(sqlx::Error::Io(_)))
         || code.is_some_and(|code| code.starts_with("08") || code.starts_with("57P"))

@@ -24,13 +24,15 @@ const MOVE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[async_trait::async_trait]
 impl CheckpointStore for PostgresInbox {
+    /// A value that changes whenever anything that an idle consumer polls for does.
     fn heartbeat(&self) -> Option<String> {
         self.digest()
     }
 
     async fn start_state(&self, topic: &str) -> Result<StartState, StoreError> {
         // A webhook subscription has exactly one topic, so a row for another topic means that it
-        // has started there. A log does not count, because `dev` reads one before `serve` starts.
+        // has started there. A log (a topic's stand-in inside the database) does not count, because
+        // `countersign dev` reads one before `countersign serve` starts.
         let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription \
                                     WHERE consumer_id = $1 AND (topic = $2 OR $3 AND NOT countersign.is_log(topic))), \
                            EXISTS (SELECT FROM countersign.inbox_awaited_topic WHERE consumer_id = $1 AND topic = $2)";
@@ -55,6 +57,7 @@ impl CheckpointStore for PostgresInbox {
         self.store.run_query(insert).await.map(drop)
     }
 
+    /// Creates the subscription with these first offsets. Returns `false` if it exists.
     async fn start_at(
         &self,
         topic: &str,
@@ -75,6 +78,8 @@ impl CheckpointStore for PostgresInbox {
         Ok(!self.store.run_query(start).await?.is_empty())
     }
 
+    /// Stores the rule that gives other producers' records their event ids, unless another rule has
+    /// been used, and returns the stored one. `is_used` says that `rule` has given a record its id.
     async fn pin_id_rule(
         &self,
         topic: &str,
@@ -92,6 +97,7 @@ impl CheckpointStore for PostgresInbox {
             .await
     }
 
+    /// Stores that the consumer unwraps Avro unions, if it does. Returns whether it ever has.
     async fn pin_union_format(&self, unwraps: bool) -> Result<bool, StoreError> {
         let pin = "WITH pinned AS (UPDATE countersign.inbox_subscription SET unwraps_unions = true \
                                     WHERE consumer_id = $1 AND $2 AND unwraps_unions IS NULL) \
@@ -114,6 +120,8 @@ impl CheckpointStore for PostgresInbox {
         Ok(points)
     }
 
+    /// Saves checkpoints, and adds `filtered` to the count of records that the subscription's
+    /// filter has left out. After a conflict, that count stays as it was.
     async fn save(
         &self,
         owner: &CheckpointOwner,
@@ -151,6 +159,8 @@ impl CheckpointStore for PostgresInbox {
             .await
     }
 
+    /// Forgets which records were dead-lettered or skipped before these offsets, which Kafka has
+    /// committed, so that it will not deliver them again.
     async fn forget_decisions(
         &self,
         topic: &str,
@@ -203,6 +213,7 @@ impl CheckpointStore for PostgresInbox {
         self.is_paused.load(Ordering::Relaxed)
     }
 
+    /// Records a problem that does not stall the subscription, or without `detail` its end.
     async fn note_incident(&self, code: &str, detail: Option<&str>) -> Result<(), StoreError> {
         let note = || {
             sqlx::query("SELECT countersign.note_incident($1, $2, $3)")
@@ -226,6 +237,8 @@ impl CheckpointStore for PostgresInbox {
     }
 }
 
+/// Returns the database's epoch and the offset at which to resume each assigned partition, given
+/// Kafka's committed offsets. It returns `None` if `begin_resume.sql` rejects the `owner`.
 async fn resume(
     mut tx: Tx,
     inbox: &PostgresInbox,
@@ -247,7 +260,7 @@ async fn resume(
 
     let numbers: Vec<_> = partitions.iter().map(|partition| partition.partition).collect();
     let commit = |assigned: &AssignedPartition| {
-        let commit = assigned.commit.map(|(offset, origin)| (offset, name(origin)));
+        let commit = assigned.commit.map(|(offset, origin)| (offset, origin_name(origin)));
         commit.unzip()
     };
     let (commits, origins): (Vec<_>, Vec<_>) = partitions.iter().map(commit).unzip();
@@ -267,7 +280,8 @@ async fn resume(
     Ok(Some(ResumePoints { epoch, offsets }))
 }
 
-fn name(origin: CommitOrigin) -> &'static str {
+/// The name in `resume.sql` for the writer of Kafka's committed offset.
+fn origin_name(origin: CommitOrigin) -> &'static str {
     match origin {
         CommitOrigin::Checkpoint => "CHECKPOINT",
         CommitOrigin::EarlierRelease => "EARLIER_RELEASE",

@@ -1,5 +1,8 @@
 //! Remembers dead letters, and tells a partition's new owner which records not to process again.
 //! The rules are in `R__05_inbox_decisions.sql`.
+//!
+//! A *decision* says that the record at an offset was dead-lettered or skipped. Its *fingerprint*
+//! tells that record from another one that has the same offset after a truncation.
 
 use super::handle::PostgresInbox;
 use crate::errors::Fault;
@@ -19,6 +22,7 @@ pub(super) fn remember(inbox: &PostgresInbox, record: &Record) -> Statement<'sta
         .bind(fingerprint.event_id)
 }
 
+/// The decisions of one partition, by offset.
 pub(super) async fn read(
     tx: Tx,
     inbox: &PostgresInbox,

@@ -15,7 +15,9 @@ pub(super) fn is_old(event: &Received, forgotten_before: Option<i64>) -> bool {
 }
 
 /// A query that returns a row if the subscription has never passed the event's offset. That proves
-/// the event new only if its id is its offset, so there is no query otherwise.
+/// the event new only if its id is derived from its offset, so there is no query otherwise. Nor is
+/// there one for a replay that applies events again, whose `effect_generation` is above 0.
+/// `rewound_from` is the offset that the subscription had reached before it was rewound.
 pub(super) fn never_read<'q>(
     consumer: &'q Consumer,
     event: &'q Received,
@@ -31,6 +33,7 @@ pub(super) fn never_read<'q>(
     })
 }
 
+/// The failure with which such an event is set aside, instead of being applied.
 pub(super) fn failure() -> Trouble {
     let reason = "the record is older than the inbox's retention, so it may have been applied";
     Trouble::new(TroubleClass::Forgotten, reason)

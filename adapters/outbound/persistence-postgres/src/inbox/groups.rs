@@ -17,6 +17,7 @@ use application_core::store::StoreError;
 
 #[async_trait::async_trait]
 impl GroupStore for PostgresStore {
+    /// Records that this process uses the database, unless there is a sign that it is a copy.
     async fn enter_service(&self) -> Result<Option<CopySign>, StoreError> {
         self.run(async |mut tx| {
             let sign = self.enter_service_in(&mut tx).await?;
@@ -25,16 +26,20 @@ impl GroupStore for PostgresStore {
         .await
     }
 
+    /// The group to join. It differs from the configured one after an operator has made this copy
+    /// independent with `countersign outbox detach`.
     async fn own_group(&self, configured: &str) -> Result<String, StoreError> {
         let name = || sqlx::query("SELECT countersign.own_group($1) AS name").bind(configured);
         Ok(self.run_query(name).await?.scalar()?)
     }
 
+    /// The group of a subscription that configures none.
     async fn default_group(&self, default: &DefaultGroup) -> Result<String, StoreError> {
         let name = || query_about(default, "SELECT countersign.default_group($1, $2, $3, $4)");
         Ok(self.run_query(name).await?.scalar()?)
     }
 
+    /// Makes `group` the subscription's stored group, and moves its position there.
     async fn enter_default_group(
         &self,
         default: &DefaultGroup,
@@ -46,12 +51,15 @@ impl GroupStore for PostgresStore {
         Ok(if has_entered { GroupEntry::Entered } else { GroupEntry::Outdated })
     }
 
+    /// The groups whose members must be inspected before this database publishes or takes a rank.
     async fn unchecked_groups(&self, configured: &[String]) -> Result<Vec<String>, StoreError> {
         let names = "SELECT ARRAY(SELECT countersign.unchecked_groups($1)) AS names";
         let names = || sqlx::query(names).bind(configured);
         Ok(self.run_query(names).await?.scalar()?)
     }
 
+    /// Records a group's members, if they were listed, and returns this database's rank in the
+    /// group. A candidate wants to join, and so may be given a new rank.
     async fn check_group(&self, check: GroupCheck<'_>) -> Result<Option<i64>, StoreError> {
         let (ranks, hosts): (Option<Vec<i64>>, Option<Vec<String>>) = check
             .members
@@ -83,9 +91,9 @@ impl GroupStore for PostgresStore {
 }
 
 impl PostgresStore {
-    /// Moves a subscription to `group` if its `group-prefix` has changed. Returns the former group
-    /// instead, unless that is `vacated`, its members have stopped reporting and this database is
-    /// no copy.
+    /// Moves a subscription to `group` if its `group-prefix` has changed. That needs three things:
+    /// the caller passes the former group as `vacated`, its members have stopped reporting, and
+    /// this database is no copy. Otherwise it returns the former group instead of moving.
     #[doc(hidden)]
     pub async fn change_group_prefix(
         &self,

@@ -1,4 +1,9 @@
 //! One consumer's handle on the inbox tables, and its constructors.
+//!
+//! The *inbox* records which events a consumer has applied. It passes each new event either to a
+//! *handler*, the application's function that shares its transaction, or to a *receiver*: a webhook
+//! or worker processes. A record that cannot be applied is stored, to be retried or *held* for an
+//! operator.
 
 use super::holds::Owner;
 use super::webhook::WebhookDelivery;
@@ -40,6 +45,7 @@ pub struct PostgresInbox {
     pub(super) pending_holds: Arc<PendingHolds>,
     /// Takes the place of the handler and its pool.
     pub(super) webhook_delivery: Option<Arc<WebhookDelivery>>,
+    /// The limit of held, retrying and blocked records per partition.
     pub(super) most_stored: i64,
     /// The epoch in which the consumer resumed its partitions. A restart, failover or restore
     /// changes it, and writes are then rejected.
@@ -49,6 +55,7 @@ pub struct PostgresInbox {
 }
 
 impl PostgresInbox {
+    /// The values with which this consumer stores a record.
     pub(super) fn owner(&self) -> Owner<'_> {
         Owner { consumer: &self.consumer, most_stored: self.most_stored, epoch: self.epoch() }
     }
@@ -56,7 +63,7 @@ impl PostgresInbox {
     /// The default limit of held, retrying and blocked records per partition.
     pub const MOST_STORED: u32 = 10_000;
 
-    /// Sets the handler's time limit, or states the webhook's.
+    /// Sets the handler's time limit. A webhook enforces its own, which this only makes known.
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         self.handler_timeout = timeout;
@@ -86,7 +93,7 @@ impl PostgresInbox {
         (self.handler_timeout / 4).min(self.drain_timeout / 5)
     }
 
-    /// How long an event can stay with the webhook or the handler once it has been screened.
+    /// How long an event can stay with the webhook or the handler after the inbox's checks.
     pub(super) fn request_timeout(&self) -> Duration {
         match self.webhook_delivery {
             Some(_) => self.handler_timeout,

@@ -12,12 +12,15 @@ use std::sync::Arc;
 /// The consumer whose records are stored.
 pub(super) struct Owner<'i> {
     pub(super) consumer: &'i Consumer,
+    /// The most records that one partition may store.
     pub(super) most_stored: i64,
+    /// The database's epoch when the consumer resumed. A restart, failover or restore changes it,
+    /// and storing then fails.
     pub(super) epoch: Option<String>,
 }
 
 /// The statement that stores a failed record, or one blocked behind it, unless the storage limit is
-/// reached.
+/// reached. With a `failure`, the record is *held*: it waits for an operator.
 pub(super) fn store<'q>(
     owner: Owner<'q>,
     record: &'q Record,
@@ -30,6 +33,7 @@ pub(super) fn store<'q>(
         .bind(&*record.topic)
         .bind(record.partition)
         .bind(record.offset)
+        // The ordering key. Later records that share it wait behind this one.
         .bind(record.scope())
         .bind(record.key.as_deref())
         .bind(&record.value[..])
@@ -44,9 +48,11 @@ pub(super) fn store<'q>(
         .bind(Record::sha256_of(&record.value).as_bytes().to_vec())
         .bind(Record::tenant_of(&record.value))
         .bind(owner.epoch)
+        // This tells apart two records of another producer that have the same id and value.
         .bind(record.twin_hash())
 }
 
+/// Holds a failed record, and commits.
 pub(super) async fn hold(
     mut tx: Tx,
     owner: Owner<'_>,
@@ -58,6 +64,7 @@ pub(super) async fn hold(
     Ok(if stored == 0 { HoldOutcome::Full } else { HoldOutcome::Stored })
 }
 
+/// The partition's stored records that may be applied now.
 pub(super) async fn released(
     tx: Tx,
     owner: Owner<'_>,
@@ -74,6 +81,7 @@ pub(super) async fn released(
     rows.each(|row| record(&topic, row))
 }
 
+/// Decodes a row of `inbox_hold`.
 pub(super) fn record(topic: &Arc<str>, row: Columns<'_>) -> Decoded<Record> {
     Ok(Record {
         topic: Arc::clone(topic),

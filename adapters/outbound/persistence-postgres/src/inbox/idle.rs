@@ -11,18 +11,23 @@ use tokio::time::{MissedTickBehavior, interval};
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl PostgresInbox {
+    /// A hash of all the state that this consumer polls for, or `None` without a recent heartbeat.
+    /// Calling it starts the heartbeat's task, and keeps this consumer in its query.
     pub(super) fn digest(&self) -> Option<String> {
         self.store
             .heartbeat
-            .digest(self.consumer.id.as_str(), || tokio::spawn(beat(self.store.clone())))
+            .digest(self.consumer.id.as_str(), || tokio::spawn(run_heartbeat(self.store.clone())))
     }
 
     pub(super) fn may_have_replays(&self) -> bool {
         self.store.heartbeat.may_have_replays(self.consumer.id.as_str())
     }
 
+    /// Makes the partition's polls run until a heartbeat has seen this retry.
     pub(super) fn retry_scheduled(&self, topic: &str, partition: i32) {
-        self.store.heartbeat.written(self.consumer.id.as_str(), self.name_of(topic, partition));
+        self.store
+            .heartbeat
+            .written(self.consumer.id.as_str(), self.partition_name(topic, partition));
     }
 
     /// Skips a read of stored records that would find none.
@@ -34,21 +39,23 @@ impl PostgresInbox {
     ) -> Result<Vec<T>, E> {
         self.store
             .heartbeat
-            .poll(self.consumer.id.as_str(), self.name_of(topic, partition), read)
+            .poll(self.consumer.id.as_str(), self.partition_name(topic, partition), read)
             .await
     }
 
-    fn name_of(&self, topic: &str, partition: i32) -> String {
+    /// The partition's name, which must match the one in the result of `inbox_heartbeat`. The
+    /// effect generation is 0 unless a replay applies events again.
+    fn partition_name(&self, topic: &str, partition: i32) -> String {
         format!("{}/{partition}/{topic}", self.consumer.effect_generation)
     }
 }
 
-async fn beat(store: PostgresStore) {
-    let mut turn = interval(INTERVAL);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+async fn run_heartbeat(store: PostgresStore) {
+    let mut ticks = interval(INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
-        turn.tick().await;
+        ticks.tick().await;
         let consumers = store.heartbeat.consumers();
         let began_at = Instant::now();
         if consumers.is_empty() {

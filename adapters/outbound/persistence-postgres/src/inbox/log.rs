@@ -48,6 +48,7 @@ impl EventLog for PostgresStore {
         self.run_query(release).await.map(drop)
     }
 
+    /// The offset that each destination's next event gets, in the same order.
     async fn ends(&self, destinations: &[String]) -> Result<Vec<i64>, StoreError> {
         // Literals let this frequent poll take one round trip.
         let names: Vec<_> = destinations.iter().map(|name| text(name)).collect();
@@ -160,6 +161,8 @@ fn entry(topic: &Arc<str>, row: Columns<'_>) -> Decoded<(i64, Option<Record>)> {
 
 #[async_trait::async_trait]
 impl LogLosses for PostgresStore {
+    /// Reports and audits those of the events that are gone without having been erased or expired.
+    /// Returns how many of them were not known to be lost.
     async fn record_lost(
         &self,
         destination: &str,

@@ -1,5 +1,9 @@
 //! The inbox: events are applied in batches, each in one transaction that the handler shares.
 //!
+//! The *handler* is the application's function for a consumed event, and an *inbox row* records
+//! that the event was applied, so that a duplicate is skipped. A consumer with a webhook has no
+//! handler. A record that fails is *held* until an operator *releases* it for a retry.
+//!
 //! Invariant: inbox rows are inserted before any effect, so two transactions that see an event for
 //! the first time meet at the primary key. Nothing is committed after a statement failed, even if
 //! the handler ignored the error, and no event is acknowledged after a handler has rolled its inbox
@@ -65,6 +69,7 @@ impl Inbox for PostgresInbox {
         self.unless_idle(topic, partition, read).await
     }
 
+    /// Deletes up to `most` inbox rows that are older than `older_than`, and returns their number.
     async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError> {
         let forget = || {
             sqlx::query(include_str!("sql/forget.sql"))
@@ -86,10 +91,12 @@ impl Inbox for PostgresInbox {
             .await
     }
 
+    /// The partition's records that were dead-lettered or skipped, and must not be processed again.
     async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError> {
         self.store.run(async |tx| decisions::read(tx, self, topic, partition).await).await
     }
 
+    /// Whether each record is of an event that was deleted on request, and must not be applied.
     async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {
         let records = records.iter().map(|record| (record, record.headers.id.as_deref()));
         let records = Vec::from_iter(records);

@@ -51,6 +51,8 @@ impl ReplayStore for PostgresInbox {
         self.store.run(async |tx| self::report(tx, replay, report).await).await
     }
 
+    /// Ties a replay to the observed cluster id and topic id, unless it is tied already. Returns
+    /// the stored ids, so that the caller can notice a recreated topic.
     async fn pin_replay(
         &self,
         replay: &CommandId,
@@ -196,6 +198,8 @@ async fn fates(
     Ok(fates.collect())
 }
 
+/// Saves the result of a count, or a running replay's progress or end. `fates` counts its events by
+/// the result of [`fates`]. Each update checks the state, so a late report changes nothing.
 async fn report(mut tx: Tx, replay: &CommandId, report: &ReplayReport) -> Result<(), Fault> {
     let report = match report {
         ReplayReport::Counted { parts, matched, sha256, lost, fates } => {
@@ -224,7 +228,8 @@ async fn report(mut tx: Tx, replay: &CommandId, report: &ReplayReport) -> Result
                 .bind(problem)
         }
         ReplayReport::Done(fates) => {
-            // Once a replay has reported its progress, its `trouble` can only be a stall.
+            // Once a replay has reported its progress (`records_left`), its `trouble` can only say
+            // that it was stalled, which no longer applies. An earlier problem is kept.
             let done = "UPDATE countersign.inbox_replay SET state = 'DONE', fates = $2, \
                                trouble = CASE WHEN records_left IS NULL THEN trouble END \
                          WHERE replay_id = $1 AND state = 'RUNNING'";

@@ -1,5 +1,5 @@
 //! Stores consumed records that failed, with their next retry time, in `inbox_hold`, and reads back
-//! those that are due.
+//! those that are due. A record without a retry time is *held* until an operator acts.
 
 use super::handle::PostgresInbox;
 use super::holds;
@@ -22,12 +22,15 @@ impl PostgresInbox {
 
 #[async_trait::async_trait]
 impl RetryStore for PostgresInbox {
+    /// This store for another effect generation. Generation 0 is normal consumption, and each
+    /// replay that applies events again has its own.
     fn of_generation(&self, generation: i64) -> Arc<dyn RetryStore> {
         let mut inbox = self.clone();
         inbox.consumer.effect_generation = generation;
         Arc::new(inbox)
     }
 
+    /// Stores a record with its failure. It is due again after `retry`, and is held without one.
     async fn store_failure(
         &self,
         record: &Record,
@@ -59,6 +62,8 @@ impl RetryStore for PostgresInbox {
             .await
     }
 
+    /// Up to `limit` records of the ordering keys whose first record is due, without the keys in
+    /// `except`.
     async fn due(
         &self,
         topic: &str,
@@ -88,11 +93,14 @@ impl RetryStore for PostgresInbox {
 
         match except {
             [] => self.unless_idle(topic, partition, read).await,
-            // An empty result says nothing about those keys.
+            // `unless_idle` skips later reads after an empty result, but that result says nothing
+            // about the excepted keys.
             _ => read.await,
         }
     }
 
+    /// Whether the partition has records that will be sent again, and if so, whether the receiver
+    /// has failed to respond to them.
     async fn outstanding(&self, topic: &str, partition: i32) -> Result<Outstanding, StoreError> {
         let query = || self.query(include_str!("sql/outstanding.sql")).bind(topic).bind(partition);
         Ok(match self.store.run_query(query).await?.scalar()? {
@@ -102,6 +110,7 @@ impl RetryStore for PostgresInbox {
         })
     }
 
+    /// Whether another record of its ordering key is stored behind this one.
     async fn has_successor(&self, record: &Record) -> Result<bool, StoreError> {
         let query = || self.record_query(include_str!("sql/has_successor.sql"), record);
         Ok(self.store.run_query(query).await?.scalar()?)
@@ -116,6 +125,8 @@ impl RetryStore for PostgresInbox {
         self.store.run_query(delete).await.map(drop)
     }
 
+    /// Schedules new retries for the records that were held during the receiver's `outage`, because
+    /// they were not at fault.
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError> {
         let reopen =
             || self.query(include_str!("sql/reopen.sql")).bind(topic).bind(outage.as_secs_f64());

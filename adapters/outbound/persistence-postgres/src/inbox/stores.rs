@@ -1,4 +1,5 @@
-//! Supplies a subscription with its ports.
+//! Bundles one consumer's inbox as the storage traits (*ports*) that a running subscription needs.
+//! A *replay*, which reads a range of the topic again, gets a bundle of its own.
 
 use super::PostgresInbox;
 use super::webhook::WebhookDelivery;
@@ -20,7 +21,9 @@ impl PostgresInbox {
         }
     }
 
-    /// An inbox for the replay's effect generation, with none of this one's state in memory.
+    /// An inbox for the replay. Its consumer has the replay's *effect generation*, under which
+    /// events are deduplicated. It resumes its partitions separately, so it shares neither the
+    /// database epoch that this inbox has seen, nor its events to hold, nor its webhook's state.
     fn for_replay(&self, replay: &Replay) -> Self {
         let mut inbox = self.clone();
         inbox.consumer = replay.consumer.clone();

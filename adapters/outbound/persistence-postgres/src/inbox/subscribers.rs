@@ -1,4 +1,4 @@
-//! Finds the subscriptions that accept a contract.
+//! Finds the subscriptions that accept a contract (an event type).
 
 use crate::PostgresStore;
 use application_core::store::StoreError;
@@ -12,6 +12,7 @@ impl PostgresStore {
         destination: &str,
         contract: &str,
     ) -> Result<Vec<String>, StoreError> {
+        // A filter gets `until_offsets` when it is replaced, and `*` accepts every contract.
         let read = "SELECT DISTINCT f.consumer_id FROM countersign.inbox_filter f \
                       JOIN countersign.outbox_destination d ON d.topic = f.topic \
                      WHERE d.destination = $1 AND f.until_offsets IS NULL AND f.contracts && ARRAY[$2, '*']";

@@ -66,6 +66,8 @@ impl TopicStore for PostgresInbox {
         self.save_report(topic, group, report, Checkpoints::Save).await
     }
 
+    /// Resumes a partition whose checkpoint the topic no longer had, at the offset that an operator
+    /// has set with Kafka's tools.
     async fn adopt_offset(
         &self,
         topic: &str,
@@ -79,6 +81,7 @@ impl TopicStore for PostgresInbox {
         self.store.run_query(adopt).await.map(drop)
     }
 
+    /// Whether the subscription is new, so that its topic's end offsets are still to be saved.
     async fn lacks_initial_ends(&self, topic: &str) -> Result<bool, StoreError> {
         let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription \
                                     WHERE (consumer_id, topic) = ($1, $2) AND initial_ends IS NULL)";
@@ -100,6 +103,8 @@ impl TopicStore for PostgresInbox {
         Ok(self.store.run_query(find).await?.scalar()?)
     }
 
+    /// Records the contracts (event types) that a member accepts from these offsets on, so that an
+    /// event that was filtered out is not reported as missing.
     async fn record_filter(
         &self,
         topic: &str,
@@ -107,7 +112,7 @@ impl TopicStore for PostgresInbox {
         contracts: &[&str],
         next_offsets: &[i64],
     ) -> Result<(), StoreError> {
-        // Reconciliation covers the live generation only.
+        // A generation above 0 is a replay that applies events again, which is not checked.
         if self.consumer.effect_generation != 0 {
             return Ok(());
         }
@@ -124,6 +129,8 @@ impl TopicStore for PostgresInbox {
         self.store.run_query(record).await.map(drop)
     }
 
+    /// The contracts besides `accepted` that other members have recorded. Their records must not be
+    /// filtered out.
     async fn peer_contracts(
         &self,
         topic: &str,
@@ -160,6 +167,7 @@ pub(super) enum Checkpoints {
 }
 
 impl PostgresInbox {
+    /// Saves a member's report on its partitions, and returns the subscription's current state.
     pub(super) async fn save_report(
         &self,
         topic: &str,
@@ -175,6 +183,7 @@ impl PostgresInbox {
             .unzip();
         let (next, end): (Vec<_>, Vec<_>) =
             report.partitions.iter().map(|partition| partition.offsets.unzip()).unzip();
+        // PostgreSQL's text cannot have a NUL character.
         let reason = report.reason.as_ref().map(|reason| reason.replace('\0', "\u{fffd}"));
 
         self.store
@@ -210,6 +219,7 @@ impl Subscription<'_> {
         sqlx::query(sql).bind(self.inbox.consumer.id.as_str()).bind(self.topic)
     }
 
+    /// Applies the transition from the module's table.
     async fn attach(
         &self,
         tx: &mut Tx,
@@ -226,7 +236,8 @@ impl Subscription<'_> {
         let replaced: Vec<Option<String>> = row.get("replaced_topic_ids")?;
         let accepted: Option<String> = row.get("accepted_cluster_id")?;
 
-        let action = match known.change_to(observed) {
+        // The audit action if the incarnation is to be replaced.
+        let replacement = match known.change_to(observed) {
             None => None,
             Some(TopicChange::Recreated) if replaced.contains(&observed.topic_id) => {
                 return Ok(AttachOutcome::StaleMetadata);
@@ -243,24 +254,28 @@ impl Subscription<'_> {
             }
         };
 
-        // Also runs without a change: a member that noticed one late may have stored into a
-        // partition that is gone.
-        let origin = action.map(|_| known).unwrap_or_default();
+        // Move stored records to negative offsets: all of them after a replacement, and otherwise
+        // those of partitions that are gone, which a member that noticed a change late may have
+        // stored. `origin` is the incarnation that they were read from.
+        let origin = replacement.map(|_| known).unwrap_or_default();
         let rekey = self
             .query(include_str!("sql/rekey_holds.sql"))
             .bind(partitions)
-            .bind(action.is_some())
+            .bind(replacement.is_some())
             .bind(origin.cluster_id)
             .bind(origin.topic_id);
         tx.execute(rekey).await?;
         tx.execute(self.query("SELECT countersign.recount_holds($1, $2)")).await?;
 
-        if let Some(action) = action {
+        if let Some(replacement) = replacement {
             let replace = self.query(include_str!("sql/replace_topic.sql"));
-            tx.execute(replace.bind(&observed.cluster_id).bind(&observed.topic_id).bind(action))
-                .await?;
+            tx.execute(
+                replace.bind(&observed.cluster_id).bind(&observed.topic_id).bind(replacement),
+            )
+            .await?;
         }
 
+        // Store what is not known yet, and end a stop for another cluster.
         let learn = "UPDATE countersign.inbox_subscription \
                         SET cluster_id = coalesce(cluster_id, $3), topic_id = coalesce(topic_id, $4), found_cluster_id = NULL, \
                             initial_partitions = coalesce(initial_partitions, (SELECT max(partition) + 1 \

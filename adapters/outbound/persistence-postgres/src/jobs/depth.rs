@@ -1,7 +1,8 @@
-//! Measures the backlog.
+//! Measures the outbox's backlog: the pending events of each destination, the failed ones, those
+//! that are *parked* behind a failure or pause, and those that an operator has requeued.
 //!
-//! Invariant: the cost is bounded by the number of lanes and adopted tables, whatever the size of
-//! the backlog.
+//! Invariant: the cost is bounded by the number of lanes (the queues of partitions) and of the
+//! application's own outbox tables that the relay reads, whatever the size of the backlog.
 
 use crate::PostgresStore;
 use application_core::jobs::ports::{Depth, FailedCount, Waiting};
@@ -10,15 +11,16 @@ use application_core::store::StoreError;
 use std::time::Duration;
 
 /// The most events that are counted per lane, per failure state, and of all parked events.
-const COUNTED: i64 = 10_000;
+const COUNT_LIMIT: i64 = 10_000;
 
 impl PostgresStore {
     /// Measures the backlog.
     pub async fn depth(&self) -> Result<Depth, StoreError> {
         self.run(async |mut tx| {
+            // Row-level security could otherwise make the backlog look empty.
             tx.require_visible_outbox().await?;
 
-            let waiting = sqlx::query(include_str!("sql/depths.sql")).bind(COUNTED);
+            let waiting = sqlx::query(include_str!("sql/depths.sql")).bind(COUNT_LIMIT);
             let destinations = tx.fetch(waiting).await?.each(|row| {
                 Ok(Waiting {
                     destination: row.get("destination")?,
@@ -28,7 +30,7 @@ impl PostgresStore {
                 })
             })?;
 
-            let failed = sqlx::query(include_str!("sql/failed_events.sql")).bind(COUNTED);
+            let failed = sqlx::query(include_str!("sql/failed_events.sql")).bind(COUNT_LIMIT);
             let failed = tx.fetch(failed).await?.each(|row| {
                 Ok(FailedCount {
                     destination: row.get("destination")?,
@@ -37,8 +39,10 @@ impl PostgresStore {
                     events: row.count("events")?,
                 })
             })?;
-            let parked = sqlx::query(include_str!("sql/kept_back.sql")).bind(COUNTED);
+            let parked = sqlx::query(include_str!("sql/kept_back.sql")).bind(COUNT_LIMIT);
             let parked = tx.fetch(parked).await?;
+            // Events are numbered from a sequence, so the highest position approximates their
+            // total.
             let appends = "SELECT max(position) AS appends FROM countersign.outbox_event";
             let appends: Option<i64> = tx.fetch_and_commit(sqlx::query(appends)).await?.scalar()?;
 

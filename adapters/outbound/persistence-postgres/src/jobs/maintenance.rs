@@ -15,6 +15,8 @@ use std::time::Duration;
 #[async_trait::async_trait]
 impl MaintenanceStore for PostgresStore {
     async fn maintain(&self, truncate: TruncatePolicy) -> Result<(), StoreError> {
+        // Whether drained partitions of the queue table may be truncated. Null means "unless there
+        // is a standby".
         let may_truncate = match truncate {
             TruncatePolicy::Auto => None,
             TruncatePolicy::Always => Some(true),
@@ -23,10 +25,12 @@ impl MaintenanceStore for PostgresStore {
         let maintain = || sqlx::query("SELECT countersign.maintain($1)").bind(may_truncate);
         self.run_query(maintain).await?;
 
-        // A transaction of its own, because an append waits for the deletion of its lock's row.
+        // Delete unused rows of the table in which appends lock their aggregates. That needs a
+        // transaction of its own, because an append waits for the deletion of its lock's row.
         self.look_up("SELECT countersign.trim_aggregate_locks()").await.map(drop)
     }
 
+    /// Sets the retention period of these destinations, and returns the period for other events.
     async fn declare_retention(
         &self,
         destinations: &[String],
@@ -49,6 +53,7 @@ impl MaintenanceStore for PostgresStore {
         let read = async |mut tx: Tx| {
             let rows = tx.fetch(sqlx::query(include_str!("sql/append_obstacles.sql"))).await?;
             if !rows.row()?.get::<bool>("is_published")? {
+                // Row-level security can also make the catalog look empty. Report that instead.
                 tx.require_visible_outbox().await?;
             }
             tx.commit().await.map(|()| rows)
@@ -66,6 +71,7 @@ impl MaintenanceStore for PostgresStore {
         Ok(obstacles)
     }
 
+    /// The first pending event of each lane (the queue of one partition) that may be sent.
     async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError> {
         let heads = || sqlx::query(include_str!("sql/lane_heads.sql"));
         Ok(self.run_query(heads).await?.each(|row| {

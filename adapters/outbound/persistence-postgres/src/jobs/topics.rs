@@ -1,6 +1,8 @@
 //! Records each destination's cluster and topic id, and tracks partition handovers. Adding
 //! partitions moves keys, so a *handover* keeps the new lanes closed until consumers have read the
-//! old partitions to their end offsets.
+//! old partitions to their end offsets. A *lane* is the outbox's queue for one partition. A
+//! destination's `binding_revision` rises when its topic or partition count changes, and so
+//! identifies the handover.
 //!
 //! Invariant: a handover is created in the transaction that creates its lanes, so they are never
 //! open before it.
@@ -80,7 +82,8 @@ impl HandoverStore for PostgresStore {
     }
 }
 
-/// Offsets from another cluster say nothing about the destination's consumers.
+/// Fails unless the handover's offsets are from the cluster that the destination is sent to.
+/// Offsets from another cluster say nothing about its consumers.
 async fn require_active_cluster(tx: &mut Tx, handover: &Handover) -> Result<(), Fault> {
     let check = sqlx::query("SELECT countersign.is_active_cluster($1, $2) AS active")
         .bind(&handover.destination)

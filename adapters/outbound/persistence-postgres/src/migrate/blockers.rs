@@ -17,6 +17,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Blockers(BTreeMap<String, String>);
 
 impl Blockers {
+    /// Runs beside a migration step until it is dropped.
+    ///
     /// Keeps the blockers of the running step's latest lock wait, because a lock timeout names
     /// neither the lock nor its holder. It needs a second connection. Without one, the step is only
     /// retried.
@@ -53,7 +55,8 @@ impl Blockers {
             if self.0.is_empty() || Instant::now() >= deadline {
                 return Ok(is_long);
             }
-            if !std::mem::replace(&mut is_long, true) {
+            if !is_long {
+                is_long = true;
                 report(Notice(format!(
                     "waiting for long transactions, while appends continue: {}",
                     self.list()

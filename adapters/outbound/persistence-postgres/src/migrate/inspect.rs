@@ -49,7 +49,8 @@ pub enum SchemaPresence {
 pub struct SchemaInspection {
     /// Whether the outbox's tables exist.
     pub presence: SchemaPresence,
-    /// The finding for a missing Citus guard.
+    /// The problem to report if Citus is installed, but not the triggers that make it commit an
+    /// event atomically with a write to a distributed table.
     pub citus_finding: Option<Finding>,
 }
 
@@ -64,17 +65,20 @@ impl PostgresStore {
     }
 
     /// Whether this release's migrations, or those of a later release, have all been applied, and
-    /// no layout 1 outbox waits to be imported.
+    /// no layout 1 outbox (the tables of the first prototype) waits to be imported.
     pub async fn is_migrated(&self) -> Result<bool, StoreError> {
         let reached = |version| {
             format!("EXISTS (SELECT FROM countersign.migration WHERE version >= {version})")
         };
+        // The functions are current if their digest is this release's, or a later release owns
+        // them.
         let installed = format!(
             "{} OR EXISTS (SELECT FROM countersign.installation WHERE source_digest = '{}')",
             reached(LATEST_VERSION + 1),
             repeatable_digest()
         );
 
+        // `DISCOVER` selects the schemas with layout 1, and joins their import's progress as `i`.
         let imported = format!(
             "NOT EXISTS ({} AND coalesce(i.phase, '') NOT IN ('DONE', 'SKIPPED'))",
             super::layout1::DISCOVER
@@ -93,6 +97,7 @@ impl PostgresStore {
     /// Inspects the schema. Without Citus, that is one query.
     #[doc(hidden)]
     pub async fn inspect_schema(&self) -> Result<SchemaInspection, StoreError> {
+        // Two tables and one function stand for the whole schema.
         let query = format!(
             "SELECT 2 = (SELECT count(*) FROM pg_class WHERE relnamespace = to_regnamespace('countersign') \
                             AND relname IN ('outbox_event', 'outbox_waiting')), \
@@ -139,6 +144,7 @@ impl PostgresStore {
         .await
     }
 
+    /// Evaluates a SQL condition.
     pub(super) async fn holds_true(&self, condition: &str) -> Result<bool, StoreError> {
         let query = || sqlx::query(AssertSqlSafe(format!("SELECT WHERE {condition}")));
         Ok(!self.run_query(query).await?.is_empty())

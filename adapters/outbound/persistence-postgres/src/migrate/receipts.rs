@@ -14,6 +14,7 @@ use application_core::store::StoreError;
 /// The migration that ends with the receipt tables.
 pub(super) const VERSION: i64 = 21;
 
+/// The functions that the receipts need, which are copied from the repeatable migrations.
 const FUNCTIONS: [&str; 8] = [
     "purge_receipts",
     "receive_in_transaction",
@@ -28,10 +29,12 @@ const FUNCTIONS: [&str; 8] = [
 /// A `DO` statement that installs or repairs the receipts.
 /// It leaves a full schema, or that of a later release, alone.
 pub fn receipts_script() -> String {
+    // The prelude creates the schema and the roles, of which only `consumer` is needed here.
     let prelude = prelude();
     let (before_roles, after_roles) = prelude
         .split_once("'business', 'relay', 'consumer', 'operator', 'reader', 'session', 'executor'")
         .expect("begin.sql lists these roles");
+    // The rest of that migration, from its first table.
     let (_, tables) = VERSIONED[VERSION as usize - 1]
         .sql
         .split_once("CREATE TABLE ")
@@ -39,7 +42,7 @@ pub fn receipts_script() -> String {
 
     let functions = FUNCTIONS.map(definition).join("\n\n");
     let trigger = cut("DO $trigger$", "END $trigger$;");
-    let guard = super::citus::script();
+    let citus_guard = super::citus::script();
     let rest = include_str!("receipts.sql");
 
     statement(&format!(
@@ -54,7 +57,7 @@ CREATE TABLE {tables}END IF;
 
 {trigger}
 
-{guard};
+{citus_guard};
 
 {rest}
 ELSIF to_regproc('countersign.try_receive') IS NULL OR to_regclass('countersign.inbox_receipt') IS NULL THEN
@@ -64,6 +67,7 @@ END IF;"
     ))
 }
 
+/// The statement that creates a PL/pgSQL function of the repeatable migrations.
 fn definition(name: &str) -> String {
     cut(&format!("CREATE OR REPLACE FUNCTION {name}("), "\nEND $$;")
 }
@@ -81,6 +85,7 @@ impl PostgresStore {
     /// Whether the schema has the receipts and never had an outbox.
     /// It reads only the catalog, which needs no privilege.
     pub(crate) async fn is_receipts_only(&self) -> bool {
+        // Every full installation has the function `partition_of`, even if its tables were dropped.
         let probe = "SELECT relname::text FROM pg_class \
                       WHERE relnamespace = to_regnamespace('countersign') AND relname = 'inbox_receipt' \
                         AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = relnamespace AND proname = 'partition_of')";

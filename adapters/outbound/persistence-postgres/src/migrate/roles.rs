@@ -15,7 +15,8 @@ pub(super) const MISSING: &str = "SELECT name FROM unnest(ARRAY['countersign_bus
 
 /// A PL/pgSQL statement that runs `sql` whichever roles exist.
 pub(super) fn execute(sql: &str) -> String {
-    // Migrations 0006 and 0007 create the roles that `begin.sql` could not.
+    // Migrations 0006 and 0007 try to create the roles that `begin.sql` could not. Extend their
+    // exception handlers, so that they also tolerate a user who may not create roles.
     let sql = if sql.contains("CREATE ROLE") {
         sql.replace(
             "OR unique_violation THEN",
@@ -40,6 +41,7 @@ impl PostgresStore {
     #[doc(hidden)]
     pub async fn is_same_database(&self, other: &Self) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
+            // Take a random advisory lock here, and see whether the other store finds it taken.
             let lock = "SELECT key, pg_advisory_xact_lock(key) \
                         FROM hashtextextended(gen_random_uuid()::text, 0) AS key";
             let key: i64 = tx.scalar(sqlx::query(lock)).await?;

@@ -14,6 +14,9 @@ pub const SCHEMA_VERSION: i64 = LATEST_VERSION;
 /// date.
 pub fn migration_script() -> String {
     let mut steps = format!("{}\n{}", prelude(), execute(super::OLD_RELAYS));
+
+    // A versioned migration without a history row is applied, unless its *marker*, a table or
+    // function that it creates, exists. It is then only recorded, as after a schema-only restore.
     for (migration, version) in VERSIONED.iter().zip(1..) {
         let name = migration.name;
         let description = migration.description();
@@ -37,16 +40,19 @@ END IF;
         );
     }
 
+    // The repeatable migrations have the current functions and privileges. `installation` stores
+    // the digests of their source and of the resulting catalog, so that later changes can be
+    // detected.
     let definitions = roles::execute(REPEATABLE);
     let seed = execute(include_str!("seed.sql"));
     let digest = repeatable_digest();
-    let guard = execute(&super::citus::script());
+    let citus_guard = execute(&super::citus::script());
 
     statement(&format!(
         "{steps}
 -- A later release keeps its own functions and privileges.
 IF NOT EXISTS (SELECT FROM countersign.migration WHERE version > {LATEST_VERSION}) THEN
-{guard}
+{citus_guard}
 {definitions}
     INSERT INTO countersign.installation (source_digest, catalog_digest) VALUES ('{digest}', (
 {CATALOG_DIGEST}
@@ -56,7 +62,8 @@ END IF;
     ))
 }
 
-/// `begin.sql` as a PL/pgSQL statement.
+/// `begin.sql` as a PL/pgSQL statement, from its first `SET LOCAL`: the caller has begun the
+/// transaction.
 pub(super) fn prelude() -> String {
     let lines: Vec<_> = include_str!("begin.sql")
         .lines()
@@ -66,7 +73,7 @@ pub(super) fn prelude() -> String {
 }
 
 /// A `DO` statement that checks the server, runs the PL/pgSQL `body` and restores the caller's
-/// settings.
+/// settings. It rejects a schema with *layout 1*, the tables of the first prototype.
 pub(super) fn statement(body: &str) -> String {
     format!(
         "DO $countersign$
@@ -89,6 +96,7 @@ END $countersign$"
     )
 }
 
+/// A PL/pgSQL statement that runs `sql`.
 fn execute(sql: &str) -> String {
     format!("EXECUTE $countersign_step$\n{sql}\n$countersign_step$;")
 }

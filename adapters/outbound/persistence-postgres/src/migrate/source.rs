@@ -56,6 +56,7 @@ const RELEASED_MARKERS: &[(&str, Option<&str>)] = &[
     ("0027_live_load", None),
 ];
 
+/// A query that hashes the installed functions and privileges, to detect later changes to them.
 pub(super) const CATALOG_DIGEST: &str = include_str!("catalog_digest.sql");
 
 pub(super) const LATEST_VERSION: i64 = VERSIONED.len() as i64;
@@ -96,7 +97,8 @@ impl Versioned {
         }
     }
 
-    /// The SQL to run, which tolerates the objects of a receipts-only schema.
+    /// The SQL to run, which tolerates the objects of a *receipts-only* schema: the few tables and
+    /// functions that a service without an outbox installs to deduplicate events.
     /// `packaged/template.sql` makes the same edits.
     pub(super) fn statements(&self) -> String {
         let edits: &[(&str, &str)] = match self.name {
@@ -190,6 +192,7 @@ mod tests {
             let definitions = current.iter().filter(|other| *other == name).count();
             // These are overloaded for text and jsonb payloads.
             let is_overloaded = ["append", "schedule", "schedule_by_key"].contains(name);
+            // A drop removes one definition, which leaves the other overload.
             let expected = match (dropped, is_overloaded) {
                 (true, false) => 0,
                 (false, false) | (true, true) => 1,

@@ -2,6 +2,10 @@
 //! machines can share. An operation is one run of a request or a pipeline that a NATS contract
 //! declares, and is independent of the outbox. `application_core::nats::ports` explains the fields.
 //!
+//! `closure_digest` identifies the operation's contract, `revision` counts its commits, and
+//! `due_ms` is when it next needs an executor. An operation is *unsettled* while that is not null.
+//! Times are in Unix milliseconds.
+//!
 //! Invariant: the operation's row is written first. Its lock orders the entries, and its revision
 //! decides which of two concurrent commits is saved.
 
@@ -13,7 +17,7 @@ use application_core::nats::ports::{
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::store::StoreError;
 
-/// A subquery, so that it is evaluated once and can bound an index scan.
+/// The database's time, as a subquery, so that it is evaluated once and can bound an index scan.
 macro_rules! now_ms {
     () => {
         "(SELECT floor(extract(epoch FROM clock_timestamp()) * 1000)::bigint)"
@@ -36,6 +40,8 @@ const UPDATE: &str = "
 
 #[async_trait::async_trait]
 impl InteractionStore for PostgresStore {
+    /// The time, the operation's revision, and its entries after the revision `after`. The query
+    /// returns a row even without an operation, whose revision is then 0.
     async fn load(&self, id: &str, after: u64) -> Result<Loaded, StoreError> {
         self.run(async |mut tx| {
             let load = sqlx::query(concat!(
@@ -80,6 +86,7 @@ impl InteractionStore for PostgresStore {
                 return tx.rollback().await.map(|()| Committed::Conflict);
             }
 
+            // A snapshot entry replaces all earlier ones.
             if commit.snapshot && commit.expected > 0 {
                 let delete = sqlx::query(
                     "DELETE FROM countersign.interaction_entry WHERE operation_id = $1",
@@ -97,6 +104,7 @@ impl InteractionStore for PostgresStore {
         .await
     }
 
+    /// The ids of due operations. Each is postponed, so that other executors do not take it too.
     async fn take_due(
         &self,
         closure_digest: &str,

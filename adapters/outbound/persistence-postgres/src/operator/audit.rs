@@ -47,20 +47,22 @@ pub(crate) async fn write(tx: &mut Tx, entry: &AuditEntry) -> Result<()> {
     Ok(())
 }
 
+/// A page of audit rows, after the row number `from` in the filter's direction.
 pub(super) async fn read(
     tx: &mut Tx,
     filter: &AuditFilter,
     from: Option<i64>,
     limit: u32,
 ) -> Result<Vec<AuditRow>> {
-    let (beyond, order, end) = if filter.newest_first {
+    let (cursor_comparison, order, first_cursor) = if filter.newest_first {
         (" < ", " ORDER BY number DESC LIMIT ", i64::MAX)
     } else {
         (" > ", " ORDER BY number LIMIT ", 0)
     };
 
     let mut query = QueryBuilder::new(include_str!("sql/read_audit.sql"));
-    query.push(beyond).push_bind(from.unwrap_or(end));
+    // That file ends with `WHERE number`, which the comparison completes.
+    query.push(cursor_comparison).push_bind(from.unwrap_or(first_cursor));
     if let Some(subject) = &filter.subject {
         query.push(" AND subject = ").push_bind(subject);
     }
@@ -74,7 +76,8 @@ pub(super) async fn read(
 }
 
 /// Audits the access and runs `read`, which returns the event's envelope.
-/// Audits nothing if there is none.
+/// Audits nothing if there is none. The entry comes first, because the database returns a payload
+/// only to a transaction that has audited the access.
 pub(super) async fn read_document(
     mut tx: Tx,
     read: &'static str,

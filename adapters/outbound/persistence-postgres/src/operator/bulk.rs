@@ -15,11 +15,15 @@ use domain_core::bulk::{BulkState, BulkStep, SAVED_UP};
 use domain_core::delivery::Disposition;
 use domain_core::identity::{CommandId, EventId};
 
+/// Creates a bulk action, unless its id is taken. `disposition` is the decision, such as a requeue.
+/// It pauses after `canary` items, unless that is 0. The preview later fills in the three counts:
+/// the items, their ordering keys (`scopes`), and the events that wait behind them.
 pub(crate) const CREATE: &str = "INSERT INTO countersign.outbox_bulk (bulk_id, disposition, filter, canary, rate, matched, scopes, waiting) \
      VALUES ($1, $2, $3, $4, $5, 0, 0, 0) ON CONFLICT DO NOTHING";
 
 #[async_trait::async_trait]
 impl BulkTransaction for Tx {
+    /// Stores a selection with its items, and returns their counts; `None` if the id is taken.
     async fn create_bulk(
         &mut self,
         id: &CommandId,
@@ -50,6 +54,8 @@ impl BulkTransaction for Tx {
         self.fetch(lock).await?.first(rows::bulk)
     }
 
+    /// If the action resends delivered events, the facts that decide whether it needs an approval.
+    /// An event is past its *horizon* once consumers may no longer recognize it as a duplicate.
     async fn republish_approval(&mut self, id: &CommandId) -> Result<Option<RepublishApproval>> {
         let find = "SELECT r.horizon_at <= clock_timestamp() AS past_horizon, b.operator \
                       FROM countersign.outbox_republish r JOIN countersign.outbox_bulk b USING (bulk_id) WHERE bulk_id = $1";
@@ -62,6 +68,7 @@ impl BulkTransaction for Tx {
         })
     }
 
+    /// Whether two operators' names may belong to one person.
     async fn may_share_identity(&mut self, one: &str, other: &str) -> Result<bool> {
         Ok(identities::compare(self, one, other).await? != Some(false))
     }
@@ -93,6 +100,8 @@ impl BulkTransaction for Tx {
     }
 
     async fn next_items(&mut self, bulk: &RunningBulk, limit: u64) -> Result<Vec<(i64, BulkItem)>> {
+        // A compensation appends replacement events. The lock that every append holds must be taken
+        // before the queues' locks, or this could deadlock with a change that blocks appends.
         if bulk.disposition == Disposition::Compensate {
             self.execute(sqlx::query("SELECT countersign.join_writers()")).await?;
         }
@@ -136,6 +145,8 @@ impl BulkTransaction for Tx {
         Ok(())
     }
 
+    /// Adds a page's counts. `paced_to` enforces the rate: each processed item moves it on by
+    /// `1 / rate` seconds. Idle time is credited only up to [`SAVED_UP`], which limits a burst.
     async fn save_progress(&mut self, id: &CommandId, progress: &BulkProgress) -> Result<()> {
         let write = "UPDATE countersign.outbox_bulk \
                         SET state = $2, done_to = $3, applied = applied + $4, conflicted = conflicted + $5, \

@@ -1,4 +1,4 @@
-//! Selects the held records for a bulk retry or skip.
+//! Selects the *held* records, which a consumer has failed to apply, for a bulk retry or skip.
 //! Approval, pacing and progress are in `bulk.rs`.
 //!
 //! Invariant: only previewed records are touched, and only in their previewed version.
@@ -24,8 +24,8 @@ pub(super) async fn select(
     listed: Option<&[String]>,
     mut outcome: Value,
 ) -> Result<Applied> {
-    // With no destinations or tenants at the top level, the decision is hidden from limited
-    // principals.
+    // An operator who is limited to some destinations or tenants sees only the bulk actions whose
+    // filter names those at the top level. This filter names none, so it is hidden from them.
     let filter = json!({ "records": selection.filter() });
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())
@@ -50,13 +50,15 @@ pub(super) async fn select(
         .bind(selection.how == Resume::Retry);
     let counts = tx.fetch(select).await?;
     outcome["bulkId"] = id.as_str().into();
+    // The preview counts the records, their ordering keys, and the other records of those keys.
     for column in ["matched", "scopes", "waiting"] {
         outcome[column] = counts.row()?.get::<i64>(column)?.into();
     }
     Ok(if outcome["matched"] == 0 { Err(Refusal::NotHeld) } else { Ok(Some(outcome)) })
 }
 
-/// Decodes a row of `next_holds.sql`.
+/// Decodes a row of `next_holds.sql` as an item with its position in the bulk action. A record that
+/// is no longer stored has no offset.
 pub(super) fn item(row: Columns<'_>, disposition: Disposition) -> Decoded<(i64, BulkItem)> {
     let offset: Option<i64> = row.get("record_offset")?;
     let item = match offset {

@@ -19,6 +19,9 @@ impl EventTransaction for Tx {
         view::event(self, id).await
     }
 
+    /// Whether event `id` can compensate for `cause`: it names `cause` as its causation id, has the
+    /// same tenant, and has not failed or been abandoned. `head` is an envelope without its
+    /// payload.
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {
         let find = "SELECT FROM countersign.outbox_status e, countersign.outbox_status cause \
                      WHERE e.event_id = $1 AND cause.event_id = $2 AND e.head::json->>'causationId' = $2 \
@@ -52,7 +55,8 @@ impl EventTransaction for Tx {
             .bind(&event.aggregate_id);
         self.execute(write).await?;
 
-        // The events that were parked behind this one return to their lane, unless still blocked.
+        // Later events of its ordering key (its *scope*) were set aside while it had failed. They
+        // return to their lane, unless they are still blocked.
         let release = sqlx::query("SELECT countersign.release_scope($1)").bind(&details.key);
         self.execute(release).await?;
         Ok(())

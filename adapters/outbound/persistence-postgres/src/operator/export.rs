@@ -12,6 +12,8 @@ const PAGE_EVENTS: i64 = 200;
 /// A page ends with the envelope that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 
+/// The envelopes of the events after the position `after`. `entry` is the template of each event's
+/// audit row.
 pub(super) async fn page(
     mut tx: Tx,
     bulk: &CommandId,
@@ -20,6 +22,7 @@ pub(super) async fn page(
 ) -> Result<ExportPage> {
     let items = "SELECT position, e.event_id FROM countersign.outbox_bulk_item i JOIN countersign.outbox_event e USING (position) \
                   WHERE i.bulk_id = $1 AND position > $2 ORDER BY position LIMIT $3";
+    // One item beyond the page shows that another page exists.
     let items = sqlx::query(items).bind(bulk.as_str()).bind(after).bind(PAGE_EVENTS + 1);
     let items: Vec<(i64, EventId)> =
         tx.fetch(items).await?.each(|row| Ok((row.get("position")?, row.id("event_id")?)))?;
@@ -35,6 +38,7 @@ pub(super) async fn page(
 
         last = position;
         let entry = AuditEntry { subject: id.to_string(), ..entry.clone() };
+        // `document` returns an envelope only after its audit row has been written.
         audit::write(&mut tx, &entry).await?;
         let read = sqlx::query("SELECT countersign.document($1)").bind(id.as_str());
         if let Some(envelope) = tx.scalar::<Option<Vec<u8>>>(read).await? {

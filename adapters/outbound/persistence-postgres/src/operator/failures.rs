@@ -8,6 +8,7 @@ use application_core::operator::ports::rows::Row as _;
 use domain_core::failure::FailureClass;
 use domain_core::identity::{ContractId, LogicalDestinationId, TenantScope};
 
+/// The contracts (event types) whose events are failing, with the class of the failures.
 pub(super) async fn contracts(tx: Tx) -> Result<Vec<FailingContract>> {
     let find = sqlx::query("SELECT * FROM countersign.failing_contracts()");
     tx.fetch_and_commit(find).await?.each(|row| {
@@ -21,6 +22,8 @@ pub(super) async fn contracts(tx: Tx) -> Result<Vec<FailingContract>> {
     })
 }
 
+/// Counts which payload fields the failure reasons of a contract's events name. `tenants` limits
+/// the events, and `None` means all.
 pub(super) async fn fields(
     tx: Tx,
     destination: &LogicalDestinationId,

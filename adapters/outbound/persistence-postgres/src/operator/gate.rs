@@ -46,6 +46,7 @@ impl ControlTransaction for Tx {
         self.exists(find).await
     }
 
+    /// Adds or removes a pause, and returns whether that changed anything.
     async fn set_paused(&mut self, pause: &PauseTarget, paused: bool) -> Result<bool> {
         // A relay that fetches after this sees either the pause or the new revision.
         self.execute(sqlx::query(LOCK_ALL_LANES)).await?;
@@ -59,7 +60,8 @@ impl ControlTransaction for Tx {
         }
 
         if let PauseTarget::Aggregate(key) = pause {
-            // A marker at position 0 parks all events of the aggregate.
+            // An event is *parked*, or set aside, behind an earlier blocking row of its key in
+            // `outbox_parked`. So a marker at position 0 parks all events of the aggregate.
             let park = sqlx::query(if paused {
                 "INSERT INTO countersign.outbox_parked (partition_key_text, position, blocks) VALUES ($1, 0, true)"
             } else {
@@ -70,6 +72,8 @@ impl ControlTransaction for Tx {
             let release = sqlx::query("SELECT countersign.release_scope($1)");
             self.execute(release.bind(key.as_str())).await?;
         }
+
+        // Remember one event of the key, from which the status can name the paused aggregate.
         if let (PauseTarget::Aggregate(key), true) = (pause, paused) {
             self.execute(sqlx::query(include_str!("sql/name_pause.sql")).bind(key.as_str()))
                 .await?;
@@ -87,6 +91,8 @@ impl ControlTransaction for Tx {
         Ok(changed)
     }
 
+    /// Starts the next epoch under `to`. Returns `false` unless the current epoch is `expected`,
+    /// appends are frozen, and no event is pending or parked.
     async fn switch_epoch(&mut self, expected: i64, to: Authority) -> Result<bool> {
         // First, so that the check below sees the events of a concurrent resend.
         self.execute(sqlx::query(LOCK_ALL_LANES)).await?;
@@ -101,6 +107,7 @@ impl ControlTransaction for Tx {
     async fn rebind(&mut self, destination: &LogicalDestinationId) -> Result<Applied> {
         let destination = destination.as_str();
         self.execute(sqlx::query(LOCK_ALL_LANES)).await?;
+        // A batch that is still being sent from one of the former lanes must end first.
         let in_flight = sqlx::query(include_str!("sql/old_flight.sql")).bind(destination);
         let in_flight = self.fetch(in_flight).await?;
         if let Some(until) = in_flight.first(|row| row.instant("until"))? {

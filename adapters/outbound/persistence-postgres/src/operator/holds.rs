@@ -18,6 +18,8 @@ use domain_core::inbox::{Resume, TroubleClass};
 use serde_json::Value;
 use sqlx::QueryBuilder;
 
+/// The oldest `limit` held records, or `only` the given one. `holds.sql` ends with a condition, to
+/// which the rest is appended.
 pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Result<Vec<Hold>> {
     let mut holds = QueryBuilder::new(include_str!("sql/holds.sql"));
     if let Some(only) = only {
@@ -34,6 +36,8 @@ pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Resul
 
 #[async_trait::async_trait]
 impl InboxTransaction for Tx {
+    /// Retries or skips one record. It must still have the version that the operator saw, and a
+    /// skip must be `approved`.
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
         // A skip ($6) applies to any held or retrying record. A retry applies to a held one, and to
         // a released one only if the operator has seen its current version ($7).
@@ -107,7 +111,8 @@ pub(super) async fn note_pause(tx: &mut Tx, consumer: &str, outcome: &mut Value)
     Ok(())
 }
 
-/// Binds a record's consumer, generation, topic and partition.
+/// Binds a record's consumer, effect generation, topic and partition as `$1` to `$4`. The caller
+/// binds the offset. The generation is 0 unless a replay applies events again.
 pub(super) fn named<'q>(sql: &'static str, record: &'q HeldRecord) -> Statement<'q> {
     sqlx::query(sql)
         .bind(record.consumer.id.as_str())

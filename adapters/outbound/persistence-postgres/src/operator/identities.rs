@@ -6,6 +6,8 @@ use crate::store::Tx;
 use application_core::operator::ports::identity::OperatorIdentity;
 use domain_core::hashing::Sha256Digest;
 
+/// Stores the hashed ids from an operator's token. They are part of the key, so an absent one is
+/// stored as empty. A `pairwise` subject differs between OpenID Connect clients for one person.
 pub(super) async fn record(tx: &mut Tx, identity: &OperatorIdentity) -> Result<()> {
     let bytes =
         |hash: Option<&Sha256Digest>| hash.map_or_else(Vec::new, |hash| hash.as_bytes().to_vec());

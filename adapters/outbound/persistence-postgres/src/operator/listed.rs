@@ -13,6 +13,8 @@ use domain_core::identity::CommandId;
 use domain_core::inbox::Resume;
 use serde_json::Value;
 
+/// A selection without any filter or rate limit, which the explicit list then narrows. A listed
+/// action on held records is always a skip.
 const ALL_HELD_RECORDS: HoldSelection = HoldSelection {
     how: Resume::Skip,
     consumer: None,
@@ -57,6 +59,8 @@ impl Effect<Tx> for ListedSelection {
     }
 }
 
+/// Creates the bulk action from the listed events that still have the versions that the operator
+/// saw, and returns its preview. `Ok(None)` means that the command id is taken.
 async fn select_events(
     tx: &mut Tx,
     id: &CommandId,

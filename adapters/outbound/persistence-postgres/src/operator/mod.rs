@@ -1,7 +1,9 @@
 //! Operator actions and queries.
 //! [`execute`] holds the rules; these modules hold the statements and the lock order.
 //!
-//! Invariant: locks are taken in the order gate, lanes, deliveries, operator session, audit log.
+//! Invariant: locks are taken in this order: the *gate* (whether appends are frozen, and who
+//! publishes), the *lanes* (the queues of partitions), the events' delivery rows, the operator's
+//! session, and the audit log.
 
 mod actions;
 pub(crate) mod audit;
@@ -58,6 +60,7 @@ impl OperatorStore for PostgresStore {
         context: &ActionContext,
         action: &OperatorAction,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
+        // The time that the action may take beyond the store's deadline.
         let wait = match action {
             OperatorAction::Admission { wait, .. } | OperatorAction::Epoch { wait, .. } => *wait,
             OperatorAction::Select(_) => SELECTING,
@@ -87,6 +90,8 @@ impl OperatorStore for PostgresStore {
         self.run_action(SELECTING, &command, context, id.as_str(), selection).await
     }
 
+    /// Advances the running bulk actions and republishes, in steps of up to `most` items, and
+    /// returns how many were processed.
     async fn advance(&self, most: u32) -> Result<u32, StoreError> {
         let step = self.run(async |mut tx| {
             // Every relay polls here, and a refused statement would be an error in the server's
@@ -180,6 +185,7 @@ impl OperatorStore for PostgresStore {
     }
 }
 
+/// Applies an action once per command id, and commits it unless it is refused or repeated.
 async fn perform(
     mut tx: Tx,
     id: &CommandId,
@@ -189,6 +195,9 @@ async fn perform(
     let command = action.command(id, context);
     // A repeated request takes no locks.
     let mut known = commands::known(&mut tx, &command).await?;
+
+    // Freezing or unfreezing appends (`Admission`), and changing the publisher (`Epoch`), must
+    // first wait for the transactions that have appended.
     if let (None, OperatorAction::Admission { wait, .. } | OperatorAction::Epoch { wait, .. }) =
         (&known, action)
     {
@@ -205,7 +214,8 @@ async fn perform(
     }
 
     let mut result = execute::perform(&mut tx, &command, known, context, action).await?;
-    // Last, because the payload can be read only after the action's audit row.
+    // A compensation replaces a failed event with another, which must be valid. That is checked
+    // last, because the payload can be read only after the action's audit row.
     if let OperatorAction::Dispose(request) = action
         && let (Disposition::Compensate, Some(compensating)) =
             (request.disposition, &request.compensating_event)

@@ -1,4 +1,5 @@
-//! Filters, counts and pages held and retrying records.
+//! Filters, counts and pages the records that consumers have failed to apply. A *held* record waits
+//! for an operator, and a *retrying* one for its next attempt.
 
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
@@ -66,6 +67,7 @@ async fn page<T>(
     page.counts = serde_json::from_value(counts)
         .map_err(|error| Fault::Refused(format!("cannot decode the counts: {error}")))?;
 
+    // The last listed record becomes the cursor. `came` is its arrival number, which breaks ties.
     for row in found.iter().take(limit) {
         page.records.push(decode(row)?);
         if found.0.len() > limit {

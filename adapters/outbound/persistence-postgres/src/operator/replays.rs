@@ -1,4 +1,8 @@
 //! Operator actions on replays: request, approve, start and cancel. The consumer runs the replay.
+//!
+//! A *replay* reads a range of a topic again. In `inbox_replay`, `scope` is that selection, `fates`
+//! counts its events by outcome, and `trouble` is a problem to show. A replay that *reprocesses*
+//! events, although they were applied before, has an *effect generation* above 0.
 
 use crate::columns::Columns;
 use crate::errors::Result;
@@ -26,7 +30,7 @@ async fn find(
     let replays = sqlx::query(sqlx::AssertSqlSafe(replays))
         .bind(only.map(|only| only.as_str()))
         .bind(i64::from(limit));
-    tx.fetch(replays).await?.each(read)
+    tx.fetch(replays).await?.each(decode_status)
 }
 
 pub(super) async fn list(
@@ -43,10 +47,10 @@ pub(super) async fn unstarted_reprocessing(tx: Tx, limit: u32) -> Result<Vec<Rep
     let find = "SELECT * FROM countersign.inbox_replay WHERE state = 'PREVIEWED' AND effect_generation > 0 \
                  ORDER BY asked_at DESC LIMIT $1";
     let found = tx.fetch_and_commit(sqlx::query(find).bind(i64::from(limit)));
-    found.await?.each(read)
+    found.await?.each(decode_status)
 }
 
-fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
+fn decode_status(row: Columns<'_>) -> Decoded<ReplayStatus> {
     let matched: Option<i64> = row.get("matched")?;
     let counted = match matched {
         None => None,
@@ -111,6 +115,8 @@ pub(super) async fn request(
     }))))
 }
 
+/// Applies an operator's step, such as an approval or a start, if the replay's state allows it.
+/// Only a cancellation has details to return.
 pub(super) async fn step(
     tx: &mut Tx,
     id: &CommandId,
@@ -122,6 +128,8 @@ pub(super) async fn step(
         return Ok(Err(Refusal::Bulk(None)));
     };
 
+    // The two-person rule compares this operator with the requester or the approver. If they may be
+    // one person under two names, the earlier name is replaced, so that the rule sees it.
     let earlier = match step {
         BulkStep::Approve => Some(&mut replay.asked_by),
         _ => replay.approver.as_mut(),

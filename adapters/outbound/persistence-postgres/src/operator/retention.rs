@@ -5,10 +5,12 @@ use crate::store::Tx;
 use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{Retention, RetentionStep};
 
+/// Deletes a bounded number of resolved events, and cleans up old operator requests.
 pub(super) async fn step(mut tx: Tx, retention: &Retention) -> Result<RetentionStep> {
-    // An event whose pending or failed state is hidden would look delivered.
+    // An event whose pending or failed state is hidden by row-level security would look delivered.
     tx.require_visible_outbox().await?;
 
+    // The limit is both the most events to delete and the most rows that each scan examines.
     let remove = "SELECT * FROM countersign.retention_step($1 * interval '1 second', $2, $2)";
     let forget = "SELECT countersign.forget_selections($1 * interval '1 second', $2)";
     let [remove, forget] = [remove, forget].map(|sql| {

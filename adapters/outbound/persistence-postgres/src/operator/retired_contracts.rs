@@ -12,6 +12,7 @@ impl PostgresStore {
     /// Each version that applications have published, as `NAME.vN`, and whether it is retired.
     #[doc(hidden)]
     pub async fn contract_retirements(&self) -> Result<Vec<(String, bool)>, StoreError> {
+        // The sentinel is Countersign's own test event for a change of publisher.
         let read = "SELECT contract_id || '.v' || payload_version, retired_reason IS NOT NULL FROM countersign.outbox_route \
                      WHERE contract_id <> 'countersign.cutover.sentinel' ORDER BY contract_id, payload_version";
         Ok(self.run_query(|| sqlx::query(read)).await?.all()?)
@@ -24,6 +25,7 @@ pub(super) async fn set(
     action: &Invocation,
     reason: Option<&str>,
 ) -> Result<Result<Value, Rejection>> {
+    // The subject is `NAME.vN`. A malformed one gets version 0, which is never published.
     let (name, version) = action.subject().rsplit_once(".v").unwrap_or_default();
     let version = version.parse().unwrap_or(0);
     let Some(retired) = is_retired(tx, name, version).await? else {

@@ -19,6 +19,8 @@ pub(super) async fn retire(tx: &mut Tx, action: &Invocation) -> Result<Result<Va
     Ok(Ok(tx.fetch(retire).await?.json()?))
 }
 
+/// Why the subscription cannot be retired. `successor` takes over its stored records, and
+/// `may_abandon` accepts that nobody delivers its unread events.
 async fn obstacle(
     tx: &mut Tx,
     name: &str,
@@ -34,6 +36,7 @@ async fn obstacle(
         ))
     };
 
+    // A topic of the stored records that the successor does not read.
     let unread_topic: Option<&str> = status.get("unread_topic")?;
     let abandoned: i64 = status.get("abandoned")?;
     Ok(Some(match (successor, unread_topic) {

@@ -15,12 +15,15 @@ use serde_json::{Value, json};
 
 #[async_trait::async_trait]
 impl Schedule for PostgresStore {
+    /// Moves some due events to the outbox, or defers them. Returns how many; `None` if none is
+    /// due.
     async fn release_due(&self) -> Result<Option<u32>, StoreError> {
         let release = || sqlx::query("SELECT countersign.release_scheduled()");
         let released: Option<i32> = self.run_query(release).await?.scalar()?;
         Ok(released.map(i32::unsigned_abs))
     }
 
+    /// Why due events are not entering the outbox, if that needs an operator.
     async fn stall(&self) -> Result<Option<String>, StoreError> {
         let read = || sqlx::query("SELECT countersign.schedule_stall()");
         Ok(self.run_query(read).await?.scalar()?)

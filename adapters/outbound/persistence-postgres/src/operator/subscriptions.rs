@@ -1,4 +1,5 @@
-//! Operator views and actions for subscriptions.
+//! Operator views and actions for *subscriptions*, the configured consumers of topics. A record
+//! that one has failed to apply is either *retrying*, or *held* until an operator acts.
 
 use super::transaction::SELECTING;
 use super::{audit, bulk_holds, holds, records, replays};
@@ -22,6 +23,9 @@ use domain_core::identity::CommandId;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+/// How many of a subscription's oldest retrying records its status shows.
+const RETRIES_PER_STATUS: u32 = 3;
+
 #[async_trait::async_trait]
 impl SubscriptionAdmin for PostgresStore {
     async fn execute(
@@ -38,7 +42,7 @@ impl SubscriptionAdmin for PostgresStore {
         self.run(async |mut tx| {
             let read = sqlx::query(include_str!("sql/subscriptions.sql"));
             let rows = tx.fetch(read).await?;
-            let retries = retries(&mut tx, u32::MAX, 3).await?;
+            let retries = retries(&mut tx, u32::MAX, RETRIES_PER_STATUS).await?;
             tx.commit().await?;
             rows.each(|row| status(row, &retries))
         })
@@ -73,6 +77,8 @@ impl SubscriptionAdmin for PostgresStore {
         Ok(all)
     }
 
+    /// The consumers that deduplicate events through the database but have no subscription, each
+    /// with its latest event.
     async fn receive_only_consumers(&self) -> Result<Vec<LatestReceipt>, StoreError> {
         let read = "SELECT coalesce(json_agg(json_build_object('consumer', consumer_id, 'event_id', event_id, \
                                'received_micros', (extract(epoch FROM received_at) * 1000000)::bigint)), '[]')::text \
@@ -121,6 +127,7 @@ impl SubscriptionAdmin for PostgresStore {
         .await
     }
 
+    /// The filters of those bulk actions that are about held records, by id.
     async fn hold_filters(&self, bulks: &[&str]) -> Result<BTreeMap<String, Value>, StoreError> {
         let filters = "SELECT filter::jsonb->>'records', bulk_id FROM countersign.outbox_bulk \
                         WHERE bulk_id = ANY ($1) AND filter::jsonb ? 'records'";
@@ -165,6 +172,7 @@ impl Effect<Tx> for SubscriptionAction {
                 bulk_holds::select(tx, id, selection, None, self.arguments()).await?
             }
             Self::Replay(request, _) => {
+                // The audit log's `scope` is the range of the topic to read again.
                 let selection = self.arguments()["scope"].take();
                 replays::request(tx, id, request, selection, context).await?
             }
@@ -173,7 +181,8 @@ impl Effect<Tx> for SubscriptionAction {
     }
 }
 
-/// Accepts a subscription's cluster change or log truncation.
+/// Lets a subscription continue after its Kafka cluster changed, or its topic was truncated past
+/// its offset. An unknown subscription is refused as `NotHeld`.
 pub(super) async fn reset(tx: &mut Tx, consumer: &str) -> Result<Result<Value, Refusal>> {
     let lock =
         "SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 FOR NO KEY UPDATE";
@@ -184,7 +193,8 @@ pub(super) async fn reset(tx: &mut Tx, consumer: &str) -> Result<Result<Value, R
     changes("topics", &tx.fetch(reset).await?)
 }
 
-/// Ends a destination's pending handovers.
+/// Ends a destination's pending *handovers*, in which new partitions wait for consumers to finish
+/// reading the old ones.
 pub(super) async fn force_handover(
     tx: &mut Tx,
     destination: &str,

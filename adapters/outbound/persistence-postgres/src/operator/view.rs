@@ -1,5 +1,9 @@
 //! Read-only queries for operators.
 //!
+//! A *position* is an event's number in the outbox, and a *lane* is the queue of one partition. An
+//! event's `head` is its stored JSON document without the payload. A *bulk* action applies one
+//! decision to many events. As a filter, `None` matches every destination or tenant.
+//!
 //! Invariant: each statement reads a bounded number of rows, however large the outbox is.
 
 use super::{audit, failures, holds, replays};
@@ -25,6 +29,9 @@ use domain_core::failure::FailureClass;
 use domain_core::identity::{CommandId, ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
 
+// `around.sql` finds the sent batches that may contain an event, given its lane and position. From
+// those, these statements read the offset at which it was acknowledged, whether that was in a log
+// inside the database instead of a topic, and its delivery attempts.
 const OFFSET: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/offset.sql"));
 const IN_LOG: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/in_log.sql"));
 const ATTEMPTS: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/attempts.sql"));
@@ -52,6 +59,7 @@ impl OperatorView for PostgresStore {
         self.run(async |tx| notes(tx, position).await).await
     }
 
+    /// The database's name and its server's address.
     fn location(&self) -> Option<(String, String)> {
         let server = self.pool.hosts().endpoints.first()?.to_string();
         Some((self.database(), server))
@@ -87,7 +95,7 @@ impl OperatorView for PostgresStore {
         .await
     }
 
-    async fn outbox(&self, enough: u64) -> Result<OutboxStatus, StoreError> {
+    async fn outbox(&self, count_limit: u64) -> Result<OutboxStatus, StoreError> {
         self.run(async |mut tx| {
             tx.require_visible_outbox().await?;
 
@@ -96,7 +104,7 @@ impl OperatorView for PostgresStore {
                 "SELECT kind, name FROM countersign.outbox_fence ORDER BY kind, name LIMIT 1000";
             let pauses = tx.fetch(sqlx::query(pauses)).await?.each(rows::pause)?;
             let sample = sqlx::query(include_str!("sql/backlog.sql"))
-                .bind(i64::try_from(enough).unwrap_or(i64::MAX));
+                .bind(i64::try_from(count_limit).unwrap_or(i64::MAX));
             let sample = tx.fetch(sample).await?;
             tx.commit().await?;
             Ok(rows::outbox(sample.row()?, epoch, pauses)?)
@@ -108,6 +116,7 @@ impl OperatorView for PostgresStore {
         CutoverStore::find(self, None).await
     }
 
+    /// Whether the event is too old to be sent again.
     async fn is_past_horizon(&self, id: &EventId) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
             let event = event(&mut tx, id).await?;
@@ -121,6 +130,7 @@ impl OperatorView for PostgresStore {
         self.is_development().await
     }
 
+    /// The age of the oldest unresolved *gap*, in which a Debezium connector may have skipped WAL.
     async fn cdc_gap_seconds(&self) -> Result<Option<u64>, StoreError> {
         let age = "SELECT extract(epoch FROM clock_timestamp() - gap_detected_at)::bigint AS age FROM countersign.outbox_cdc_connector \
                    WHERE role = 'production' AND gap_detected_at IS NOT NULL AND gap_resolved_at IS NULL ORDER BY 1 DESC LIMIT 1";
@@ -131,6 +141,7 @@ impl OperatorView for PostgresStore {
         .await
     }
 
+    /// The throughput of the latest minutes, oldest first.
     async fn minutes(&self) -> Result<[Minute; Minute::REPORTED], StoreError> {
         self.run(async |tx| {
             let find = sqlx::query(include_str!("sql/minutes.sql"));
@@ -139,6 +150,7 @@ impl OperatorView for PostgresStore {
         .await
     }
 
+    /// The failed events, grouped by cause.
     async fn groups(
         &self,
         destinations: Option<&[LogicalDestinationId]>,
@@ -246,6 +258,7 @@ pub(super) async fn event(tx: &mut Tx, id: &EventId) -> Result<Option<StoredEven
     })
 }
 
+/// An event's delivery attempts, the operator actions on it, and the event or pause that blocks it.
 async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
     let find = "SELECT position, lane FROM countersign.outbox_event_lane WHERE event_id = $1";
     let find = sqlx::query(find).bind(id.as_str());
@@ -276,6 +289,8 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
     })
 }
 
+/// Further facts about an event: its legal hold, correlation id and past failures, and whether it
+/// was delivered to a log inside the database.
 async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     let held = "SELECT FROM countersign.outbox_legal_hold WHERE position = $1";
     let mut notes = EventNotes {
@@ -314,6 +329,7 @@ pub(super) fn bind<'q>(query: Statement<'q>, filter: &Filter) -> Statement<'q> {
         .bind(filter.aggregate.as_ref().map(ToString::to_string))
 }
 
+/// An optional list as a parameter of type `text[]`.
 pub(super) fn texts<T: AsRef<str>>(values: Option<&[T]>) -> Option<Vec<String>> {
     let owned = |values: &[T]| values.iter().map(|value| value.as_ref().to_owned()).collect();
     values.map(owned)

@@ -1,4 +1,8 @@
 //! The catalog of contracts and destinations that appends are checked against.
+//!
+//! A *contract* is a versioned event type with its schema. A *destination* is a logical name, and
+//! its *binding* maps it to a topic and a partition count. Changing those raises its
+//! `binding_revision`. To *publish* any of these is to store it here, which sends no event.
 
 use crate::PostgresStore;
 use crate::errors::Fault;
@@ -110,12 +114,15 @@ impl PostgresStore {
                 .bind(self.capability_level());
                 tx.execute(publish).await?;
 
+                // A pin fixes the registry schema with which a contract version is encoded.
                 for pin in
                     options.get(&destination.name).into_iter().flat_map(|options| &options.new_pins)
                 {
                     super::pins::insert(&mut tx, &destination.name, pin).await?;
                 }
 
+                // If partitions were added, this inserts a handover: new events then wait until
+                // these consumer groups have read the old partitions.
                 if let Some((topic, partitions)) = before {
                     let handover = sqlx::query(include_str!("sql/begin_handover.sql"))
                         .bind(&destination.name)
@@ -243,7 +250,7 @@ impl PostgresStore {
         Ok(BTreeMap::from_iter(rows.all()?))
     }
 
-    /// The destinations that may have sent an event to the present incarnation of their topic.
+    /// The destinations that may have sent an event to their topic since it was last created.
     pub async fn destinations_in_use(&self) -> Result<Vec<String>, StoreError> {
         let query = "SELECT destination FROM countersign.outbox_destination WHERE countersign.has_used_topic(destination)";
         Ok(self.run_query(|| sqlx::query(query)).await?.scalars()?)

@@ -59,7 +59,8 @@ async fn clusters(tx: &mut Tx) -> Result<Vec<DestinationCluster>> {
     tx.all(sqlx::query(query)).await
 }
 
-/// The store call of `outbox accept-cluster`.
+/// Applies `countersign outbox accept-cluster`: moves a destination to a cluster that was refused
+/// for it, or confirms a change that has already happened.
 pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Value, Rejection>> {
     let destination = action.subject();
     let cluster = action.option("clusterId").unwrap_or_default();

@@ -44,7 +44,8 @@ impl Phase {
     }
 }
 
-/// The revision of the fetch that a write is based on.
+/// The revision of the fetch that a write is based on. `Trouble` marks a fetched event as failed,
+/// and `Park` sets events aside behind a failed one.
 pub(super) fn fetch_revision(entry: &LaneWrite) -> Option<&Revision> {
     match entry {
         LaneWrite::Open { revision, .. }
@@ -58,6 +59,7 @@ pub(super) fn fetch_revision(entry: &LaneWrite) -> Option<&Revision> {
 pub(super) fn verdict(entry: &LaneWrite, lanes: &HashMap<i32, Locked>) -> WriteOutcome {
     match (lanes.get(&entry.lane()), fetch_revision(entry)) {
         (None | Some(Locked { held: false, .. }), _) => WriteOutcome::Fenced,
+        // `acts` is the lane's revision at the time of the fetch.
         (Some(lane), Some(fetched)) if fetched.acts != lane.revision || lane.forgot => {
             WriteOutcome::Stale
         }
@@ -118,6 +120,8 @@ impl BatchRows {
     }
 }
 
+/// The members that every phase of a batch has. `window_id` is the batch's id, and a *position* is
+/// an event's number in the outbox.
 fn batch_row(id: &[u8], phase: Phase, lane: i32, positions: &[i64]) -> Value {
     json!({
         "window_id": bytea_text(id),

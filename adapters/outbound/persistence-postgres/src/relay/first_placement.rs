@@ -1,5 +1,8 @@
 //! Moves events that were appended under an assumed partition count to their real partitions.
 //!
+//! A *lane* is the queue of one partition, and a destination gets new lanes when its partition
+//! count changes. The SQL function `rebind` moves pending events from the old lanes to those.
+//!
 //! Invariant: the newest events move first, and new lanes wait for the old ones, so stopping
 //! anywhere keeps the order.
 
@@ -22,6 +25,8 @@ impl PostgresStore {
             let lock =
                 "UPDATE countersign.outbox_lane SET revision = revision + 1 WHERE destination = $1";
             tx.execute(sqlx::query(lock).bind(destination)).await?;
+            // `outbox_window` has a row for each batch that a relay has begun to send. If there is
+            // one, the query returns no row, and otherwise the number of moved events.
             let rebind = "SELECT countersign.rebind($1, $2) WHERE NOT EXISTS ( \
                             SELECT FROM countersign.outbox_lane l JOIN countersign.outbox_window w ON w.lane = l.lane \
                              WHERE l.destination = $1)";

@@ -21,6 +21,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub(crate) struct FormatRow<'r> {
     /// Null for a plain envelope. The remaining columns apply only to other formats.
     wire_format: Option<&'r str>,
+    /// Whether the record's key is the aggregate id instead of a hash.
     has_own_key: bool,
     event_type: Option<&'r str>,
     tombstone: bool,
@@ -64,7 +65,9 @@ pub(crate) async fn load_layouts(
     Ok(())
 }
 
-/// Loads the layout `FORMAT[@HEADER_REVISION][#PIN_DIGEST]`.
+/// Loads the layout `FORMAT[@HEADER_REVISION][#PIN_DIGEST]`. The revision identifies a set of
+/// custom headers, and the digest a *pin*: the registry schema that was fixed for a contract
+/// version.
 async fn load(tx: &mut Tx, encoders: Option<Encoders>, name: &str) -> Result<Layout, Fault> {
     let (name, digest) = name.split_once('#').unwrap_or((name, ""));
     let (format, revision) = name.split_once('@').unwrap_or((name, ""));

@@ -1,4 +1,6 @@
-//! The delivery generations of requeued and resent events.
+//! Reads the *delivery generation* of events by their position in the outbox. It counts an event's
+//! deliveries, and rises when the event is deliberately sent again, so that a broker that
+//! deduplicates can tell that from a retry. Events in their first delivery are left out.
 
 use crate::PostgresStore;
 use application_core::relay::ports::{DeliveryGeneration, DeliveryGenerations};

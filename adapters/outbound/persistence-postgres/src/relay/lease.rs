@@ -29,14 +29,16 @@ struct ProblemRow {
 }
 from_row!(ProblemRow: kind, destination, active_cluster_id, other_cluster_id);
 
-/// Without `routes`, the worker serves every destination. On a database that may be a copy, it gets
-/// no lease and no lanes.
+/// Renews the lease, and returns the worker's lanes with the problems of its destinations.
+///
+/// Without `routes`, the worker serves every destination. On a database that may be a copy, such as
+/// a restored backup, it gets no lease and no lanes.
 pub(super) async fn renew(
     store: &PostgresStore,
     lease: &LeaseRequest,
     routes: Option<&Routes>,
 ) -> Result<(Vec<Lane>, Vec<RouteProblem>), StoreError> {
-    // Refuses the lease while the position sequence is behind the stored events.
+    // This fails while the sequence that numbers events is behind them, as after a partial restore.
     let check = "SELECT countersign.check_consistency()";
     store
         .run_after(check, async |mut tx, _| {
@@ -93,7 +95,9 @@ fn lane(row: LaneRow) -> Result<Lane, Fault> {
     })
 }
 
-/// `None` for a kind that a later release has added, which must not stop this relay.
+/// Decodes a destination's problem: this worker's Kafka cluster is refused for it, its cluster has
+/// changed, or no worker serves it. Returns `None` for a kind that a later release has added, which
+/// must not stop this relay.
 fn problem(row: ProblemRow) -> Result<Option<RouteProblem>, Fault> {
     let kind = match (row.kind.as_str(), row.active_cluster_id.zip(row.other_cluster_id)) {
         ("REFUSED", Some((active, own))) => RouteProblemKind::ClusterRefused { active, own },

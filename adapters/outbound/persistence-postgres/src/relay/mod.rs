@@ -1,4 +1,5 @@
-//! The relay's store port on PostgreSQL.
+//! The storage of the *relay*, which sends the outbox's events to the broker. A worker leases
+//! *lanes* (the queues of partitions), reads their pending events, and writes each batch's result.
 //!
 //! Invariant: every write locks its lanes in ascending order, and checks the lease only after that.
 
@@ -44,7 +45,8 @@ impl RelayStore for PostgresStore {
         requests: &[FetchRequest],
         activity: Activity,
     ) -> Result<Fetched, StoreError> {
-        // A separate probe is cheaper than an empty fetch, but costs the next event a round trip.
+        // An idle relay first asks whether anything is pending. That probe is cheaper than an empty
+        // fetch, but costs the next event a round trip, so an active relay leaves it to the fetch.
         let probe = match activity {
             Activity::Active => Probe::Needed,
             Activity::Idle if self.any_pending().await? => Probe::Done,
@@ -64,6 +66,7 @@ impl RelayStore for PostgresStore {
     }
 }
 
+/// Tries the fetch for a short queue, which takes one round trip, before the general one.
 async fn fetch(
     store: &PostgresStore,
     requests: &[FetchRequest],

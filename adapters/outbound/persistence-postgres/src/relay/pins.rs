@@ -40,6 +40,8 @@ impl PostgresStore {
         .await
     }
 
+    /// Which destinations this process can serve. Level 1 covers custom headers, and the highest
+    /// level also the schema registry formats, which need encoders.
     pub(super) fn capability_level(&self) -> i32 {
         self.encoders.map_or(1, |_| CAPABILITY_LEVEL)
     }

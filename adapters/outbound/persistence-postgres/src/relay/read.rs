@@ -3,7 +3,7 @@
 //! sequence number in the outbox.
 //!
 //! 1. `read_lanes()` scans the head of each lane's queue and returns positions and sizes. A lane
-//!    that still has prefetched positions skips this step.
+//!    that still has prefetched positions (`rest`) from its previous fetch skips this step.
 //! 2. `read_events.sql` loads the envelopes of the events that fit into the next batch.
 //!
 //! Invariant: the first statement's snapshot alone decides which events are pending. The second may
@@ -55,6 +55,7 @@ struct LaneRow {
     revision: i64,
     positions: Vec<i64>,
     bytes: Vec<i32>,
+    /// When each event was requeued, if it was.
     since_micros: Vec<Option<i64>>,
     last_position: i64,
     last_digest: i64,
@@ -70,6 +71,7 @@ pub(super) struct EventRow<'r> {
     envelope_sha256: Vec<u8>,
     traceparent: Option<&'r str>,
     tracestate: Option<&'r str>,
+    /// Whether the writer has validated the payload, so that the relay need not.
     prevalidated: bool,
     created_micros: i64,
     now_micros: i64,
@@ -100,7 +102,8 @@ fn scan_statement(requests: &[FetchRequest]) -> String {
     format!("SELECT * FROM countersign.read_lanes({})", scan_arguments(requests))
 }
 
-/// The arguments of `read_lanes()`.
+/// The arguments of `read_lanes()`, as parallel arrays: the lanes, their scan limits, and the
+/// position and digest of the last event that each has seen, or zeros.
 pub(super) fn scan_arguments(requests: &[FetchRequest]) -> String {
     let to_scan = || requests.iter().filter(|request| request.rest.is_none());
     let seen = || to_scan().map(|request| request.seen.map_or((0, 0), |revision| revision.last));
@@ -209,7 +212,7 @@ async fn load_events(
     Ok(formats)
 }
 
-/// The number of queue rows to scan.
+/// The number of queue rows to scan: for the next batch (`records`) and to prefetch (`ahead`).
 /// In-flight events count, because they stay queued until they are settled.
 fn scan_limit(request: &FetchRequest) -> i32 {
     let rows = request.in_flight.len() + request.records as usize + request.ahead as usize;

@@ -3,6 +3,9 @@
 //! The message has no parameters, so its rows are text and each envelope doubles in size. A longer
 //! queue is therefore left to [`super::read`].
 //!
+//! A *lane* is the queue of one partition. A fetch returns its `Revision`, by which a later write
+//! notices an operator action (`acts`) or a failover that has lost its `last` event.
+//!
 //! Invariant: the result is either all that `read` would return from the same snapshot, or nothing.
 
 use super::formats::lookup;
@@ -19,6 +22,7 @@ use sqlx::FromRow as _;
 use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 
+/// A queue is short if its events are within these two limits.
 const MAX_EVENTS: u32 = 128;
 const MAX_BYTES: u32 = 128 << 10;
 /// With more events in flight, the queue is unlikely to be short, and trying would waste a scan.
@@ -39,7 +43,9 @@ struct QueueRow<'r> {
     revision: i64,
     last_position: i64,
     last_digest: i64,
+    /// When the event was requeued, if it was.
     since_micros: Option<i64>,
+    /// False if the queue is too long, so that the row has no event.
     is_loaded: bool,
     wire_format: Option<&'r str>,
 }
@@ -56,15 +62,16 @@ pub(super) async fn fetch(
             .iter()
             .flat_map(|request| request.in_flight.iter().map(|position| (request.lane, *position)))
     };
-    let count = in_flight().count();
-    if count > MAX_IN_FLIGHT || requests.iter().any(|request| request.rest.is_some()) {
+    let in_flight_count = in_flight().count();
+    // Prefetched events (`rest`) also show that the queue is long.
+    if in_flight_count > MAX_IN_FLIGHT || requests.iter().any(|request| request.rest.is_some()) {
         return Ok(None);
     }
 
     // PostgreSQL evaluates this filter once, before the scan. Events in flight are still queued, so
     // it would always find those.
     let filter = match probe {
-        Probe::Needed if count == 0 => "WHERE countersign.any_pending()",
+        Probe::Needed if in_flight_count == 0 => "WHERE countersign.any_pending()",
         _ => "",
     };
 

@@ -1,6 +1,6 @@
 //! Limits a process to the topic verifications of the destinations that its relay serves. Another
 //! service, or a refused process, would read the wrong cluster or lack the ACLs, and report events
-//! as missing.
+//! as missing. A *verification* compares delivered events with the records in their topic.
 
 use crate::PostgresStore;
 use application_core::history::ports::verification::{ClaimedVerification, VerificationQueue};
@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 struct WorkerQueue {
     store: PostgresStore,
     worker: String,
-    /// The latest run. Runs do not overlap, so it has ended or was interrupted by the next claim.
+    /// The number that identifies this process's latest run of a verification. Its runs do not
+    /// overlap, so at the next claim, that one has ended or was interrupted.
     last_run: AtomicI64,
 }
 
@@ -30,6 +31,7 @@ impl PostgresStore {
 
 #[async_trait::async_trait]
 impl VerificationQueue for WorkerQueue {
+    /// Releases an interrupted run, and claims the next verification, or the one with this id.
     async fn claim(
         &self,
         id: Option<&CommandId>,

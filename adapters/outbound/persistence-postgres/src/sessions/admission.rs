@@ -1,6 +1,9 @@
 //! Admits a new command, which appends it to its session's log. The same statement leases it if a
 //! worker in this process has a free *slot* in which to run its handler at once.
 //!
+//! A *session* is a log of numbered *updates*, which records its commands and their results. A
+//! *lease* gives one worker the command for a limited time.
+//!
 //! Invariant: a handler starts only after its admission has committed. A lease whose handler does
 //! not start is undone, because its expiry would make an external command `uncertain`.
 
@@ -22,6 +25,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 const UNLEASE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// `None` if the command was not admitted.
 type Answer = Result<Option<NewAdmission>, StoreError>;
 
 /// A command to admit, and whom to tell about it.
@@ -60,6 +64,7 @@ impl Admission {
         answered.await.unwrap_or_else(stopped)
     }
 
+    /// Saves the command, answers the caller, and then starts the handler or wakes a worker.
     async fn admit(self, slot: Option<Box<dyn ReservedSlot>>, answer: oneshot::Sender<Answer>) {
         let worker = slot.as_ref().map(|slot| slot.token());
         let saved = match self.save(worker.as_ref()).await {
@@ -125,6 +130,7 @@ impl Admission {
         .bind(self.lease.as_secs_f64())
     }
 
+    /// Passes the command's `ACCEPTED` update to the session's followers.
     fn publish(&self, saved: &Saved) {
         let NewAdmission { identity, sequence } = saved.admission.clone();
         let accepted = Update {
@@ -141,6 +147,7 @@ impl Admission {
         self.followers.publish(identity, session, vec![accepted], waits_for);
     }
 
+    /// The command as a worker would have claimed it for its first attempt.
     fn claim(&self, worker: ClaimToken, state: String) -> ClaimedCommand {
         let session = &self.authorized.session;
         ClaimedCommand {
@@ -160,7 +167,8 @@ impl Admission {
         }
     }
 
-    /// Keeps trying for the lease's length, after which any worker can take the command over.
+    /// Returns the command to the queue. It keeps trying for the lease's length, after which any
+    /// worker can take the command over.
     async fn unlease(&self, worker: ClaimToken) {
         let unlease = || {
             sqlx::query("SELECT countersign.unlease_command($1, $2, $3)")

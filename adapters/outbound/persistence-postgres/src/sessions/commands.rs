@@ -32,6 +32,8 @@ impl CommandStore for PostgresStore {
         Ok(Some(identity(&self.look_up(IDENTITY).await?)?))
     }
 
+    /// Creates the session if it is new, and returns its head; `None` if it exists with another
+    /// actor or profile.
     async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError> {
         self.run(async |mut tx| {
             let open = "INSERT INTO countersign.command_session (session, actor, profile, \
@@ -81,6 +83,7 @@ impl CommandStore for PostgresStore {
         .await
     }
 
+    /// Renews the worker's current lease in the session, and leases it the next command if it may.
     async fn dispatch(
         &self,
         session: &SessionId,
@@ -106,6 +109,7 @@ impl CommandStore for PostgresStore {
         .await
     }
 
+    /// Appends an update from the worker that holds the command. An outcome also dequeues it.
     async fn report(
         &self,
         worker: ClaimToken,
@@ -198,7 +202,7 @@ impl CommandStore for PostgresStore {
     }
 }
 
-/// The host's id, from the first row.
+/// The store's identity, from a result with the row of `command_host`.
 pub(super) fn identity(rows: &Rows) -> Result<String> {
     rows.first(|row| row.get("id"))?.ok_or_else(|| {
         Fault::Unready("table command_host is empty; run `countersign migrate`".to_owned())
@@ -276,6 +280,7 @@ pub(crate) async fn append(
         .bind(kind.as_str())
         .bind(name.map(|name| name.as_str()))
         .bind(data)
+        // The capacity that it uses. An admission also reserves room for its outcome.
         .bind(kind.room());
     tx.fetch(append).await?.first(|row| row.get("sequence"))
 }

@@ -1,4 +1,6 @@
-//! Hands a session's committed updates to its followers in this process.
+//! Hands a session's committed updates to its *followers*, the clients in this process that stream
+//! them, so that those need not query the database. A *session* is a log of numbered updates about
+//! commands, and its `head` is the latest number.
 //!
 //! Invariant: a follower that misses a commit, or cannot be given its contents, is told to read.
 
@@ -17,6 +19,7 @@ const BUFFERED_COMMITS: usize = 4;
 const COMMIT_UPDATES: usize = 16;
 const COMMIT_BYTES: usize = 8 * 1024;
 
+/// A commit's contents, or `None` to make the follower read the database.
 type Message = Option<Arc<SessionCommit>>;
 
 /// Clones share their followers.

@@ -49,6 +49,7 @@ fn change(object: &Object<'_>, problem: &str, statement: String) -> Option<Table
 }
 
 impl<'a> Table<'a> {
+    /// The change to one expected object, if it is missing or differs.
     fn change_of(&self, expected: &Object<'_>) -> Option<TableChange> {
         // A missing table stands for its parts, and an index works under any name.
         let is_orphan = self.actual.is_empty() && !expected.is_relation();
@@ -66,6 +67,7 @@ impl<'a> Table<'a> {
         self.actual.iter().any(|other| other.definition == object.definition)
     }
 
+    /// The change for an object that the database does not have under its name.
     fn absence(&self, expected: &Object<'_>) -> Option<TableChange> {
         let Object { kind, name, .. } = expected;
         if let Some(renamed) = self.renamed(expected) {
@@ -115,6 +117,7 @@ impl<'a> Table<'a> {
         })
     }
 
+    /// The first difference between two objects of the same kind and name.
     fn difference(&self, expected: &Object<'_>, actual: &Object<'_>) -> Option<TableChange> {
         let name = expected.name;
         let differs = |own: &str, found: &str| self.compares_text && own != found;
@@ -277,6 +280,8 @@ impl<'a> Table<'a> {
     }
 }
 
+/// The change for a table with another partition key, parent or bound. Only a detached or attached
+/// table has a statement that undoes it.
 fn partitioning(expected: &Object<'_>, actual: &Object<'_>) -> Option<TableChange> {
     let name = expected.name;
     let statement = match (expected.definition, actual.definition) {

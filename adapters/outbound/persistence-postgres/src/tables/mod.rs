@@ -22,6 +22,7 @@ use change::summarize;
 use domain_core::severity::code;
 use object::{Object, expected_parts, is_ours};
 
+/// The statements that precede each query of the catalog.
 const SETTINGS: &str = include_str!("settings.sql");
 
 /// The newest PostgreSQL that is known to print definitions as `expected.tsv` has them.
@@ -74,7 +75,8 @@ impl PostgresStore {
         let mut actual = Vec::new();
         for line in lines.scalars::<&str>()? {
             match line.strip_prefix("locked\t") {
-                // It counts as unchanged until it can be read.
+                // Another session has locked this relation, so its definition was not read. It
+                // counts as unchanged until it can be.
                 Some(relation) => actual.extend(expected_parts(relation)),
                 None => actual.extend(Object::parse(line)),
             }

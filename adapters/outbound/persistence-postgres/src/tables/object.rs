@@ -73,7 +73,9 @@ pub(super) struct Column<'a> {
 }
 
 impl<'a> Object<'a> {
-    /// `None` for a comment.
+    /// Parses the tab-separated kind, table and name, and up to four fields that depend on the
+    /// kind. Most flags are set by any text: `NOT NULL`, uniqueness, an invalid index and a
+    /// disabled trigger. Returns `None` for a comment.
     pub(super) fn parse(line: &'a str) -> Option<Self> {
         let mut fields = line.split('\t');
         let [kind, table, name, first, second, third, fourth] =
@@ -139,6 +141,7 @@ impl<'a> Object<'a> {
             Definition::Sequence { options, start } => {
                 format!("CREATE SEQUENCE countersign.{name} {options} START {start}")
             }
+            // A line does not say whether a table is unlogged, and this one is.
             Definition::Table { .. } if *name == "outbox_aggregate_lock" => {
                 format!("CREATE UNLOGGED TABLE countersign.{name} ()")
             }
@@ -153,8 +156,9 @@ impl<'a> Object<'a> {
             }
             Definition::Constraint { text, .. } => {
                 // Rows from the time without it must not keep it from checking new ones.
-                let is_lazy = text.starts_with("CHECK") || text.starts_with("FOREIGN KEY");
-                let validity = if is_lazy { " NOT VALID" } else { "" };
+                let can_skip_validation =
+                    text.starts_with("CHECK") || text.starts_with("FOREIGN KEY");
+                let validity = if can_skip_validation { " NOT VALID" } else { "" };
                 self.alter_table(format_args!("ADD CONSTRAINT {name} {text}{validity}"))
             }
             Definition::Index { is_unique, text, .. } => {

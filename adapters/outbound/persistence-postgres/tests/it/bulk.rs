@@ -3,7 +3,8 @@
 //!
 //! A lane is the queue of one partition. `outbox_waiting` has the pending events, `outbox_delivery`
 //! the failed ones (`EXHAUSTED`), and `outbox_parked` those that wait behind a failed event of
-//! their aggregate.
+//! their aggregate. `Worker::deliver_once` delivers one batch per lane, and returns the events'
+//! positions (their numbers in the outbox) by lane.
 
 use crate::concurrency::add_partitions;
 use crate::gate::{action_context, perform};
@@ -93,6 +94,7 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
         test_db.session(Login::Owner).await.execute(FAILED_AGGREGATES).await.expect("seeded");
         let operator = test_db.store(Login::Operator);
         let id = CommandId::parse("selection").expect("valid");
+        // Select all failed events, with no pause after the first few (`canary`) and no rate limit.
         let select = OperatorAction::Select(Selection {
             filter: Filter::default(),
             disposition: Disposition::Requeue,
@@ -114,6 +116,7 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
             assert!(selected.outcome.contains(&count), "{}", selected.outcome);
         }
 
+        // Start the action, and let both stores advance it by 25 items at a time.
         let (bulk, step) = (id.clone(), BulkStep::Apply);
         assert_eq!(perform(&operator, OperatorAction::Bulk { bulk, step }).await, Ok(()));
         let advancing_stores = [(); 2].map(|()| async {
@@ -138,6 +141,7 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
         assert_eq!(left, 0);
         assert_eq!(operator.bulk(&id).await.expect("a database response"), Some(done));
 
+        // The requeued events and those behind them are all delivered, in order.
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let batches = worker.deliver_once().await;
         assert!(batches.iter().all(|batch| batch.is_sorted()));

@@ -1,4 +1,5 @@
-//! The store conformance suites on PostgreSQL.
+//! Runs the conformance suites, the tests that every outbox store must pass, against PostgreSQL.
+//! The `conformance::` macros generate one test per case.
 
 use crate::test_db::{Login, TestDatabase, destinations};
 use application_core::inbox::ports::EventLog;
@@ -14,6 +15,7 @@ use sqlx::{Connection as _, Executor as _, Row as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The store under test, connected once as the relay's database user and once as an operator's.
 struct Subject<'p> {
     test_db: &'p TestDatabase,
     relay: PostgresStore,
@@ -54,6 +56,7 @@ impl StoreSubject for Subject<'_> {
         published.await.expect("published");
     }
 
+    /// Lets time pass, by moving the stored timestamps back.
     async fn pass(&self, time: Duration) {
         let mut session = self.test_db.session(Login::Owner).await;
         for (table, column) in [
@@ -84,6 +87,7 @@ impl StoreSubject for Subject<'_> {
         Some("countersign_test_business")
     }
 
+    /// The number of audited operator actions.
     async fn acts(&self) -> u64 {
         let mut session = self.test_db.session(Login::Reader).await;
         let count = session
@@ -100,6 +104,7 @@ struct Business(PgConnection);
 #[async_trait::async_trait]
 impl Writer for Business {
     async fn append(&mut self, append: &Append) -> Result<String, AppendError> {
+        // An append gives the schema's hash to declare that it has validated its payload.
         let schema =
             fixture::contract(&append.contract, append.version).filter(|_| append.prevalidated);
         let schema = schema.map(|contract| Sha256Digest::of(contract.schema.as_bytes()).to_hex());
@@ -137,6 +142,8 @@ impl Writer for Business {
     }
 }
 
+/// Classifies a failed append. CS001 means invalid arguments, and its detail has one line of
+/// `FIELD: problem` for each.
 fn refusal(error: &sqlx::Error) -> AppendError {
     let details =
         error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
@@ -155,7 +162,8 @@ fn refusal(error: &sqlx::Error) -> AppendError {
     }
 }
 
-fn run(_: &str, case: StoreCase) {
+/// Runs one case of a suite in a new database.
+fn run(_case_name: &str, case: StoreCase) {
     crate::test_db::run(async |test_db| {
         let subject = Subject {
             test_db,

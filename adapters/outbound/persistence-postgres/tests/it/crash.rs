@@ -1,4 +1,8 @@
 //! A PostgreSQL crash: prepared transactions survive it, and earlier fetches become stale.
+//!
+//! A *freeze* stops appends, and is refused as `Busy` while one is uncommitted. A *position* is an
+//! event's number, counted from 1. `deliver_once` sends one batch from each *lane* (the queue of a
+//! partition), and returns the positions by lane.
 
 use crate::connection::server::Server;
 use crate::gate::freeze;
@@ -12,7 +16,7 @@ use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_prepared_append_outlives_a_crash() {
-    const SHORT: Duration = Duration::from_millis(100);
+    const SHORT_WAIT: Duration = Duration::from_millis(100);
     let mut server = Server::start("crash").await;
     let store = PostgresStore::new(server.options(), 4);
     migrate_and_publish(&store).await;
@@ -30,13 +34,14 @@ async fn a_prepared_append_outlives_a_crash() {
     }
 
     let store = PostgresStore::new(server.options(), 4);
-    assert_eq!(freeze(&store, SHORT).await, Err(Refusal::Busy));
+    assert_eq!(freeze(&store, SHORT_WAIT).await, Err(Refusal::Busy));
     server.crash().await;
 
     let store = PostgresStore::new(server.options(), 4);
-    let frozen = freeze(&store, SHORT).await;
+    let frozen = freeze(&store, SHORT_WAIT).await;
     assert_eq!(frozen, Err(Refusal::Busy), "the prepared append still blocks a freeze");
 
+    // Only the committed append is delivered, until the prepared one commits too.
     let mut worker = Worker::new(store.clone());
     assert_eq!(worker.deliver_once().await.concat(), [2]);
     let mut session = server.options().connect().await.expect("a session");
@@ -65,6 +70,8 @@ async fn a_fetch_from_before_a_server_restart_is_stale() {
     let read = worker.read(&lanes).await.expect("a database response").remove(0);
     server.crash().await;
 
+    // The worker keeps its lanes, but may neither start to send (`open`) the event that it fetched
+    // before, nor set it aside (`park`). A new fetch delivers it.
     worker.store = PostgresStore::new(server.options(), 4);
     assert_eq!(worker.lanes().await, lanes);
     let [open, _] = worker.batch_writes(&read);

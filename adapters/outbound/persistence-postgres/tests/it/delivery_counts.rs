@@ -33,11 +33,13 @@ async fn save(test_db: &TestDatabase, report: Report) -> Result<(), StoreError> 
     let store = test_db.store(Login::Consumer);
     let inbox =
         store.inbox(consumer(subscription), Arc::new(|tx, _| Box::pin(async { Ok(tx) })), 1, 1);
+    // `minute` identifies the minute. The current one has the arbitrary number 100.
     let count =
         DeliveryCount { minute: 100 - age, age: Duration::from_secs(age * 60), applied, failed };
     inbox.save_delivery_counts(member, &[count]).await
 }
 
+/// The subscription of each stored count.
 async fn names(owner: &mut PgConnection) -> Vec<String> {
     let read = "SELECT consumer_id FROM countersign.inbox_delivery_count ORDER BY 1";
     sqlx::query_scalar(read).fetch_all(owner).await.expect("counts")
@@ -68,11 +70,13 @@ fn sums_members_and_ignores_repeated_and_late_writes() {
 fn members_maintenance_and_retirement_delete_counts() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
+        // The count of `c` is over an hour old, so it is not kept.
         for (name, age) in [("a", 55), ("b", 0), ("c", 61)] {
             save(test_db, Report { age, ..Report::of(name) }).await.unwrap();
         }
         assert_eq!(names(&mut owner).await, ["a", "b"]);
 
+        // Six minutes later, the count of `a` is too old, and maintenance deletes it.
         let later = "UPDATE countersign.inbox_delivery_count SET started_at = started_at - interval '6 minutes';
                      SELECT countersign.maintain(false)";
         owner.execute(later).await.unwrap();

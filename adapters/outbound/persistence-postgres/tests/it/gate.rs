@@ -1,6 +1,10 @@
 //! At every isolation level, no append commits after a freeze or under an outdated epoch or
 //! binding. It fails with SQLSTATE CS002 (frozen), or with 40001 (serialization failure) if its
 //! snapshot is too old to show the change.
+//!
+//! A *freeze* makes appends fail. The *authority* is the system that publishes events, and each
+//! change of it starts a new *epoch*. A *binding* gives a destination its topic and partition
+//! count, with one *lane* (a queue) for each partition.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{
@@ -17,7 +21,7 @@ use std::time::Duration;
 
 const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
 const APPEND: &str = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
-const LONG: Duration = Duration::from_secs(20);
+const LONG_WAIT: Duration = Duration::from_secs(20);
 
 pub(crate) fn action_context() -> ActionContext {
     ActionContext {
@@ -55,7 +59,7 @@ async fn begin(test_db: &TestDatabase, level: &str) -> PgConnection {
     session
 }
 
-async fn refusal(session: &mut PgConnection) -> String {
+async fn sqlstate_of_rejected_append(session: &mut PgConnection) -> String {
     let error = session.execute(APPEND).await.expect_err("the append is rejected");
     let error = error.into_database_error().expect("a database response");
     error.code().expect("a code").into_owned()
@@ -67,9 +71,9 @@ fn a_snapshot_older_than_the_freeze_appends_nothing() {
         let operator = test_db.store(Login::Operator);
         for (level, expected) in LEVELS.into_iter().zip(["CS002", "40001", "40001"]) {
             let mut session = begin(test_db, level).await;
-            assert_eq!(freeze(&operator, LONG).await, Ok(()));
-            assert_eq!(refusal(&mut session).await, expected, "{level}");
-            assert_eq!(unfreeze(&operator, LONG).await, Ok(()));
+            assert_eq!(freeze(&operator, LONG_WAIT).await, Ok(()));
+            assert_eq!(sqlstate_of_rejected_append(&mut session).await, expected, "{level}");
+            assert_eq!(unfreeze(&operator, LONG_WAIT).await, Ok(()));
         }
     });
 }
@@ -79,6 +83,7 @@ fn a_snapshot_older_than_the_freeze_appends_nothing() {
 fn a_snapshot_older_than_a_binding_appends_nothing() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
+        // Each round publishes a new partition count, 13 and then 14, which changes the binding.
         for (partitions, (level, expected)) in
             (13..).zip([(LEVELS[1], "40001"), (LEVELS[2], "40001")])
         {
@@ -90,8 +95,8 @@ fn a_snapshot_older_than_a_binding_appends_nothing() {
                 maximum_payload_bytes: 1_000_000,
                 tenants: TenantMode::Optional,
             };
-            operator.publish(&[shop], &[], LONG).await.expect("published");
-            assert_eq!(refusal(&mut session).await, expected, "{level}");
+            operator.publish(&[shop], &[], LONG_WAIT).await.expect("published");
+            assert_eq!(sqlstate_of_rejected_append(&mut session).await, expected, "{level}");
         }
     });
 }
@@ -106,8 +111,8 @@ fn a_freeze_waits_for_writers_of_every_level() {
             let timed_out = freeze(&operator, Duration::from_millis(50)).await;
             assert_eq!(timed_out, Err(Refusal::Busy), "{level}");
             session.execute("COMMIT").await.expect("committed");
-            assert_eq!(freeze(&operator, LONG).await, Ok(()), "{level}");
-            assert_eq!(unfreeze(&operator, LONG).await, Ok(()), "{level}");
+            assert_eq!(freeze(&operator, LONG_WAIT).await, Ok(()), "{level}");
+            assert_eq!(unfreeze(&operator, LONG_WAIT).await, Ok(()), "{level}");
         }
     });
 }
@@ -131,6 +136,7 @@ fn concurrent_identical_commands_all_succeed() {
                 operator.perform(&id, &context, &action),
             );
 
+            // `again` marks a result that repeats an earlier one, so exactly one must lack it.
             let done = [one, two, three, four]
                 .map(|done| done.expect("a database response").map(|done| done.again));
             let first = done.iter().filter(|done| **done == Ok(false)).count();
@@ -149,6 +155,8 @@ const DRAIN: &str = "WITH gone AS (DELETE FROM countersign.outbox_waiting RETURN
 fn every_event_belongs_to_the_authority_of_its_commit() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
+
+        // One writer per isolation level counts its successful appends.
         let writers = LEVELS.map(|level| async move {
             let mut session = test_db.session(Login::Business).await;
             let append = format!("BEGIN ISOLATION LEVEL {level}; {APPEND}; COMMIT");
@@ -171,17 +179,18 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
 
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute("CREATE TABLE sent (position bigint)").await.expect("created");
+        // Meanwhile the authority changes 12 times. Each change needs a frozen and drained outbox.
         let switches = async {
             for expected in 1..=12 {
                 let authority = match expected % 2 {
                     0 => Authority::PollingV2,
                     _ => Authority::Cdc,
                 };
-                let switch = OperatorAction::Epoch { expected, authority, wait: LONG };
-                assert_eq!(freeze(&operator, LONG).await, Ok(()));
+                let switch = OperatorAction::Epoch { expected, authority, wait: LONG_WAIT };
+                assert_eq!(freeze(&operator, LONG_WAIT).await, Ok(()));
                 owner.execute(DRAIN).await.expect("drained");
                 assert_eq!(perform(&operator, switch).await, Ok(()));
-                assert_eq!(unfreeze(&operator, LONG).await, Ok(()));
+                assert_eq!(unfreeze(&operator, LONG_WAIT).await, Ok(()));
             }
         };
 
@@ -189,6 +198,7 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
         let (a, b, c, ()) = tokio::join!(first, second, third, switches);
         owner.execute(DRAIN).await.expect("drained");
 
+        // A stray has a lane but was never queued, or was queued without having one.
         let strays =
             "SELECT count(*) FILTER (WHERE e.lane IS NULL = (s.position IS NOT NULL)), count(*)
                         FROM countersign.outbox_event e LEFT JOIN sent s USING (position)";
@@ -199,7 +209,8 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
     });
 }
 
-/// Below REPEATABLE READ an append does not lock its route, so that concurrent writers make no multixacts.
+/// Below REPEATABLE READ an append does not lock its contract's row in `outbox_route`, so that
+/// concurrent writers make no multixacts. A row lock would leave its mark in `xmax`.
 #[test]
 fn read_committed_writers_make_no_multixacts() {
     run(async |test_db| {

@@ -15,6 +15,7 @@ async fn findings(session: &mut PgConnection, contract: &str, payload: &str) -> 
     error.detail().map(str::to_owned)
 }
 
+/// An object with this many nested arrays, which has `2 * levels + 6` bytes.
 fn nested(levels: usize) -> String {
     format!("{{\"a\":{}{}}}", "[".repeat(levels), "]".repeat(levels))
 }
@@ -50,6 +51,7 @@ fn checks_the_size_before_parsing_and_reports_deep_nesting() {
             assert_eq!(append(contract, payload).await.as_deref(), Some(expected));
         }
 
+        // Malformed JSON within the size that is parsed directly, and a duplicate key beyond it.
         for malformed in ["[".repeat(4_096), format!("{{\"a\":1,{}\"a\":2}}", " ".repeat(5_000))] {
             let found = append(placed, malformed).await.expect("rejected");
             assert!(found.starts_with("payload: must be a well-formed JSON object"), "{found}");

@@ -1,4 +1,8 @@
-//! A migration ends when a reply is lost, but never while its transaction is still running.
+//! A migration ends when a reply is lost, but never while its transaction is still running. It
+//! finds that out with a *probe*, from another connection.
+//!
+//! `platform`, `migrate_receipts` and `import_layout1` are smaller commands that use the same kind
+//! of connection as `migrate`. A test picks the message to lose by a fragment of its text.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::error_chain;
@@ -18,6 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// Long enough for a probe to time out, and for the grace period after it.
 const LONG_WAIT: Duration = Duration::from_secs(15);
 
+/// The advisory lock that serializes migrations.
 const MIGRATION_LOCK: &str = "SELECT pg_advisory_xact_lock(x'636e74727369676e'::bigint)";
 /// Only a migration sends both in one message.
 const BEGIN: &str = "READ WRITE; SET LOCAL statement_timeout = 0";
@@ -144,6 +149,8 @@ fn waits_for_another_run_whether_or_not_a_probe_can_connect() {
         let probed = Proxied::new(test_db).await;
         let unprobed = Proxied::new(test_db).await;
 
+        // Both runs wait for the locks. Once the first is waiting, its proxy sends new connections
+        // to an unused port, so that its probes fail.
         let without_probe = unprobed.store.migrate_schema(drop);
         let with_probe = async {
             test_db.await_lock_wait().await;
@@ -177,6 +184,8 @@ fn waits_for_a_slow_statement_and_a_slow_commit_behind_a_pooler() {
         let store = PostgresStore::with_deadline(pooler.options(&server), 2, DEADLINE);
         store.migrate().await.expect("installed");
 
+        // Without its `installation` row, the next migration inserts one again. That statement and
+        // its commit are each made to outlast the store's deadline.
         let slow_down = format!(
             "DELETE FROM countersign.installation;
              CREATE FUNCTION public.slow() RETURNS trigger LANGUAGE plpgsql
@@ -203,6 +212,7 @@ mod release_tier {
         run(async |test_db| {
             let mut proxied = Proxied::new(test_db).await;
 
+            // A part of the query that reads the migration history.
             let history = "encode(checksum, 'hex')";
             let error = proxied.lose(history, PostgresStore::migrate).await;
 

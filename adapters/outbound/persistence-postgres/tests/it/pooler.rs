@@ -1,5 +1,9 @@
 //! The store and the inbox behind a pooler in transaction mode, where each transaction may get a
-//! different backend.
+//! different backend. The pooler has two backends.
+//!
+//! The *inbox* runs a consumer's handler once per event id. `store.inbox` takes the consumer, the
+//! handler, the number of connections and the limit of stored records. `event` takes an id, an
+//! ordering key and an offset.
 
 use crate::connection::apply;
 use crate::relay::{Worker, append};
@@ -111,6 +115,7 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
                         let answers =
                             inbox.apply(&[Arc::clone(&event), event]).await.expect("applied");
                         assert_eq!(answers, [Answer::Applied, Answer::Duplicate]);
+                        // Also run a query on the store's own pool, which is separate.
                         assert!(
                             inbox
                                 .released("topic", partition)
@@ -176,6 +181,7 @@ fn handler_never_runs_another_clients_prepared_statement() {
         occupant.execute("BEGIN").await.expect("a transaction");
         credits.apply(&batches[2]).await.expect("applied");
         debits.apply(&batches[3]).await.expect("applied");
+        // Two credits and two debits cancel out only if each handler ran its own statement.
         assert_eq!(ledger(test_db).await, (4, 0));
     });
 }
@@ -231,6 +237,7 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
             10,
         );
 
+        // 100 requests can be in flight only if none of them holds a connection.
         for expected in [Answer::Applied, Answer::Duplicate] {
             let attempts = (0..600).map(|offset| {
                 let (inbox, id) = (inbox.clone(), format!("e-{offset}"));
@@ -265,6 +272,8 @@ fn a_handler_cannot_commit_a_batch_through_a_pooler() {
         });
         let inbox = store.expect("a URL").inbox(consumer("a"), commits, 1, 100);
 
+        // A handler may commit only an event that is alone in its batch. That event then counts as
+        // applied, although the handler fails afterwards.
         let events = [1, 2].map(|offset| Arc::new(event(&format!("e-{offset}"), "k", offset)));
         inbox.apply(&events).await.expect_err("the guard rejects the commit");
         for batch in [&events[..1], &events[1..]] {

@@ -7,6 +7,7 @@ use application_core::operator::ports::{
 use application_core::store::StoreError;
 use domain_core::audit::{AuditCheck, AuditError};
 use domain_core::identity::EventId;
+use outbound_persistence_postgres::PostgresStore;
 use sqlx::{AssertSqlSafe, Executor as _};
 
 /// Statements that must fail with SQLSTATE 42501 (`insufficient_privilege`).
@@ -83,9 +84,10 @@ fn reading_a_payload_needs_an_audit_row_in_the_same_transaction() {
         business.execute(append).await.expect("appended");
 
         let mut operator = test_db.session(Login::Operator).await;
-        let mut shown = async |transaction: &str| {
+        // Whether the payload of `e-1` is returned in a transaction that first runs this statement.
+        let mut shown = async |first_statement: &str| {
             operator.execute("BEGIN").await.expect("begun");
-            operator.execute(AssertSqlSafe(transaction.to_owned())).await.expect("allowed");
+            operator.execute(AssertSqlSafe(first_statement.to_owned())).await.expect("allowed");
             let document = "SELECT countersign.document('e-1') IS NOT NULL";
             let shown: bool = sqlx::query_scalar(document)
                 .fetch_one(&mut operator)
@@ -134,9 +136,19 @@ fn the_audit_log_is_append_only() {
         ] {
             let refused = owner.execute(change).await.expect_err("the table is append-only");
             let refused = refused.into_database_error().expect("a database response");
+            // The trigger raises `restrict_violation`.
             assert_eq!(refused.code().as_deref(), Some("23001"), "{change}");
         }
     });
+}
+
+/// Pauses, resumes and pauses delivery, which writes the audit rows 1 to 3.
+async fn write_three_audit_rows(operator: &PostgresStore) {
+    for paused in [true, false, true] {
+        let pause = PauseTarget::Everything;
+        let done = crate::gate::perform(operator, OperatorAction::Pause { pause, paused }).await;
+        assert_eq!(done, Ok(()));
+    }
 }
 
 /// A superuser can delete an audit row, but verification against an earlier export detects it.
@@ -144,12 +156,7 @@ fn the_audit_log_is_append_only() {
 fn a_deleted_row_breaks_the_chain() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
-        for paused in [true, false, true] {
-            let pause = PauseTarget::Everything;
-            let done =
-                crate::gate::perform(&operator, OperatorAction::Pause { pause, paused }).await;
-            assert_eq!(done, Ok(()));
-        }
+        write_three_audit_rows(&operator).await;
 
         let older =
             operator.audit(&AuditFilter::default(), None, 10).await.expect("a database response");
@@ -157,6 +164,7 @@ fn a_deleted_row_breaks_the_chain() {
         let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                       DELETE FROM countersign.outbox_audit WHERE number = $1";
 
+        // Checks the current rows against the earlier ones, and returns their number.
         let verify = async || {
             let newer = operator
                 .audit(&AuditFilter::default(), None, 10)
@@ -178,16 +186,12 @@ fn a_deleted_row_breaks_the_chain() {
     });
 }
 
+/// A row's *seal* is a hash of its contents and of the previous row.
 #[test]
 fn a_forged_row_fails_its_seal_and_leaves_the_log_readable() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
-        for paused in [true, false, true] {
-            let pause = PauseTarget::Everything;
-            let done =
-                crate::gate::perform(&operator, OperatorAction::Pause { pause, paused }).await;
-            assert_eq!(done, Ok(()));
-        }
+        write_three_audit_rows(&operator).await;
 
         let mut owner = test_db.session(Login::Owner).await;
         let disable_trigger = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows";

@@ -13,6 +13,7 @@ fn prepared_statements_survive_added_columns() {
         let operator = PostgresStore::new(test_db.options(Login::Operator), 1);
         let everything = AuditFilter::default();
         let query_all = async || {
+            // These list the bulk actions, the replays and the audit log, without filters.
             operator.bulks(None, None, 1).await.expect("a database response");
             operator.replays(None, 1).await.expect("a database response");
             let audit = operator.audit(&everything, None, 1).await;

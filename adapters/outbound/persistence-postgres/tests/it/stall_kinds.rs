@@ -68,6 +68,7 @@ fn each_members_reason_has_its_own_kind() {
         let open = format!("{open} at offset 7 of partition 0; and a later clause");
         let throttled = format!("partition 1: {throttled} (answered 429); delivery resumes");
 
+        // The first member always reports an open transaction.
         for (second_member, kinds) in [
             (None, vec![OpenTransaction]),
             (Some("the database is unavailable"), vec![OpenTransaction, Other]),

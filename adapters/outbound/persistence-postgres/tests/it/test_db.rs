@@ -71,6 +71,7 @@ impl TestDatabase {
     /// A migrated database with the fixture's contracts.
     pub(crate) async fn create() -> Self {
         let name = testkit::unique_name("countersign_test");
+        // The template is rebuilt when this value changes.
         let key = (DESTINATIONS, CONTRACTS.len(), ADD_COLUMNS);
         testkit::postgres::create_from_template(&name, key, fill_template).await;
         Self { name }
@@ -141,6 +142,8 @@ pub(crate) fn destinations(tenants: TenantMode) -> [Destination; 2] {
     })
 }
 
+/// Migrates the schema, stores the fixture's destinations and contracts (event types), and closes
+/// the store.
 pub(crate) async fn migrate_and_publish(store: &PostgresStore) {
     store.migrate().await.expect("migrated");
     store.migrate().await.expect("migrated again, which changes nothing");

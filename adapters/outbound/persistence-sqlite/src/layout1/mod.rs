@@ -21,6 +21,7 @@ const REPORT_EVERY: i64 = 5_000;
 
 /// Frees the current layout's table names, and returns whether the file has layout 1.
 pub(crate) async fn set_aside(tx: &mut SqliteConnection) -> Result<bool> {
+    // Only layout 1 has this column.
     let found =
         "SELECT 1 FROM pragma_table_info('outbox_event') WHERE name = 'transaction_resource_id'";
     if tx.fetch_optional(found).await?.is_none() {
@@ -32,6 +33,7 @@ pub(crate) async fn set_aside(tx: &mut SqliteConnection) -> Result<bool> {
         return Err(refusal("its migrations are incomplete; open it once with the old release"));
     }
 
+    // The seconds until the old relay's last claim on an event expires, or null if it has none.
     let lease = "SELECT (max(claim_until) - now) / 1000000 + 1 FROM outbox_delivery, database_clock \
                   WHERE state = 'CLAIMED' AND claim_until > now";
     let lease: Option<i64> = tx.fetch_one(lease).await?.try_get(0)?;
@@ -53,6 +55,7 @@ pub(crate) async fn import(
     tx: &mut SqliteConnection,
     report: &mut (impl FnMut(String) + Send),
 ) -> Result<()> {
+    // The plan numbers the events from 1, and gives each its new state.
     tx.execute(include_str!("plan.sql")).await?;
     let total = "SELECT count(*) FROM layout1_plan";
     let total: i64 = tx.fetch_one(total).await?.try_get(0)?;
@@ -70,6 +73,8 @@ pub(crate) async fn import(
     }
 
     tx.execute(include_str!("copy.sql")).await?;
+
+    // Audit rows are appended one at a time, because each row's hash covers the previous one.
     let mut audit_rows = 0_i64;
     while let Some(row) = sqlx::query("SELECT * FROM layout1_audit WHERE rowid = $1")
         .bind(audit_rows + 1)
@@ -92,6 +97,7 @@ pub(crate) async fn import(
     Ok(())
 }
 
+/// Fails if an event has no state, or if its stored hash or key does not match its contents.
 fn check(row: &SqliteRow) -> Result<()> {
     let text = |column| row.try_get::<&str, _>(column);
     let bytes = |column| row.try_get::<&[u8], _>(column);

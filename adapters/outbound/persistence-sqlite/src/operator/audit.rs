@@ -42,20 +42,21 @@ pub(crate) async fn write(tx: &mut SqliteConnection, entry: AuditEntry) -> Resul
     Ok(())
 }
 
+/// A page of audit rows, after the row number `from` in the filter's direction.
 pub(super) async fn read(
     store: &SqliteStore,
     filter: &AuditFilter,
     from: Option<i64>,
     limit: u32,
 ) -> Result<Vec<AuditRow>> {
-    let (beyond, order, end) = if filter.newest_first {
+    let (cursor_comparison, order, first_cursor) = if filter.newest_first {
         (" < ", " ORDER BY number DESC LIMIT ", i64::MAX)
     } else {
         (" > ", " ORDER BY number LIMIT ", 0)
     };
 
     let mut rows = QueryBuilder::new("SELECT * FROM outbox_audit WHERE number");
-    rows.push(beyond).push_bind(from.unwrap_or(end));
+    rows.push(cursor_comparison).push_bind(from.unwrap_or(first_cursor));
     if let Some(subject) = &filter.subject {
         rows.push(" AND subject = ").push_bind(subject);
     }
@@ -68,6 +69,7 @@ pub(super) async fn read(
     rows.iter().map(read_row).collect()
 }
 
+/// Decodes a row, and fails unless its `seal`, the chained hash, has the length of a SHA-256 hash.
 fn read_row(row: &SqliteRow) -> Result<AuditRow> {
     Sha256Digest::from_slice(row.try_get("seal")?)
         .map_err(|error| Fault::refused(format!("outbox_audit.seal is invalid: {error}")))?;

@@ -60,6 +60,8 @@ impl ControlTransaction for Tx<'_> {
         self.invalidate_fetches_if(changed).await
     }
 
+    /// Starts the next epoch under `to`. Returns `false` unless the current epoch is `expected`,
+    /// appends are frozen, and no event is pending or parked (set aside behind a failure or pause).
     async fn switch_epoch(&mut self, expected: i64, to: Authority) -> Result<bool> {
         let change = "UPDATE outbox_gate SET epoch = epoch + 1, authority = $1 \
                        WHERE epoch = $2 AND admission = 'FROZEN' AND NOT EXISTS (SELECT 1 FROM outbox_waiting) \
@@ -69,7 +71,7 @@ impl ControlTransaction for Tx<'_> {
         self.invalidate_fetches_if(changed).await
     }
 
-    /// SQLite has a single lane, so there are no new lanes to move events to.
+    /// SQLite has a single *lane*, or queue of events, so there are no new lanes to move events to.
     async fn rebind(&mut self, _: &LogicalDestinationId) -> Result<Applied, Self::Error> {
         Ok(Err(Refusal::Unchanged))
     }

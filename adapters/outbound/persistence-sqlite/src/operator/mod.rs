@@ -46,6 +46,7 @@ impl OperatorStore for SqliteStore {
         Ok(perform(self, id, context, action).await?)
     }
 
+    /// Processes up to `most` items of a running bulk action, and returns their number.
     async fn advance(&self, most: u32) -> Result<u32, StoreError> {
         let mut tx = self.begin().await?;
         let processed = execute::advance_bulk(&mut Tx(&mut tx), most).await?;
@@ -68,6 +69,7 @@ impl OperatorStore for SqliteStore {
         Ok(commit(tx).await?)
     }
 
+    /// An event's stored envelope. The access is audited with `entry`, if the event exists.
     async fn document(
         &self,
         event_id: &EventId,
@@ -133,6 +135,7 @@ impl OperatorStore for SqliteStore {
     }
 }
 
+/// Applies an action once per command id, and commits it unless it is refused or repeated.
 async fn perform(
     store: &SqliteStore,
     id: &CommandId,

@@ -1,5 +1,9 @@
 //! Read-only queries for operators.
 //!
+//! A *position* is an event's number in the outbox. A *bulk* action applies one decision to many
+//! events, and a *hold* is a consumed record that waits for an operator. As a filter, `None`
+//! matches every destination or tenant.
+//!
 //! Invariant: each statement reads a bounded number of rows, however large the outbox is.
 
 use super::{Tx, audit, holds};
@@ -33,6 +37,7 @@ impl OperatorView for SqliteStore {
         Ok(event(self.reads(), id).await?.map(|event| event.details))
     }
 
+    /// Whether the event is too old to be sent again.
     async fn is_past_horizon(&self, id: &EventId) -> Result<bool, StoreError> {
         let event = event(self.reads(), id).await?;
         Ok(event.is_some_and(|event| event.horizon_passed))
@@ -98,11 +103,13 @@ impl OperatorView for SqliteStore {
         Ok(rows::outbox(Columns(&sample), epoch, pauses)?)
     }
 
+    /// The throughput of the latest minutes, oldest first.
     async fn minutes(&self) -> Result<[Minute; Minute::REPORTED], StoreError> {
         let find = sqlx::query(include_str!("../sql/minutes.sql"));
         Ok(rows::minutes(fetch(self.reads(), find).await?.iter())?)
     }
 
+    /// The failed events, grouped by cause.
     async fn groups(
         &self,
         destinations: Option<&[LogicalDestinationId]>,

@@ -1,4 +1,6 @@
-//! The golden vectors, for which every client must produce the same bytes.
+//! Checks appends against the *golden vectors* in `shared-contract/golden`, for which every client
+//! library must produce the same bytes. A vector has the arguments of an `append`, and either the
+//! expected envelope (the stored JSON document), hash and key, or the invalid `fields`.
 
 use crate::database;
 use application_core::relay::ports::PublishedContract;
@@ -14,6 +16,7 @@ fn golden(name: &str) -> Value {
     serde_json::from_slice(&std::fs::read(file).expect("the file")).expect("JSON")
 }
 
+/// The contracts (event types) that the vectors use.
 pub(crate) fn contracts() -> Vec<PublishedContract> {
     let valid = golden("valid.json");
     let contracts = valid["contracts"].as_array().expect("contracts").iter().map(|one| {
@@ -96,6 +99,7 @@ fn invalid_vectors_name_the_invalid_argument() {
                 panic!("{name}: {refused:?}");
             };
 
+            // Each finding starts with the name of the invalid field.
             let mut fields: Vec<_> =
                 findings.0.iter().filter_map(|finding| finding.split(':').next()).collect();
             let mut expected: Vec<_> = case["fields"]
@@ -112,6 +116,7 @@ fn invalid_vectors_name_the_invalid_argument() {
     });
 }
 
+/// A case's `given` and `stored` are each a pair of a `traceparent` and a `tracestate`.
 #[test]
 fn stores_the_golden_trace_context() {
     database::run(&contracts(), async |database| {

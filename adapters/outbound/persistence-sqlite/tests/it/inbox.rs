@@ -1,4 +1,5 @@
-//! Runs the inbox conformance suite.
+//! Runs the conformance suite that every inbox must pass against SQLite. An *inbox* runs a
+//! consumer's handler once per event id. `conformance::inbox!` generates one test per case.
 
 use crate::database::{self, TestDatabase};
 use application_core::inbox::ports::{Consumer, Handler, Inbox};
@@ -9,8 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+/// The inbox under test. Its handler inserts each event's id into the table `effect`.
 struct Subject {
     database: TestDatabase,
+    /// Until this is set, the handler fails for the event `bad`.
     fixed: Arc<AtomicBool>,
 }
 
@@ -40,6 +43,7 @@ impl InboxSubject for Subject {
         &self.database.store
     }
 
+    /// Makes the handler succeed for every event.
     fn mend(&self) {
         self.fixed.store(true, Ordering::Relaxed);
     }
@@ -49,12 +53,14 @@ impl InboxSubject for Subject {
         effects.fetch_all(&self.database.business).await.expect("read")
     }
 
+    /// Lets time pass, by moving the stored timestamps back.
     async fn pass(&self, time: Duration) {
         let back = sqlx::query("UPDATE inbox_consumption SET applied_at = applied_at - $1");
         let back = back.bind(i64::try_from(time.as_micros()).expect("short"));
         back.execute(&self.database.business).await.expect("older now");
     }
 
+    /// The number of audited operator actions.
     async fn acts(&self) -> u64 {
         let acts = sqlx::query_scalar("SELECT count(*) FROM outbox_audit");
         acts.fetch_one(&self.database.business).await.expect("audited")

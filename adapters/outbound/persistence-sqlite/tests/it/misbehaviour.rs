@@ -15,7 +15,7 @@ use testkit::misbehaviour::Misbehaviour::{self, *};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_event_is_applied_once_or_not_acknowledged() {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for misbehaviour in Misbehaviour::ALL {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("inbox.db");
@@ -39,18 +39,19 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
         let events =
             Vec::from_iter(ids.iter().zip(0..).map(|(id, at)| Arc::new(event(id, id, at))));
 
-        let (mut answers, mut size) = (Vec::new(), usize::MAX);
+        let (mut answers, mut batch_limit) = (Vec::new(), usize::MAX);
         while answers.len() < ids.len() {
             let batch = &events[answers.len()..];
-            match inbox.apply(&batch[..size.min(batch.len())]).await {
+            match inbox.apply(&batch[..batch_limit.min(batch.len())]).await {
                 Ok(prefix) => answers.extend(prefix),
-                Err(ApplyError::Failed(_)) if size == 1 => answers.push(Answer::Stored),
-                Err(ApplyError::Failed(_)) => size = 1,
+                Err(ApplyError::Failed(_)) if batch_limit == 1 => answers.push(Answer::Stored),
+                Err(ApplyError::Failed(_)) => batch_limit = 1,
                 Err(error) => panic!("{misbehaviour:?}: {error:?}"),
             }
         }
 
-        // SQLite continues a transaction after a failed statement.
+        // Whether `x` must count as applied: its handler committed, or left the transaction usable.
+        // That includes `SwallowsError`, because SQLite continues after a failed statement.
         let is_applied = misbehaviour.commits()
             || matches!(misbehaviour, Nothing | UsesSavepoint | SwallowsError | BlocksThread);
 
@@ -63,9 +64,9 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
                 answer != Answer::Stored && effects == 1
             };
             if !is_right {
-                wrong.push(format!("{misbehaviour:?} {id}: {effects} effects, {answer:?}"));
+                violations.push(format!("{misbehaviour:?} {id}: {effects} effects, {answer:?}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }

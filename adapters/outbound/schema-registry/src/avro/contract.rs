@@ -7,6 +7,8 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 impl Schema {
+    /// The JSON Schema of the record that events are written as, with a definition for each named
+    /// type in it. Types refer to each other by their index in `self.types`.
     pub(crate) fn contract(&self) -> Result<Value, SchemaError> {
         let root = self.event()?.index;
         let used = self.reachable(root);

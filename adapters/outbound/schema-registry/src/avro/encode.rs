@@ -43,19 +43,22 @@ fn within(segment: impl std::fmt::Display, mut error: EncodeError) -> EncodeErro
 impl Schema {
     pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Written {
         let value = serde_json::from_str(payload).map_err(EncodeError::NotJson)?;
-        // Without a chosen record, the payload is a value of the root type.
+        // `message` chooses the event's record, which may be a branch of a root union. Without it,
+        // the payload is a value of the root type, at index 0.
         let event = self.event().ok().filter(|_| !self.message.is_empty());
         let (index, branch) = event.map_or((0, None), |event| (event.index, event.branch));
         if let Some(branch) = branch {
             write_long(body, branch);
         }
-        self.writer(body, false).value(index, &value)
+        let in_default = false;
+        self.writer(body, in_default).value(index, &value)
     }
 
     /// Whether a field has a default that fits its type. A registry also accepts one that does not.
     pub(super) fn has_usable_default(&self, field: &Field) -> bool {
         field.default.as_ref().is_some_and(|default| {
-            let written = self.writer(&mut Vec::new(), true).value(field.index, default);
+            let in_default = true;
+            let written = self.writer(&mut Vec::new(), in_default).value(field.index, default);
             written.is_ok()
         })
     }

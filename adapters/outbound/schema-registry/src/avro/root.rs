@@ -6,12 +6,15 @@ use crate::error::SchemaError;
 
 /// The record that events are written as.
 pub(super) struct EventRecord {
+    /// Its index in the schema's `types`, whose first element is the root.
     pub(super) index: usize,
     /// Its position in the root, if that is a union.
     pub(super) branch: Option<i64>,
 }
 
 impl Schema {
+    /// The root record, or else the record in the root union that `self.message` names. A full name
+    /// takes precedence over a short one. With no name, the union must have exactly one record.
     pub(super) fn event(&self) -> Result<EventRecord, SchemaError> {
         let branches = match &self.types[0].kind {
             Kind::Record(_) => {
@@ -30,8 +33,10 @@ impl Schema {
             return Ok(event);
         }
 
-        let mut candidates =
-            records().filter(|(name, _)| self.message.is_empty() || split(name).1 == self.message);
+        let mut candidates = records().filter(|(name, _)| {
+            let (_namespace, short_name) = split(name);
+            self.message.is_empty() || short_name == self.message
+        });
         let names = Vec::from_iter(records().map(|(name, _)| name));
 
         match (candidates.next(), candidates.next()) {

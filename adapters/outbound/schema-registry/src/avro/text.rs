@@ -28,27 +28,30 @@ pub(crate) fn without_comments(text: &str) -> String {
 
     let mut in_string = false;
     while let Some(next) = rest.chars().next() {
-        let comment = match rest.as_bytes() {
+        let comment_length = match rest.as_bytes() {
             [b'/', b'/', ..] if !in_string => Some(rest.find('\n').unwrap_or(rest.len())),
             [b'/', b'*', ..] if !in_string => {
                 // An unterminated comment is left for the JSON parser to report.
                 let Some(end) = rest[2..].find("*/") else {
                     return json + rest;
                 };
-                Some(end + 4)
+                Some("/*".len() + end + "*/".len())
             }
             _ => None,
         };
 
+        // An escaped quote or backslash is one token, so that it cannot end the string.
         let is_escape = in_string && (rest.starts_with(r#"\""#) || rest.starts_with(r"\\"));
-        let length = comment.unwrap_or(if is_escape { 2 } else { next.len_utf8() });
+        let length = comment_length.unwrap_or(if is_escape { 2 } else { next.len_utf8() });
         let token;
         (token, rest) = rest.split_at(length);
-        match comment {
+        match comment_length {
             Some(_) => json.extend(token.matches('\n').chain([" "])),
             None => json.push_str(token),
         }
-        in_string ^= next == '"';
+        if next == '"' {
+            in_string = !in_string;
+        }
     }
     json
 }

@@ -16,6 +16,7 @@ impl Schema {
     pub(crate) fn contract(&self) -> Result<Value, SchemaError> {
         let (_, event) = self.event.as_ref().map_err(SchemaError::clone)?;
         let mut messages = reachable(event)?;
+        // Map entries and well-known messages are written inline, and need no definition.
         messages.retain(|_, message| {
             message == event || !message.is_map_entry() && well_known(message).is_none()
         });
@@ -73,6 +74,7 @@ fn property(field: &FieldDescriptor) -> Value {
 }
 
 fn value(kind: &Kind) -> Value {
+    // The JSON mapping allows a 64-bit integer as a number or as a decimal string.
     let or_text = |mut schema: Value, pattern: String| {
         schema["type"] = json!(["integer", "string"]);
         schema["pattern"] = pattern.into();
@@ -110,7 +112,8 @@ pub(super) fn well_known(message: &MessageDescriptor) -> Option<Value> {
         "Timestamp" => {
             // In UTC, it must be in the years 1 to 9999.
             let outside = "^(?:0000|0001-01-01T.*[+].*[1-9]|9999-12-31T.*-.*[1-9])";
-            let mut schema = timestamp_schema(9, false);
+            let (fractional_digits, counts_nanoseconds) = (9, false);
+            let mut schema = timestamp_schema(fractional_digits, counts_nanoseconds);
             schema["not"] = json!({ "type": "string", "pattern": outside });
             schema
         }

@@ -1,5 +1,8 @@
 //! The codecs must handle the unusual schemas that Confluent's serializers and Kafka Connect
 //! register. Bodies are written in hexadecimal.
+//!
+//! A `Case` is a compiled schema with its *contract*, the JSON Schema that is derived from it, and
+//! a generated example payload.
 
 use super::{Case, bytes};
 use crate::{read_avro, read_protobuf};

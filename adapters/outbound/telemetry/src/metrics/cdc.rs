@@ -1,4 +1,4 @@
-//! The state of managed Debezium connectors.
+//! Gauges for the Debezium connectors that Countersign manages, labelled by the connector's role.
 
 use super::names::{
     CDC_LAG, CDC_OFFSET_AGE, CDC_RETAINED, CDC_STREAMING, CDC_UNCONFIRMED, Metric, ROLE,
@@ -10,7 +10,8 @@ use domain_core::cdc::ConnectorRole;
 pub(super) const CDC_GAUGES: [Metric; 5] =
     [CDC_STREAMING, CDC_UNCONFIRMED, CDC_LAG, CDC_OFFSET_AGE, CDC_RETAINED];
 
-/// The values of one connector's gauges.
+/// The values of one connector's gauges, in the order of `CDC_GAUGES`. An event is *unconfirmed*
+/// until it has been seen in its topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct CdcSample([f64; CDC_GAUGES.len()]);
 

@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use testkit::nats::Nats;
 
-/// The generation of every event; `None` for a first delivery.
+/// A stand-in for the database, which reports the same delivery generation for every event. A
+/// generation identifies a deliberate resend, and is `None` for a first delivery.
 #[derive(Default)]
 struct Generations(Mutex<Option<DeliveryGeneration>>);
 
@@ -35,6 +36,7 @@ impl DeliveryGenerations for Generations {
     }
 }
 
+/// A lane is an ordered part of the outbox for one destination, which is a stream's logical name.
 /// Lane N belongs to destination `dN`, which is bound to stream `SN` and subject `sN`.
 fn lane(number: i32) -> Lane {
     Lane { number, destination: format!("d{number}").parse().unwrap(), partition: 0 }
@@ -63,7 +65,8 @@ async fn start(nats: &Nats, generations: Arc<Generations>) -> JetStream {
     JetStream::start(connect(nats).await, bindings.into(), generations).await
 }
 
-/// An event whose aggregate is the first letter of its id.
+/// An event whose payload is enlarged by `padding` bytes. Its aggregate, within which events keep
+/// their order, is the first letter of its id.
 fn event(id: &str, padding: usize) -> OutboxEvent {
     let envelope = Envelope {
         event_id: id,
@@ -94,6 +97,7 @@ fn event(id: &str, padding: usize) -> OutboxEvent {
     }
 }
 
+/// Publishes the events as one batch of lane 0.
 async fn publish(broker: &JetStream, events: &[OutboxEvent]) -> PublishResult {
     let batch = Batch {
         records: Default::default(),

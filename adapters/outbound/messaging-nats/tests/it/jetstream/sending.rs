@@ -1,6 +1,10 @@
 //! On JetStream, no event overtakes a failed one of its aggregate. A retry is deduplicated, but a
 //! new delivery generation is stored again, and a changed stream never fails the event itself. An
 //! event's aggregate is the first letter of its id, and its offset is its stream sequence.
+//!
+//! `event(id, padding)` enlarges its payload by `padding` bytes. `publish` sends one batch on
+//! `lane(0)`, which is bound to subject `s0` of stream `S0`. The result has the `offsets` of the
+//! acknowledged leading events, and the outcome of the others in `end`.
 
 use super::{Generations, event, lane, publish, start};
 use application_core::relay::ports::{
@@ -12,6 +16,7 @@ use std::sync::Arc;
 use testkit::nats::{Nats, versions};
 use testkit::stream::Stream;
 
+/// Whether the unacknowledged events may be stored, and why they failed. Panics unless they failed.
 #[track_caller]
 fn failure(result: &PublishResult) -> (Certainty, FailureClass) {
     let BatchOutcome::Failed(fault) = &result.end else {
@@ -38,6 +43,7 @@ async fn a_failed_event_is_not_overtaken_and_retries_are_deduplicated() {
         assert_eq!(failure(&first), (Certainty::Indeterminate, FailureClass::BrokerUnavailable));
         assert_eq!(stream.event_ids(), ["a1", "b1"]);
 
+        // When a2 is sent alone, it is certain that nothing was stored.
         let alone = publish(&broker, &events[1..2]).await;
         let (certainty, _) = failure(&alone);
         assert_eq!(certainty, Certainty::NotAccepted);
@@ -82,6 +88,7 @@ async fn a_changed_stream_is_not_the_events_fault() {
         let broker = start(&nats, Arc::default()).await;
         let events = [event("a1", 5_000)];
 
+        // The event no longer fits, and the check of the stream blames the lowered limit.
         stream.update(json!({"max_msg_size": 1_000}));
         assert!(publish(&broker, &events).await.offsets.is_empty());
         let TopicCheck::Changed(changed) = broker.check_topic(&lane(0)).await else {

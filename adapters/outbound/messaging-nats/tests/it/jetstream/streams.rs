@@ -1,6 +1,7 @@
 //! The JetStream adapter rejects a stream whose settings can lose events, notices a recreated
 //! stream, and reads one subject back as if it were a topic. `S0/s0` names stream `S0` and subject
-//! `s0`.
+//! `s0`, to which `publish` sends. `event(id, 0)` is an event without padding, whose ordering key
+//! comes from the first character of its id.
 
 use super::{binding, connect, event, lane, publish, settings, start};
 use application_core::history::ports::topic_reader::{
@@ -128,12 +129,13 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         let all = read(ReadFrom::Beginning).await;
         assert_eq!(Vec::from_iter(all.iter().map(|one| one.offset)), sequences);
 
+        // A record has its event's key and stored JSON document.
         let first = event("0-0-0", 0);
         assert_eq!(all[0].key.as_deref(), Some(first.key.as_bytes()));
         assert_eq!(all[0].value, Some(first.envelope));
 
         // Read from the first message of the last round, by offset and by time, and then from an
-        // hour later.
+        // hour later. Its index is 1,100: the earlier rounds sent 1,101, of which one was deleted.
         assert_eq!(read(ReadFrom::Offsets([(0, sequences[1_100])].into())).await, all[1_100..]);
         let time = all[1_100].timestamp;
         let since = all.iter().position(|one| one.timestamp >= time).unwrap();

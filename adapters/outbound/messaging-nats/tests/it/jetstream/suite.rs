@@ -14,13 +14,14 @@ use testkit::stream::Stream;
 
 const MAX_MESSAGE_BYTES: usize = 20_000;
 
-struct Subject {
+/// The adapter under test, with its server. Its lane N sends to subject `sN` of stream `SN`.
+struct BrokerUnderTest {
     nats: Nats,
     broker: JetStream,
 }
 
 #[async_trait::async_trait]
-impl BrokerSubject for Subject {
+impl BrokerSubject for BrokerUnderTest {
     fn broker(&self) -> &dyn RelayBroker {
         &self.broker
     }
@@ -35,8 +36,8 @@ impl BrokerSubject for Subject {
 
     async fn log(&self, lane: &Lane) -> Vec<Arrived> {
         let messages = Stream(&self.nats, &format!("S{}", lane.number)).messages();
-        // The suite indexes the log by offset, and sequences start at 1. It ignores a repeated
-        // record.
+        // The suite indexes the log by offset, but stream sequences start at 1. So a copy of the
+        // first message fills index 0, which is harmless because the suite ignores repetitions.
         let by_sequence = messages.first().into_iter().chain(&messages);
         by_sequence
             .map(|message| Arrived {
@@ -48,7 +49,8 @@ impl BrokerSubject for Subject {
     }
 }
 
-fn run(_: &str, case: BrokerCase) {
+/// Runs one case of the suite on a new server of each version.
+fn run(_case_name: &str, case: BrokerCase) {
     for version in versions() {
         let nats = Nats::start(version, 1);
         for (name, subject) in [("S0", "s0"), ("S1", "s1")] {
@@ -56,7 +58,7 @@ fn run(_: &str, case: BrokerCase) {
         }
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let broker = start(&nats, Arc::default()).await;
-            case(&Subject { nats, broker }).await;
+            case(&BrokerUnderTest { nats, broker }).await;
         });
     }
 }

@@ -1,5 +1,8 @@
 //! Through a leaf node, only an acknowledgement from the configured JetStream domain counts as a
 //! delivery. Streams that mirror or republish the destination's stream must get every event.
+//!
+//! `publish` sends one batch to subject `s0` of stream `S0`, as `lane(0)` and `binding(0)` specify.
+//! Its `offsets` are the acknowledged stream sequences. `event(id, 0)` is an event without padding.
 
 use super::{Generations, binding, event, lane, publish, settings, start};
 use application_core::relay::ports::BatchOutcome;
@@ -29,6 +32,7 @@ async fn only_the_configured_domain_acknowledges() {
 
         // The same name and subject, but its sequences reveal which stream has acknowledged.
         Stream(&leaf, "S0").create("s0", json!({"first_seq": 1000}));
+        // Until then, the response is a "no responders" status, which has headers.
         until("the leaf reaches the hub", || {
             leaf.request("$JS.hub.API.STREAM.INFO.S0", "")
                 .filter(|response| response.headers.is_empty())
@@ -48,6 +52,7 @@ async fn only_the_configured_domain_acknowledges() {
         }
         assert_eq!(result.offsets, [1, 2, 3], "{result:?}");
 
+        // Without the hub, only the leaf's stream acknowledges, which must not count.
         drop(hub);
         let result = publish(&broker, &[event("a4", 0)]).await;
         assert!(

@@ -34,11 +34,13 @@ pub(super) const CREATE_DEADLINE: Duration = Duration::from_secs(60);
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 const UNDEFINED_OBJECT: &str = "42704";
 
-/// Deletes the rows that were queued while the slot or its copy still holds them too.
-const DISCARD_HELD: &str = "DELETE FROM countersign.outbox_adopted_row WHERE adoption = $1 AND EXISTS ( \
+/// Deletes the rows that the trigger has queued for a `HOLDING` table, provided that the
+/// connector's slot or its copy still has them too.
+const DISCARD_ROWS_STILL_IN_SLOT: &str = "DELETE FROM countersign.outbox_adopted_row WHERE adoption = $1 AND EXISTS ( \
     SELECT FROM countersign.outbox_adoption a JOIN pg_replication_slots s \
         ON s.slot_name IN (a.source ->> 'slot', countersign.slot_copy_name(a.source ->> 'slot')) \
      WHERE a.name = $1 AND a.state = 'HOLDING' AND s.wal_status <> 'lost')";
+/// Deletes a table's *adoption*, its row of state, unless it is active or still has queued rows.
 const DELETE_IF_EMPTY: &str = "DELETE FROM countersign.outbox_adoption WHERE name = $1 AND state <> 'ACTIVE' \
     AND NOT EXISTS (SELECT FROM countersign.outbox_adopted_row WHERE adoption = $1)";
 
@@ -56,11 +58,13 @@ impl Capture for PostgresStore {
         Ok(!self.statement(|| sqlx::query(running)).await?.is_empty())
     }
 
+    /// Installs the trigger and records the table as `HOLDING`. If it has no connector, the table
+    /// becomes `ACTIVE` and the cutover commits.
     async fn install(&self, plan: &Plan, ticket: Ticket) -> Result<Lock, StoreError> {
         self.run(async |mut tx| {
             cutover::enter(&mut tx, ticket).await?;
-            // These tables have appeared since an earlier adoption, and nothing publishes their
-            // rows.
+            // `unadopted_tables` lists those that have appeared since an earlier adoption, and
+            // whose rows nothing publishes.
             let unadopted =
                 sqlx::query("SELECT FROM countersign.unadopted_tables() AS name WHERE name = $1");
             let was_unpublished = tx.exists(unadopted.bind(&plan.table)).await?;
@@ -71,7 +75,7 @@ impl Capture for PostgresStore {
 
             // The connector may have run since an earlier attempt, so the slot is the only record
             // of what it missed.
-            tx.execute(sqlx::query(DISCARD_HELD).bind(&plan.table)).await?;
+            tx.execute(sqlx::query(DISCARD_ROWS_STILL_IN_SLOT).bind(&plan.table)).await?;
 
             // Without a connector (`source`) there is nothing to recover, so it is active at once.
             let adopt = sqlx::query(
@@ -101,6 +105,7 @@ impl Capture for PostgresStore {
         .await
     }
 
+    /// Reverses `install`, if the table is still `HOLDING`.
     async fn uninstall(&self, table: &str) -> Result<Lock, StoreError> {
         self.run(async |mut tx| {
             let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
@@ -112,7 +117,7 @@ impl Capture for PostgresStore {
                 // Rows that the slot has lost stay queued, for the relay to publish.
                 let returning = "UPDATE countersign.outbox_adoption \
                                  SET state = 'RETURNING' WHERE name = $1";
-                for change in [DISCARD_HELD, DELETE_IF_EMPTY, returning] {
+                for change in [DISCARD_ROWS_STILL_IN_SLOT, DELETE_IF_EMPTY, returning] {
                     tx.execute(sqlx::query(change).bind(table)).await?;
                 }
             }
@@ -121,6 +126,8 @@ impl Capture for PostgresStore {
         .await
     }
 
+    /// Queues the slot's rows that the connector has not `published`, makes the table `ACTIVE` and
+    /// commits the cutover. Returns the number of those rows.
     async fn activate(
         &self,
         table: &str,
@@ -161,6 +168,7 @@ impl Capture for PostgresStore {
         self.update_adoption(plan, action).await
     }
 
+    /// Starts the move back to Debezium: removes an active table's trigger and commits the cutover.
     async fn retire(&self, table: &str, ticket: Ticket) -> Result<Lock, StoreError> {
         self.run(async |mut tx| {
             let Some(barrier) = with_lock(&mut tx, remove(table)).await? else {
@@ -189,6 +197,7 @@ impl Capture for PostgresStore {
 
 #[async_trait::async_trait]
 impl Slots for PostgresStore {
+    /// Whether the database user may read and change replication slots.
     async fn check_privilege(&self) -> Result<bool, StoreError> {
         self.run(async |mut tx| {
             // Managed services grant this through their own roles, so only a call can tell. The
@@ -224,6 +233,7 @@ impl Slots for PostgresStore {
         self.run_for(CREATE_DEADLINE, create).await.map(drop)
     }
 
+    /// Moves a slot to the table's barrier, and returns that position.
     async fn advance_slot(&self, name: &str, table: &str) -> Result<u64, StoreError> {
         self.run_for(DECODE_DEADLINE, async |mut tx| {
             let advance = sqlx::query(
@@ -281,7 +291,7 @@ pub(super) fn install(plan: &Plan) -> Statement<'_> {
 }
 
 /// The statement that removes the trigger and returns the barrier. It serves both kinds of table,
-/// and keeps the fence that stops a former poller from sending rows again.
+/// and keeps the *fence*, which rejects a former poller's updates so that it sends no row again.
 fn remove(table: &str) -> Statement<'_> {
     sqlx::query("SELECT countersign.remove_polled_capture($1, keep_fence => true)::text")
         .bind(table)

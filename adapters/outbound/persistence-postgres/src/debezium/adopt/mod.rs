@@ -26,6 +26,9 @@ impl TableInspector for PostgresStore {
         Ok(table.transpose().map_err(undecodable)?)
     }
 
+    /// Applies Debezium's routing rule to the values of the routing column: one that matches the
+    /// whole pattern is rewritten, and any other is the topic as it stands. To bound the cost, it
+    /// samples a million rows and returns at most 1,000 topics.
     async fn routed_topics(&self, table: &Table, route: &Route) -> Result<Vec<String>, StoreError> {
         let column = route.field.column.replace('"', "\"\"");
         // The server quoted the table's name.
@@ -53,6 +56,7 @@ impl TableInspector for PostgresStore {
 const DEFAULT_PLANS: &str = "SET LOCAL enable_seqscan = on; SET LOCAL enable_hashjoin = on; \
                              SET LOCAL enable_material = on";
 
+/// The error for stored JSON about an adoption that this release cannot parse.
 fn undecodable(error: serde_json::Error) -> Fault {
     Fault::Refused(format!(
         "an adoption's stored plan cannot be read ({error}); use the release that applied it"

@@ -1,6 +1,12 @@
 //! Takes over an outbox table from the application's own poller, importing its rows through a view
-//! inside the server. Here the *fence* stops the old poller, and a *ticket* identifies the process
-//! that currently runs the cutover.
+//! inside the server. The takeover is a *cutover*, and a *ticket* identifies the process that
+//! currently runs it, the *runner*. Its steps are:
+//!
+//! 1. `plan_rows` and `import_rows` copy the published rows while the poller runs
+//!    (`Pass::History`).
+//! 2. `set_fence` raises the *fence*, which rejects the poller's updates, and queues new rows.
+//! 3. A second pass copies the other rows, and those that have changed.
+//! 4. `switch` verifies the import and commits the cutover, and `clear` deletes its working data.
 //!
 //! Invariant: every change holds one lock and the runner's ticket, so a killed runner's last
 //! transaction cannot overlap its successor's.
@@ -27,15 +33,17 @@ const STABLE_TEXT: &str = "SET LOCAL DateStyle = 'ISO'; SET LOCAL TimeZone = 'UT
 
 #[async_trait::async_trait]
 impl PolledRows for PostgresStore {
+    /// Every reason why the view's rows cannot be imported.
     async fn view_obstacles(&self, plan: &Plan) -> Result<Vec<String>, StoreError> {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             tx.simple(DEFAULT_PLANS).await?;
-            let obstacles = of_plan("SELECT countersign.polled_obstacles($1::jsonb)", plan);
+            let obstacles = query_with_plan("SELECT countersign.polled_obstacles($1::jsonb)", plan);
             tx.fetch_and_commit(obstacles).await?.scalars()
         })
         .await
     }
 
+    /// The server's time since the Unix epoch, and a counter of the table's updates and deletes.
     async fn activity(&self, table: &str) -> Result<(Duration, u64), StoreError> {
         self.run(async |tx| {
             let activity = sqlx::query(
@@ -53,10 +61,12 @@ impl PolledRows for PostgresStore {
         .await
     }
 
+    /// Numbers the rows that this pass must import, from 1, and returns their count.
     async fn plan_rows(&self, plan: &Plan, pass: Pass, ticket: Ticket) -> Result<u64, StoreError> {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             enter(&mut tx, ticket).await?;
-            let planned = of_plan("SELECT countersign.plan_polled_rows($1::jsonb, $2)", plan);
+            let planned =
+                query_with_plan("SELECT countersign.plan_polled_rows($1::jsonb, $2)", plan);
             let planned: i64 = tx.scalar(planned.bind(pass == Pass::History)).await?;
             tx.commit().await.map(|()| planned.unsigned_abs())
         })
@@ -74,17 +84,21 @@ impl PolledRows for PostgresStore {
             enter(&mut tx, ticket).await?;
             // Every lookup is by key, in tables that grow faster than their statistics.
             tx.simple("SET LOCAL enable_seqscan = off").await?;
-            let import =
-                of_plan("SELECT countersign.import_polled_rows($1::jsonb, $2, $3, $4)", plan)
-                    .bind(pass == Pass::History)
-                    .bind(numbers.start().cast_signed())
-                    .bind(numbers.end().cast_signed());
+            let import = query_with_plan(
+                "SELECT countersign.import_polled_rows($1::jsonb, $2, $3, $4)",
+                plan,
+            )
+            .bind(pass == Pass::History)
+            .bind(numbers.start().cast_signed())
+            .bind(numbers.end().cast_signed());
             tx.execute(import).await?;
             tx.commit().await
         })
         .await
     }
 
+    /// Raises the fence, or lowers it if `raised` is false. The table's state is `HOLDING` while
+    /// the fence is up and the cutover has not committed.
     async fn set_fence(
         &self,
         plan: &Plan,
@@ -95,12 +109,13 @@ impl PolledRows for PostgresStore {
             enter(&mut tx, ticket).await?;
             let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
                         AND state = 'HOLDING'";
-            let held = tx.exists(sqlx::query(held).bind(&plan.table)).await?;
+            let is_raised = tx.exists(sqlx::query(held).bind(&plan.table)).await?;
 
-            if held != raised {
+            if is_raised != raised {
                 let change = if raised {
                     install(plan)
                 } else {
+                    // The second argument is `keep_fence`.
                     sqlx::query("SELECT countersign.remove_polled_capture($1, false)::text")
                         .bind(&plan.table)
                 };
@@ -108,7 +123,8 @@ impl PolledRows for PostgresStore {
                     return busy(tx).await;
                 }
 
-                // The queued rows are still in the table, pending, where the poller finds them.
+                // Lowering the fence deletes the queued rows. They are still in the application's
+                // table, pending, where the poller finds them.
                 let record = if raised {
                     "INSERT INTO countersign.outbox_adoption (name, state, mapping) \
                          VALUES ($1::jsonb ->> 'table', 'HOLDING', $1::jsonb -> 'mapping')"
@@ -118,13 +134,15 @@ impl PolledRows for PostgresStore {
                           DELETE FROM countersign.outbox_adoption \
                           WHERE name = $1::jsonb ->> 'table'"
                 };
-                tx.execute(of_plan(record, plan)).await?;
+                tx.execute(query_with_plan(record, plan)).await?;
             }
             tx.commit().await.map(|()| Lock::Acquired)
         })
         .await
     }
 
+    /// Compares the view's rows with the imported ones, activates the table and commits the
+    /// cutover. Returns the number of rows by status.
     async fn switch(
         &self,
         plan: &Plan,
@@ -133,7 +151,7 @@ impl PolledRows for PostgresStore {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             enter(&mut tx, ticket).await?;
             let switch = "SELECT countersign.switch_polled_table($1::jsonb)::text";
-            let counts: String = tx.scalar(of_plan(switch, plan)).await?;
+            let counts: String = tx.scalar(query_with_plan(switch, plan)).await?;
             cutover::commit(&mut tx, ticket).await?;
             tx.commit().await?;
             serde_json::from_str(&counts).map_err(undecodable)
@@ -141,6 +159,8 @@ impl PolledRows for PostgresStore {
         .await
     }
 
+    /// Deletes one batch of the import's working data and, before the switch, its events. Returns
+    /// the number of rows, which is zero once none is left.
     async fn clear(&self, ticket: Ticket) -> Result<u64, StoreError> {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             enter(&mut tx, ticket).await?;
@@ -160,9 +180,10 @@ impl PolledRows for PostgresStore {
 
 /// Installs or repairs the fence and the trigger, and returns the WAL position of the change.
 pub(super) fn install(plan: &Plan) -> Statement<'static> {
-    of_plan("SELECT countersign.install_polled_capture($1::jsonb)::text", plan)
+    query_with_plan("SELECT countersign.install_polled_capture($1::jsonb)::text", plan)
 }
 
+/// Begins a change: takes the import's lock, checks the ticket and applies the session settings.
 async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {
     tx.simple(
         "SELECT pg_advisory_xact_lock('countersign.outbox_polled_row'::regclass::oid::integer, 0)",
@@ -173,6 +194,7 @@ async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {
     Ok(tx.simple(STABLE_TEXT).await?)
 }
 
-fn of_plan(sql: &'static str, plan: &Plan) -> Statement<'static> {
+/// A statement with the plan's JSON as `$1`.
+fn query_with_plan(sql: &'static str, plan: &Plan) -> Statement<'static> {
     sqlx::query(sql).bind(json!(plan).to_string())
 }

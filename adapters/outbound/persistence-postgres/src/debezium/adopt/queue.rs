@@ -19,7 +19,7 @@ use application_core::store::StoreError;
 use serde_json::json;
 
 /// The most rows of one table that a transaction appends.
-const ADMISSION_BATCH: i32 = 500;
+const RELEASE_BATCH: i32 = 500;
 
 /// Flags a table whose trigger is missing or disabled, because its rows were not captured.
 pub(super) const NOTE_MISSED_ROWS: &str = "SELECT countersign.note_missed_rows($1)";
@@ -38,21 +38,25 @@ impl AdoptionQueue for PostgresStore {
         self.statement(note).await.map(drop)
     }
 
+    /// Up to 20 tables that have appeared since an adoption, and whose rows nothing publishes.
     async fn unadopted_tables(&self) -> Result<Vec<String>, StoreError> {
         let tables =
             || sqlx::query("SELECT * FROM countersign.unadopted_tables() ORDER BY 1 LIMIT 20");
         Ok(self.statement(tables).await?.scalars()?)
     }
 
+    /// The tables that are flagged for missed rows, and whose triggers are enabled again.
     async fn tables_with_missed_rows(&self) -> Result<Vec<String>, StoreError> {
         let tables = "SELECT a.name FROM countersign.outbox_adoption a \
                        WHERE a.missed_rows AND (SELECT bool_and(enabled) FROM countersign.adoption_triggers(a.name)) ORDER BY 1";
         Ok(self.run_query(|| sqlx::query(tables)).await?.scalars()?)
     }
 
+    /// Appends a batch of queued rows as events, and returns their number; `None` if no table is
+    /// adopted.
     async fn release(&self) -> Result<Option<u32>, StoreError> {
         let release = format!(
-            "SELECT done FROM countersign.release_adopted_rows({ADMISSION_BATCH}) AS done WHERE done IS DISTINCT FROM 0"
+            "SELECT done FROM countersign.release_adopted_rows({RELEASE_BATCH}) AS done WHERE done IS DISTINCT FROM 0"
         );
         // A poll returns no row if it finds no work. Null means that no table is adopted.
         let row: Option<Option<i32>> = Rows(self.poll(&release).await?).optional_scalar()?;
@@ -65,6 +69,8 @@ impl AdoptionQueue for PostgresStore {
 
 #[async_trait::async_trait]
 impl Quarantine for PostgresStore {
+    /// The quarantined rows, each with the number of rows that it blocks. Those have its key and
+    /// its topic, or any topic if its own is empty.
     async fn list(&self, limit: u32) -> Result<Vec<QuarantinedRow>, StoreError> {
         let list = "SELECT q.adoption, q.row_id, q.reason, \
                            to_char(q.queued_at AT TIME ZONE 'UTC', \
@@ -97,6 +103,8 @@ impl Quarantine for PostgresStore {
         .await
     }
 
+    /// Deletes the quarantined rows with these ids, and unblocks the rows of their keys. Returns
+    /// the ids that were deleted.
     async fn discard(
         &self,
         table: &str,

@@ -14,6 +14,7 @@ const SAMPLE_DEADLINE: Duration = Duration::from_secs(20);
 
 #[async_trait::async_trait]
 impl Replication for PostgresStore {
+    /// The tables that a connector with these filters reads through a publication.
     async fn coverage(
         &self,
         table: &str,
@@ -34,13 +35,15 @@ impl Replication for PostgresStore {
         Ok(serde_json::from_str(rows.scalar()?).map_err(undecodable)?)
     }
 
+    /// Samples the prefixes of the logical decoding messages in the connector's slot.
     async fn message_prefixes(
         &self,
         source: &Source,
         prefixes: &Filter,
     ) -> Result<Vec<String>, StoreError> {
         self.run_for(SAMPLE_DEADLINE, async |mut tx| {
-            // A slot has one reader at a time. The server drops a temporary one after an error.
+            // A slot has one reader at a time, so this reads a copy. The copy is temporary
+            // (`true`), so the server drops it after an error.
             let copy = "SELECT slot_name::text FROM pg_copy_logical_replication_slot( \
                             $1::name, ('countersign_plan_' || pg_backend_pid())::name, true)";
             let copy: String = tx.scalar(sqlx::query(copy).bind(&source.slot)).await?;
@@ -59,11 +62,15 @@ impl Replication for PostgresStore {
         .await
     }
 
+    /// The name under which the relay took a renamed table over, and its current name, given
+    /// either.
     async fn renamed_table(&self, table: &str) -> Result<Option<(String, String)>, StoreError> {
         let renamed = || sqlx::query(include_str!("renamed.sql")).bind(table);
         Ok(self.statement(renamed).await?.optional()?)
     }
 
+    /// Whether the slot should have PostgreSQL 17's failover option, but lacks it or is missing. It
+    /// should if the connector is `configured` so, or if it had the option before the takeover.
     async fn lacks_failover(
         &self,
         table: &str,
@@ -94,6 +101,7 @@ impl Replication for PostgresStore {
         Ok(self.statement(name).await?.scalar()?)
     }
 
+    /// Makes a permanent copy of a slot, unless `from` is missing or `to` exists.
     async fn copy_slot(&self, from: &str, to: &str) -> Result<(), StoreError> {
         let copy = "SELECT pg_copy_logical_replication_slot(slot_name, $2::name, false) IS NULL FROM pg_replication_slots \
                      WHERE slot_name = $1 AND database = current_database() \
@@ -118,8 +126,9 @@ impl PostgresStore {
             return Ok(());
         };
 
-        // The column `failover` exists from PostgreSQL 17. The expressions are tried, so that an
-        // invalid one cannot break the status.
+        // The column `failover` exists only from PostgreSQL 17, so it is read through `to_jsonb`.
+        // RETURNING evaluates each regular expression in the lists. An invalid one therefore fails
+        // here, instead of later in the query that reports the table's status.
         let save = "INSERT INTO countersign.outbox_adoption_source AS known (adoption, lists, failover) \
                     VALUES ($1, $2::jsonb, \
                         EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $3 AND to_jsonb(s) -> 'failover' = 'true')) \

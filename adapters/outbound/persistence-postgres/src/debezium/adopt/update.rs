@@ -45,7 +45,8 @@ impl PostgresStore {
         Ok(self.statement(|| sqlx::query(found).bind(table)).await?.is_empty())
     }
 
-    /// Counts the rows of an adopted table that the SQL function `uncaptured_rows` lists.
+    /// Counts the rows of an adopted table that are neither events nor queued. With `reused_ids`,
+    /// an event with a row's id does not prove that the row was captured, and is disregarded.
     ///
     /// # Errors
     /// The store fails, or the table is too large to read in time.
@@ -87,13 +88,14 @@ impl PostgresStore {
 
             let enabled = "SELECT FROM countersign.adoption_triggers($1) \
                            HAVING bool_and(enabled) AND $1 NOT IN (SELECT countersign.origin_only_adoptions())";
-            let repaired = !tx.exists(sqlx::query(enabled).bind(&plan.table)).await?;
+            // An "origin only" trigger is enabled, but not ALWAYS.
+            let needs_repair = !tx.exists(sqlx::query(enabled).bind(&plan.table)).await?;
             tx.execute(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table)).await?;
 
-            let changed = old.key.column != plan.mapping.key.column
+            let key_or_view_changed = old.key.column != plan.mapping.key.column
                 || old.view.as_ref().map(View::source)
                     != plan.mapping.view.as_ref().map(View::source);
-            if (repaired || changed) && with_lock(&mut tx, install(plan)).await?.is_none() {
+            if (needs_repair || key_or_view_changed) && with_lock(&mut tx, install(plan)).await?.is_none() {
                 return busy(tx).await.map(|_| None);
             }
 
@@ -103,7 +105,7 @@ impl PostgresStore {
                              FROM countersign.outbox_adoption WHERE name = $1 \
                              AND capture_mode = 'queue' AND NOT mapping ? 'view'";
             tx.execute(sqlx::query(redefine_function).bind(&plan.table)).await?;
-            tx.commit().await.map(|()| Some(repaired))
+            tx.commit().await.map(|()| Some(needs_repair))
         })
         .await
     }
@@ -123,7 +125,7 @@ impl PostgresStore {
                 "UPDATE countersign.outbox_adoption SET mapping = $2::jsonb WHERE name = $1",
             );
             tx.execute(update.bind(&plan.table).bind(mapping.to_string())).await?;
-            audit_as(&mut tx, action).await?;
+            set_audit_context(&mut tx, action).await?;
 
             for (from, to) in old.renames(&plan.mapping, &columns) {
                 let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)");
@@ -147,7 +149,7 @@ impl Repairs for PostgresStore {
         action: &ActionContext,
     ) -> Result<(), StoreError> {
         self.run(async |mut tx| {
-            audit_as(&mut tx, action).await?;
+            set_audit_context(&mut tx, action).await?;
             let acknowledge =
                 sqlx::query("SELECT countersign.acknowledge_missed_rows($1, left($2, 500))");
             tx.fetch_and_commit(acknowledge.bind(table).bind(action.reason.to_string()))
@@ -164,7 +166,7 @@ impl Repairs for PostgresStore {
         action: &ActionContext,
     ) -> Result<Lock, StoreError> {
         self.run(async |mut tx| {
-            audit_as(&mut tx, action).await?;
+            set_audit_context(&mut tx, action).await?;
             let set = sqlx::query("SELECT countersign.set_capture_mode($1, $2)::text");
             match with_lock(&mut tx, set.bind(table).bind(mode)).await? {
                 Some(_) => tx.commit().await.map(|()| Lock::Acquired),
@@ -174,6 +176,8 @@ impl Repairs for PostgresStore {
         .await
     }
 
+    /// Renames a column in the queued rows, retries the failed ones, and returns how many rows were
+    /// renamed. If there are none, it changes nothing.
     async fn undo_rename(
         &self,
         table: &str,
@@ -182,7 +186,7 @@ impl Repairs for PostgresStore {
         action: &ActionContext,
     ) -> Result<u64, StoreError> {
         self.run_for(REWRITE_DEADLINE, async |mut tx| {
-            audit_as(&mut tx, action).await?;
+            set_audit_context(&mut tx, action).await?;
             retry_all(&mut tx, table).await?;
             let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)")
                 .bind(table)
@@ -199,7 +203,7 @@ impl Repairs for PostgresStore {
 
 /// Gives the operator and the justification to the audit rows that SQL functions write in this
 /// transaction.
-async fn audit_as(tx: &mut Tx, action: &ActionContext) -> Result<()> {
+async fn set_audit_context(tx: &mut Tx, action: &ActionContext) -> Result<()> {
     let action = json!({
         "operator": action.operator.to_string(),
         "permission": action.permission,

@@ -63,6 +63,7 @@ impl CutoverStore for PostgresStore {
         }
     }
 
+    /// Takes over the unfinished cutover, if there is one, by incrementing its run number.
     async fn claim(&self) -> Result<Option<Cutover>, StoreError> {
         self.run(async |mut tx| {
             let claim = "UPDATE countersign.cutover SET run = run + 1 \
@@ -77,6 +78,7 @@ impl CutoverStore for PostgresStore {
         .await
     }
 
+    /// Stores a new cutover. If it `supersedes` another, it ends that one and inherits its freeze.
     async fn insert(
         &self,
         cutover: &Cutover,
@@ -166,6 +168,7 @@ impl CutoverGate for PostgresStore {
         .await
     }
 
+    /// Allows appends again, unless the freeze is not this cutover's own.
     async fn unfreeze(&self, ticket: Ticket, action: &ActionContext) -> Result<(), StoreError> {
         self.run_for(self.deadline * 2, async |mut tx| {
             let cutover = read(&mut tx, Some(ticket.id)).await?;
@@ -207,6 +210,7 @@ async fn enter_gate(tx: &mut Tx, ticket: Ticket, wait: Duration) -> Result<()> {
     enter(tx, ticket).await
 }
 
+/// The cutover with this id, or the latest one.
 async fn read(tx: &mut Tx, id: Option<i64>) -> Result<Option<Cutover>> {
     let read = sqlx::query(include_str!("read.sql")).bind(id);
     let Some((json,)) = tx.optional::<(String,)>(read).await? else {

@@ -1,7 +1,13 @@
 //! Stores and advances erasures, which delete an aggregate's or tenant's events after a preview and
 //! an approval. The counting and deleting start in `R__07_history_erasure_job.sql`.
 //!
-//! Invariant: an erasure's row is locked before the lanes and the audit log.
+//! An operator's `request` creates an erasure, and each `step`, such as its approval, changes its
+//! state. Those run through `run_action`, which deduplicates them by command id, audits them, and
+//! calls an [`Effect`] of this file. Its first argument is extra time, of which they need none.
+//! `advance` then does the counting or deleting in bounded steps.
+//!
+//! Invariant: an erasure's row is locked before the relay's lanes (the queues of partitions) and
+//! the audit log.
 
 use crate::PostgresStore;
 use crate::columns::Columns;
@@ -35,7 +41,8 @@ impl ErasureStore for PostgresStore {
         let command = subject.command(id, context);
         let result =
             self.run_action(Duration::ZERO, &command, context, id.as_str(), subject).await?;
-        if result.as_ref().is_ok_and(|outcome| !outcome.again) {
+        let is_new_request = result.as_ref().is_ok_and(|outcome| !outcome.again);
+        if is_new_request {
             // Most previews need only this step. If it fails, the background job repeats it.
             drop(self.advance_erasure(Some(id), self.deadline).await);
         }
@@ -117,6 +124,7 @@ impl PostgresStore {
         .await
     }
 
+    /// Does one step of counting or deleting, and returns whether more work remains.
     async fn advance_erasure(
         &self,
         id: Option<&CommandId>,
@@ -180,6 +188,9 @@ impl Effect<Tx> for ErasureStepCommand {
         let row = tx.fetch(sqlx::query(lock).bind(id)).await?;
         let row = row.row()?;
         let before = row.variant("state", ErasureState::from_name)?;
+
+        // An earlier operator who may be this one under another name gets this one's name, so that
+        // the two-person rule sees them as the same.
         let requester = identities::resolve(tx, row.text("requested_by")?, operator).await?;
         let approver: Option<&str> = row.get("approved_by")?;
         let approver = match approver {
@@ -192,8 +203,8 @@ impl Effect<Tx> for ErasureStepCommand {
             Err(error) => return Ok(Err(ErasureRefusal::Step(error))),
         };
 
-        let is_applied = self.step == ErasureStep::Apply;
-        if is_applied && !self.discard_undelivered {
+        let is_apply_step = self.step == ErasureStep::Apply;
+        if is_apply_step && !self.discard_undelivered {
             let find = sqlx::query("SELECT countersign.erasure_undelivered($1)").bind(id);
             if let Some(events) = tx.scalar(find).await? {
                 return Ok(Err(ErasureRefusal::Undelivered(events)));
@@ -203,7 +214,7 @@ impl Effect<Tx> for ErasureStepCommand {
         let step = sqlx::query(include_str!("step.sql")).bind(id).bind(state).bind(operator);
         tx.execute(step.bind(self.discard_undelivered)).await?;
         let mut outcome = json!({ "erasureId": id, "state": state });
-        if is_applied && self.discard_undelivered {
+        if is_apply_step && self.discard_undelivered {
             outcome["discardUndelivered"] = true.into();
         }
         Ok(Ok(outcome))
@@ -213,6 +224,7 @@ impl Effect<Tx> for ErasureStepCommand {
 fn erasure(row: Columns<'_>) -> Decoded<Erasure> {
     let invalid = |error| InvalidData(format!("table outbox_erasure has invalid counts: {error}"));
     let counts = |column| serde_json::from_str(row.text(column)?).map_err(invalid);
+    // The keys of this JSON object are `TENANT AGGREGATE_TYPE`, and its values count events.
     let matches: BTreeMap<String, u64> =
         serde_json::from_str(row.text("matches")?).map_err(invalid)?;
     let matches = matches.iter().filter_map(|(name, events)| {

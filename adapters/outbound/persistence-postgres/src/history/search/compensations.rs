@@ -1,4 +1,5 @@
-//! Links events to their replacements.
+//! Links events to their replacements. An operator *compensates* a failed event by replacing it
+//! with another, and a *position* is an event's number in the outbox.
 //!
 //! A bulk compensation gives the failed event's position to its replacement, and moves the failed
 //! event to the end of the outbox. A history shows it in its original place.
@@ -25,6 +26,8 @@ impl Links {
         Ok(links)
     }
 
+    /// Loads the links of these events. Each row describes an event's counterpart: the one that it
+    /// replaces, or the one that replaces it.
     async fn add(&mut self, tx: &mut Tx, positions: &[i64]) -> Result<()> {
         let find = sqlx::query(include_str!("compensations.sql")).bind(positions);
         for row in tx.fetch(find).await?.iter() {
@@ -36,6 +39,7 @@ impl Links {
                 bulk: row.get("bulk")?,
             };
             let other: Option<i64> = row.get("other_position")?;
+            // Only a bulk compensation moves an event.
             let other = other.filter(|_| compensation.bulk.is_some());
 
             let event = self.events.entry(position).or_default();

@@ -37,7 +37,8 @@ use std::collections::BTreeMap;
 
 /// Ranges of 960 positions that one transaction indexes.
 const INDEX_STEP: i32 = 25;
-/// Positions that one poll of a tail reads.
+/// Positions (event numbers) that one poll of a *tail* reads. A tail follows new events, as
+/// `tail -f` does.
 const TAIL_BATCH: u16 = 1_000;
 
 #[async_trait::async_trait]
@@ -59,6 +60,8 @@ impl EventSearch for PostgresStore {
         .await
     }
 
+    /// Names the aggregate of each paused ordering key, from the `head` (the envelope without its
+    /// payload) of one of its events.
     async fn paused_aggregates(
         &self,
         keys: &[&str],
@@ -116,6 +119,7 @@ pub(crate) async fn index(mut tx: Tx) -> Result<bool> {
     tx.commit().await.map(|()| more)
 }
 
+/// Records that a consumer sent an event to its dead-letter topic, and commits.
 pub(crate) async fn record_dead_letter(
     tx: Tx,
     consumer: &Consumer,
@@ -135,7 +139,7 @@ pub(crate) async fn search_audit(
     criteria: &AuditCriteria,
     page: PageRequest,
 ) -> Result<Vec<AuditRow>> {
-    let (beyond, direction, end) =
+    let (cursor_comparison, direction, first_cursor) =
         if page.newest_first { (" < ", "DESC", i64::MAX) } else { (" > ", "ASC", 0) };
 
     // With several subjects, the expression keeps the planner from walking the whole log for the
@@ -146,7 +150,8 @@ pub(crate) async fn search_audit(
     };
 
     let mut query = QueryBuilder::new(include_str!("../../operator/sql/read_audit.sql"));
-    query.push(beyond).push_bind(page.cursor.unwrap_or(end));
+    // That file ends in the middle of a condition on the row's number, which the cursor completes.
+    query.push(cursor_comparison).push_bind(page.cursor.unwrap_or(first_cursor));
     for (column, values) in [("subject", &criteria.subjects), ("act", &criteria.actions)] {
         match values.as_deref() {
             // Only equality lets the index return the rows in order.
@@ -177,6 +182,8 @@ pub(crate) async fn search_audit(
     found.each(|row| rows::audit(row, "acted_micros"))
 }
 
+/// Finds one page of events. The scan stops after two seconds, so a short page need not be the
+/// last.
 async fn search(mut tx: Tx, query: &EventQuery, page: PageRequest) -> Result<FoundPage> {
     let find = "SELECT * FROM countersign.search_events($1::jsonb, $2, $3, $4, interval '2 s')";
     let find = sqlx::query(find)
@@ -189,7 +196,9 @@ async fn search(mut tx: Tx, query: &EventQuery, page: PageRequest) -> Result<Fou
     let mut positions: Vec<i64> = found.get("positions")?;
     let mut links = Links::read(&mut tx, &positions).await?;
 
-    // Only a search by state or by event id can match one event of a pair without the other.
+    // An operator can replace a failed event, which moves it. Show it before its replacement,
+    // unless the search is by state or by event id, which can match one of the two without the
+    // other.
     if query.state.is_none() && !names_an_event(&mut tx, query).await? {
         positions.sort_unstable();
         positions = links.restore_order(&mut tx, &positions).await?;
@@ -200,11 +209,13 @@ async fn search(mut tx: Tx, query: &EventQuery, page: PageRequest) -> Result<Fou
     Ok(FoundPage { events: events(tx, positions, &links).await?, next: found.get("next")? })
 }
 
+/// Whether the query's aggregate may also be taken as an event id, and such an event exists.
 async fn names_an_event(tx: &mut Tx, query: &EventQuery) -> Result<bool> {
     let find = sqlx::query("SELECT FROM countersign.outbox_event WHERE event_id = $1");
     Ok(query.or_event_id && tx.exists(find.bind(&query.aggregate)).await?)
 }
 
+/// Returns the `last` matching events, oldest first, and a cursor at the end of the outbox.
 async fn start_tail(mut tx: Tx, query: &EventQuery, last: u32) -> Result<TailBatch> {
     let end = sqlx::query("SELECT coalesce(max(position), 0) FROM countersign.outbox_event");
     let after: i64 = tx.scalar(end).await?;
@@ -218,6 +229,8 @@ async fn start_tail(mut tx: Tx, query: &EventQuery, last: u32) -> Result<TailBat
 /// Reads the events committed since `cursor`, including those in its gaps, because positions commit
 /// out of order. Each statement has its own snapshot, and `Poll` depends on their order.
 async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> Result<TailBatch> {
+    // A gap can be filled only by the transactions that were open at an earlier poll, its
+    // `writers`.
     let ended = sqlx::query("SELECT countersign.writers_ended($1)").bind(&cursor.writers);
     let writers_ended = tx.scalar(ended).await?;
     let ranges = cursor.gaps.iter().copied();
@@ -233,6 +246,7 @@ async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> R
         open_writers: tx.scalar(open).await?,
     };
 
+    // `passed` is how many of the positions the new cursor has moved over.
     let (cursor, passed) = cursor.advance(&poll);
     let matching = sqlx::query("SELECT countersign.matching_events($1, $2::jsonb)")
         .bind(&poll.positions[..passed])
@@ -265,6 +279,7 @@ fn filter(query: &EventQuery) -> String {
     filter.to_string()
 }
 
+/// Loads the events at these positions, and commits.
 async fn events(tx: Tx, positions: Vec<i64>, links: &Links) -> Result<Vec<FoundEvent>> {
     let read = sqlx::query(include_str!("events.sql")).bind(positions);
     tx.fetch_and_commit(read).await?.each(|row| event(row, links))

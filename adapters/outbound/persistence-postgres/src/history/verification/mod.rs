@@ -32,7 +32,9 @@ impl VerificationReports for PostgresStore {
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
         let command = request.command(id, context);
         let destination = request.destination.as_str();
-        self.run_action(Duration::ZERO, &command, context, destination, request).await
+        // This deduplicates and audits the request, and calls `apply` below.
+        let extra_time = Duration::ZERO;
+        self.run_action(extra_time, &command, context, destination, request).await
     }
 
     async fn reports(
@@ -49,6 +51,7 @@ impl VerificationReports for PostgresStore {
         .await
     }
 
+    /// A page of the events that a report did not find as expected, after the position `after`.
     async fn items(
         &self,
         id: &CommandId,
@@ -90,6 +93,7 @@ impl Effect<Tx> for VerificationRequest {
         }
 
         let destination = self.destination.as_str();
+        // A topic name that starts with `@` is a log inside the database, which is not verified.
         let is_log = "SELECT FROM countersign.outbox_destination \
                        WHERE destination = $1 AND starts_with(topic, '@')";
         if tx.exists(sqlx::query(is_log).bind(destination)).await? {

@@ -152,6 +152,7 @@ impl Source {
         !matches!(self.phase.as_deref(), None | Some("SKIPPED" | "DONE"))
     }
 
+    /// Checks every row, and then stops the old relay's claims.
     async fn begin(&self, connection: &mut Connection) -> sqlx::Result<Step> {
         match self.find_obstacle(connection, "nothing was imported").await? {
             Some(refusal) => Ok(refusal),
@@ -159,6 +160,7 @@ impl Source {
         }
     }
 
+    /// Runs one step of the saved phase. The phase that follows `AUDIT` is the final switch.
     async fn advance(&self, connection: &mut Connection) -> sqlx::Result<Step> {
         let sql = match self.phase.as_deref().unwrap_or_default() {
             "DRAINING" => {
@@ -235,6 +237,8 @@ impl Source {
 
     /// Fills in a template. The schema's name goes in last and in one pass, so that it is never
     /// read as a placeholder. `{old}` is that name as an identifier, and `{name}` as a literal.
+    /// `{next}` is the query for the next batch of events, `{source}` the query for the old events
+    /// with their states, and `{batch}` the batch size.
     fn sql(&self, template: &str) -> String {
         let sql = template
             .replace("{next}", include_str!("batch.sql"))
@@ -246,5 +250,6 @@ impl Source {
     }
 }
 
+/// The consequence of a refusal once the import has begun.
 const INTERRUPTED: &str =
     "the step was rolled back, and delivery stays paused until `countersign migrate` completes";

@@ -6,6 +6,8 @@ use crate::test_db::{Login, run};
 use outbound_persistence_postgres::{PostgresStore, TlsPolicy, UrlError};
 use std::process::Command;
 
+/// Runs the test function `name` again in a child process whose `PGHOSTADDR` is `hostaddr`. In that
+/// child, it runs `test` instead.
 fn with_hostaddr(name: &str, hostaddr: &str, test: impl FnOnce()) {
     if std::env::var("PGHOSTADDR").as_deref() == Ok(hostaddr) {
         return test();
@@ -34,7 +36,8 @@ fn the_urls_hosts_override_pghostaddr() {
             let database = options.get_database().expect("a database");
             let port = options.get_port();
 
-            // The server listens only on 127.0.0.1.
+            // The server listens only on 127.0.0.1, so applying an event, which needs a connection,
+            // shows that the variable was not used.
             for hosts in ["127.0.0.1", "localhost", "127.0.0.3,localhost"] {
                 for mode in ["disable", "prefer"] {
                     let url = format!(

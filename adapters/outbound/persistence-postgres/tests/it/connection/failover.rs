@@ -23,7 +23,9 @@ impl Clients {
         Self { worker: Worker::new(store()), inbox: inbox(&store()), url }
     }
 
-    /// Asserts that the relay and the inbox write to `primary`, and that a new process can migrate.
+    /// Asserts that the relay (the outbox's sender) and the inbox (a consumer's record of applied
+    /// events) write to `primary`, and that a new process can migrate. The inbox applies the event
+    /// `id`, and the relay delivers one that is appended here.
     async fn assert_use(&mut self, primary: &Server, id: &str) {
         primary.run("SELECT countersign.append('shop.order.placed', 'a', '{}')").await;
         let applied = eventually(async || match apply(&self.inbox, id).await {
@@ -41,10 +43,12 @@ impl Clients {
     }
 }
 
+/// A query that returns a row if the inbox has applied this event.
 fn consumed(id: &str) -> String {
     format!("SELECT FROM countersign.inbox_consumption WHERE event_id = '{id}'")
 }
 
+/// Starts a migrated primary and its streaming standby.
 async fn cluster(name: &str) -> (Server, Server) {
     let mut primary = Server::start(&format!("{name}-a")).await;
     migrate_and_publish(&PostgresStore::new(primary.options(), 1)).await;
@@ -74,10 +78,13 @@ async fn follows_a_promotion_and_skips_the_demoted_primary() {
     let hosts = format!("{},{}", b.address(), a.address());
     let mut clients = Clients::new(a.url(&hosts, "target_session_attrs=read-write"));
     clients.assert_use(&a, "before").await;
+
+    // A URL with only the standby is rejected.
     let standby_only = PostgresStore::new(b.options(), 1);
     let error = message(&standby_only.store_id().await.expect_err("a standby"));
     assert!(error.contains("is a standby"), "{error}");
 
+    // Without a primary, the error names both hosts.
     wait_for_replay(&a).await;
     a.stop().await;
     let error = message(&clients.worker.store.store_id().await.expect_err("no primary"));
@@ -85,6 +92,7 @@ async fn follows_a_promotion_and_skips_the_demoted_primary() {
         assert!(error.contains(&part), "{error}");
     }
 
+    // The promoted standby is used, and knows the event that was applied before.
     promote(&b).await;
     clients.assert_use(&b, "promoted").await;
     assert_eq!(
@@ -134,6 +142,7 @@ async fn leaves_a_host_that_hangs() {
     let hosts = format!("{},{}", listener.local_addr().expect("an address"), b.address());
     let (hang, hanging) = watch::channel(false);
 
+    // A proxy for the primary. Once `hang` is set, its connections stay open but pass nothing on.
     let upstream = a.address();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {

@@ -1,4 +1,6 @@
-//! A server that has no free connection slot (SQLSTATE 53300).
+//! When the server has no free connection slot (SQLSTATE 53300), concurrent callers must share the
+//! connections that are already open. That holds for both pools: the store's own, which `store_id`
+//! uses, and that of a consumer's inbox, on which `apply` runs the handler for one event id.
 
 use super::{apply, inbox};
 use crate::test_db::{Login, run};
@@ -12,6 +14,8 @@ fn callers_share_the_open_connections_if_no_other_can_be_opened() {
         let store = PostgresStore::new(test_db.options(Login::Relay), 8);
         let inbox =
             std::sync::Arc::new(inbox(&PostgresStore::new(test_db.options(Login::Consumer), 8)));
+
+        // Each pool opens one connection, and the server then refuses any more.
         store.store_id().await.expect("the first connection");
         apply(&inbox, "first").await.expect("the first connection");
         let mut owner = test_db.options(Login::Owner).connect().await.expect("a session");

@@ -1,4 +1,5 @@
-//! The inbox distinguishes a lost connection from a failing handler.
+//! The inbox, which runs a consumer's handler for each event in a transaction, distinguishes a lost
+//! connection from a failing handler. `apply` passes it one event with the given id.
 
 use super::apply;
 use crate::test_db::{Login, run};
@@ -27,7 +28,9 @@ fn disconnects(times: u32) -> Handler<Transaction<'static, Postgres>> {
 fn retries_a_disconnected_handler_unless_it_always_disconnects() {
     run(async |test_db| {
         let store = test_db.store(Login::Consumer);
-        let inbox = |times| store.inbox(consumer("a"), disconnects(times), 1, 100);
+        let (connections, max_stored_records) = (1, 100);
+        let inbox =
+            |times| store.inbox(consumer("a"), disconnects(times), connections, max_stored_records);
         let failed = apply(&inbox(u32::MAX), "e-1").await;
         assert!(matches!(failed, Err(ApplyError::Failed(_))), "{failed:?}");
         assert_eq!(apply(&inbox(1), "e-1").await.expect("retried"), Answer::Applied);

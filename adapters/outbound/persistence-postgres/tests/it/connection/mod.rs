@@ -40,11 +40,18 @@ async fn eventually<T, E: Debug>(attempt: impl AsyncFn() -> Result<T, E>) -> T {
     }
 }
 
-/// An inbox whose handler does nothing.
+/// A consumer's inbox, which records the events that it has applied. Its handler does nothing.
 pub(crate) fn inbox(store: &PostgresStore) -> PostgresInbox {
-    store.inbox(consumer("a"), Arc::new(|tx, _| Box::pin(async { Ok(tx) })), 2, 100)
+    let (connections, max_stored_records) = (2, 100);
+    store.inbox(
+        consumer("a"),
+        Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
+        connections,
+        max_stored_records,
+    )
 }
 
+/// Applies one event with this id, under the ordering key `k` and at offset 1.
 pub(crate) async fn apply(inbox: &PostgresInbox, id: &str) -> Result<Answer, ApplyError> {
     Ok(inbox.apply(&[Arc::new(event(id, "k", 1))]).await?.remove(0))
 }

@@ -13,12 +13,15 @@ fn a_cancelled_batch_leaves_the_pool_clean() {
     cancel_everywhere(2);
 }
 
-/// A handler may commit an event that is alone in its batch, so no cursor guards that transaction.
+/// A larger batch opens a cursor that makes a handler's COMMIT fail. A single event's handler may
+/// commit, so its transaction has no such cursor and takes another path.
 #[test]
 fn a_cancelled_single_event_leaves_the_pool_clean() {
     cancel_everywhere(1);
 }
 
+/// Applies a batch of consumed events on the application's own pool, and cancels it after each
+/// protocol message in turn. `at_each_message` does that, and checks the pool every time.
 fn cancel_everywhere(batch_size: i64) {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
@@ -26,16 +29,20 @@ fn cancel_everywhere(batch_size: i64) {
         owner.execute(table).await.expect("a table");
 
         let cancelled = at_each_message(&test_db.options(Login::Owner), async |pool, attempt| {
-            let store = PostgresStore::beside(pool, 1, true);
-            let inbox = store.inbox(consumer("a"), record_effect(), 1, 100);
+            let (connections, run_handlers_on_pool, max_stored_records) = (1, true, 100);
+            let store = PostgresStore::beside(pool, connections, run_handlers_on_pool);
+            let inbox =
+                store.inbox(consumer("a"), record_effect(), connections, max_stored_records);
             let events: Vec<_> = (0..batch_size)
                 .map(|offset| Arc::new(event(&format!("e-{attempt}-{offset}"), "k", offset)))
                 .collect();
             inbox.apply(&events).await.expect("applied");
         })
         .await;
+        // This guards against a test that cancels too few times to prove anything.
         assert!(cancelled >= 12, "{cancelled}");
 
+        // An event's inbox row and its handler's effect must commit together or not at all.
         let unmatched = "SELECT FROM countersign.inbox_consumption AS receipt
                            FULL JOIN effect USING (event_id)
                           WHERE receipt.event_id IS NULL OR effect.event_id IS NULL";

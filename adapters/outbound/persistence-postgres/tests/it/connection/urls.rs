@@ -1,4 +1,6 @@
-//! Local connections in production, and parameters that reach the server.
+//! Production (`TlsPolicy::Verified`) allows local connections without TLS, and the parameters of a
+//! renewed URL reach the server. `store_id` uses a connection of the store's own pool, and `apply`
+//! one of the separate pool on which a consumer's inbox runs its handler.
 
 use super::server::Server;
 use super::{apply, inbox, message};
@@ -32,10 +34,13 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
     let server = Server::start("renewed").await;
     let url = |query| server.url(&server.address(), query);
     let store = PostgresStore::at(&url("schema=public"), TlsPolicy::Optional, 1).expect("a URL");
+    // The parameter `schema` is not supported.
     assert_eq!(store.url_warnings().len(), 1);
 
     store.migrate().await.expect("migrated");
     let inbox = inbox(&store);
+
+    // After each renewal, both pools must connect with the expected application name.
     for (query, name) in [
         ("gssencmode=disable", "countersign"),
         ("fallback_application_name=fallback", "fallback"),

@@ -12,7 +12,9 @@ const STORE: &str = "
     SELECT 'billing', 0, 'shop', 0, n, 'key', 'value', sha256(n::text::bytea), 'system'
       FROM generate_series(1, 2000) AS n";
 
-/// Records the delivery of the record at this offset.
+/// Records the delivery of the record at this offset, which deletes its stored copy. The arguments
+/// match [`STORE`]: the subscription and its effect generation, and then one-element arrays with
+/// the tenant, event id, hash, topic, partition, offset and ordering key. The last two are null.
 fn delivered(offset: u32) -> String {
     format!(
         "EXECUTE delivered('billing', 0, '{{system}}', '{{e-{offset}}}', ARRAY[sha256('{offset}')], '{{shop}}', \

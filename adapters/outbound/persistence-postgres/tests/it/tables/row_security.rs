@@ -1,5 +1,8 @@
 //! Row-level security is reported if it can hide a row from one of the outbox's users. Nothing
 //! takes a hidden event for a delivered one.
+//!
+//! `outbox_waiting` is the queue of pending events. An `Administrator` runs DDL: its `changes` are
+//! the harmful ones that the store reports, and `undo` runs the statements that it suggests.
 
 use super::Administrator;
 use crate::relay::append;
@@ -11,6 +14,7 @@ use std::time::Duration;
 
 const ENABLE: &str = "ALTER TABLE outbox_waiting ENABLE ROW LEVEL SECURITY";
 const RELAY: &str = "countersign_test_relay";
+/// Gives the other users of the queue every row, so that only the relay's policies matter.
 const FOR_OTHERS: &str = "CREATE POLICY others ON outbox_waiting TO countersign_reader, countersign_operator USING (true)";
 
 /// Other tests' users have the same roles, so this keeps them out of the database.
@@ -84,6 +88,8 @@ fn accepts_row_security_on_a_table_that_only_its_owner_uses_unless_it_is_forced(
 
 #[test]
 fn a_hidden_event_is_neither_counted_as_delivered_nor_removed() {
+    // This also moves later appends to the next table partition, so that maintenance would truncate
+    // `outbox_waiting_0` if it took it for empty.
     const HIDE_FROM_OWNER: &str = "
         ALTER TABLE outbox_waiting ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
         ALTER TABLE outbox_waiting_0 ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
@@ -97,6 +103,7 @@ fn a_hidden_event_is_neither_counted_as_delivered_nor_removed() {
         let relay = test_db.store(Login::Relay);
         relay.maintain(TruncatePolicy::default()).await.expect("maintenance");
         let retention = Retention { older_than: Duration::ZERO, limit: 100 };
+        // Retention, both measurements of the backlog and a migration must all refuse to run.
         let refusals = [
             relay.retention_step(&retention).await.map(drop),
             relay.outbox(10).await.map(drop),

@@ -1,5 +1,6 @@
-//! The append freeze of a cutover in each direction, under load and without ACL steps:
-//! `cargo xtask bench cutover`.
+//! Measures how long writers are blocked by a *cutover*, which hands publishing from Countersign's
+//! relay (`polling`) to Debezium (`cdc`) or back, and *freezes* appends meanwhile. It runs under
+//! load, and without changing Kafka ACLs: `cargo xtask bench cutover`.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
@@ -10,7 +11,17 @@ use testkit::debezium::cutover_fixture;
 use testkit::report;
 
 const WRITERS: u32 = 4;
+/// The pause between a writer's appends.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// The measurements of one direction, with an entry for each round.
+struct Direction {
+    to: &'static str,
+    /// The freeze by the database's clock, in milliseconds.
+    freezes: Vec<f64>,
+    /// The longest wait of a writer, in milliseconds.
+    waits: Vec<f64>,
+}
 
 #[tokio::main]
 async fn main() {
@@ -19,11 +30,10 @@ async fn main() {
     let outbox = Outbox::new().await;
     let (began, mut all) = (Instant::now(), Appended::default());
 
-    // Per direction: the freeze by the database's clock, and the longest wait of a writer, in
-    // milliseconds.
-    let mut directions = ["cdc", "polling"].map(|to| (to, Vec::new(), Vec::new()));
+    let mut directions =
+        ["cdc", "polling"].map(|to| Direction { to, freezes: Vec::new(), waits: Vec::new() });
     for _ in 0..rounds {
-        for (to, freezes, waits) in &mut directions {
+        for Direction { to, freezes, waits } in &mut directions {
             let load = Load::start(&outbox.app, WRITERS, PAUSE).await;
             let status = outbox.cut_over(&format!("--to {to}"));
             let appended = load.finish().await;
@@ -38,7 +48,7 @@ async fn main() {
     report.value("appends_per_second", rate, "/s");
     outbox.assert_delivered(&all).await;
 
-    for (to, mut freezes, waits) in directions {
+    for Direction { to, mut freezes, waits } in directions {
         freezes.sort_by(f64::total_cmp);
         report.value(&format!("to_{to}_freeze_median"), freezes[rounds / 2], "ms");
         report.value(&format!("to_{to}_freeze_max"), freezes[rounds - 1], "ms");

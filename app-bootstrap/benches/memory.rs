@@ -15,7 +15,14 @@ use testkit::service::billing::{await_row_count, query_column};
 use testkit::service::receiver::Receiver;
 use testkit::wait::pass;
 
+/// The uncompressed size of the backlog in each case of the part `backlog`.
 const BACKLOG_BYTES: usize = 148 << 20;
+/// The partitions of the topic, unless a case has its own number.
+const PARTITIONS: i32 = 12;
+/// The codecs that the parts `busy` and `fetch` compare.
+const CODECS: [&str; 3] = ["zstd", "lz4", "none"];
+/// Adds no settings to a table of the fixture's configuration file.
+const DEFAULT_SETTINGS: &str = "";
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
@@ -25,71 +32,111 @@ async fn main() {
     let runs = |part: &str| named.is_empty() || named.iter().any(|word| word == part);
     let mut report = Report::default();
     if std::env::args().any(|argument| argument == "--quick") {
-        drain(&mut report, "drain", 0, &Backlog::new("key", 0..12, 100)).await;
+        let (dead, records_per_partition) = (0, 100);
+        let backlog = Backlog::new("key", 0..PARTITIONS, records_per_partition);
+        drain(&mut report, "drain", dead, &backlog).await;
         return report.write("memory");
     }
 
     if runs("backlog") {
-        // The receivers are down, so each subscription buffers as much of the backlog as it may.
-        for (name, subscriptions, partitions, bytes, compression) in [
-            ("backlog", 6, 12, 2_000, "none"),
-            ("backlog_60_partitions", 6, 60, 2_000, "none"),
-            ("backlog_30_subscriptions", 30, 12, 2_000, "none"),
-            ("backlog_200_kb_records", 6, 12, 200_000, "none"),
-            ("backlog_zstd", 6, 12, 2_000, "zstd"),
-        ] {
-            let (app, serving) = serve(subscriptions, partitions).await;
-            let peak = AnonymousPeak::watch(&serving);
-            let records = BACKLOG_BYTES / bytes / (0..partitions).len();
-            Backlog { bytes, compression, ..Backlog::new("key", 0..partitions, records) }
-                .write(&app);
-            report.value(name, peak.settled().await, "MiB");
-        }
+        buffered_backlog(&mut report).await;
     }
-
     if runs("relay") {
         report.value("relay_1_mb_events_300_partitions", relay_peak_mib().await, "MiB");
     }
     if runs("drain") {
-        let backlog = Backlog::new("key", 0..12, 3_000);
-        let alone = drain(&mut report, "drain", 0, &backlog).await;
-        let beside = drain(&mut report, "drain_beside_5_dead_receivers", 5, &backlog).await;
-        report.ratio("drain_beside_vs_alone", beside / alone);
+        drain_beside_dead_receivers(&mut report).await;
     }
-
-    // One partition has a large backlog: its rate, and how long it delays the other partitions.
     if runs("busy") {
-        let backlog =
-            Backlog { keys: 1_200, compression: "zstd", ..Backlog::new("key", 0..1, 72_000) };
-        drain(&mut report, "drain_1_zstd_partition", 0, &backlog).await;
-
-        for compression in ["zstd", "lz4", "none"] {
-            let fetches =
-                fetches_behind_backlog(compression, &Backlog::new("late", 1..24, 1)).await;
-            report.value(&format!("wait_behind_{compression}_backlog"), fetches as f64, "fetches");
-        }
+        busy_partition(&mut report).await;
     }
 
     if runs("fetch") {
-        for compression in ["zstd", "lz4", "none"] {
-            let (ratio, memory) = fetch_ratio(60_000, compression).await;
-            report.value(&format!("fetch_{compression}"), ratio, "times a plain consumer's bytes");
-            report.value(&format!("fetch_{compression}_memory"), memory, "MiB");
-        }
+        fetched_bytes(&mut report).await;
     }
-
     if runs("idle") {
         idle(&mut report).await;
     }
     if runs("blocked") {
-        let ((few_app, _few_serving), (many_app, _many_serving)) =
-            tokio::join!(blocked(200), blocked(20_000));
-        let ([_, few], [_, many]) =
-            tokio::join!(database_load(&few_app, IDLE_TIME), database_load(&many_app, IDLE_TIME));
-        report.value("idle_with_200_blocked_records", few, "buffers/s");
-        report.value("idle_with_20000_blocked_records", many, "buffers/s");
+        idle_with_blocked_records(&mut report).await;
     }
     report.write("memory");
+}
+
+/// One shape of a backlog that cannot be delivered.
+#[derive(Clone, Copy)]
+struct BufferCase {
+    subscriptions: usize,
+    partitions: i32,
+    /// The size of each record.
+    bytes: usize,
+    compression: &'static str,
+}
+
+/// The peak memory while the receivers are down, so that each subscription buffers as much of the
+/// backlog as it may.
+async fn buffered_backlog(report: &mut Report) {
+    let base =
+        BufferCase { subscriptions: 6, partitions: PARTITIONS, bytes: 2_000, compression: "none" };
+    for (name, case) in [
+        ("backlog", base),
+        ("backlog_60_partitions", BufferCase { partitions: 60, ..base }),
+        ("backlog_30_subscriptions", BufferCase { subscriptions: 30, ..base }),
+        ("backlog_200_kb_records", BufferCase { bytes: 200_000, ..base }),
+        ("backlog_zstd", BufferCase { compression: "zstd", ..base }),
+    ] {
+        let BufferCase { subscriptions, partitions, bytes, compression } = case;
+        let (app, serving) = serve(subscriptions, partitions).await;
+        let peak = AnonymousPeak::watch(&serving);
+
+        let records = BACKLOG_BYTES / bytes / (0..partitions).len();
+        Backlog { bytes, compression, ..Backlog::new("key", 0..partitions, records) }.write(&app);
+        report.value(name, peak.settled().await, "MiB");
+    }
+}
+
+/// How much the subscriptions whose receivers are down slow a healthy one.
+async fn drain_beside_dead_receivers(report: &mut Report) {
+    let (none_dead, five_dead, records_per_partition) = (0, 5, 3_000);
+    let backlog = Backlog::new("key", 0..PARTITIONS, records_per_partition);
+    let alone = drain(report, "drain", none_dead, &backlog).await;
+    let beside = drain(report, "drain_beside_5_dead_receivers", five_dead, &backlog).await;
+    report.ratio("drain_beside_vs_alone", beside / alone);
+}
+
+/// One partition has a large backlog: its rate, and how long it delays the other partitions.
+async fn busy_partition(report: &mut Report) {
+    let (dead, records) = (0, 72_000);
+    let backlog =
+        Backlog { keys: 1_200, compression: "zstd", ..Backlog::new("key", 0..1, records) };
+    drain(report, "drain_1_zstd_partition", dead, &backlog).await;
+
+    // The helper reads a backlog in partition 0 of 24. Meanwhile it writes one late record to each
+    // other partition, and counts the fetches until the last of those has arrived.
+    for compression in CODECS {
+        let fetches = fetches_behind_backlog(compression, &Backlog::new("late", 1..24, 1)).await;
+        report.value(&format!("wait_behind_{compression}_backlog"), fetches as f64, "fetches");
+    }
+}
+
+/// The bytes that a subscription fetches for a backlog in one partition, and its peak memory.
+async fn fetched_bytes(report: &mut Report) {
+    let records = 60_000;
+    for compression in CODECS {
+        let (ratio, memory) = fetch_ratio(records, compression).await;
+        report.value(&format!("fetch_{compression}"), ratio, "times a plain consumer's bytes");
+        report.value(&format!("fetch_{compression}_memory"), memory, "MiB");
+    }
+}
+
+/// Whether the database's idle load grows with the number of blocked records.
+async fn idle_with_blocked_records(report: &mut Report) {
+    let ((few_app, _few_serving), (many_app, _many_serving)) =
+        tokio::join!(blocked(200), blocked(20_000));
+    let ([_, few_buffers], [_, many_buffers]) =
+        tokio::join!(database_load(&few_app, IDLE_TIME), database_load(&many_app, IDLE_TIME));
+    report.value("idle_with_200_blocked_records", few_buffers, "buffers/s");
+    report.value("idle_with_20000_blocked_records", many_buffers, "buffers/s");
 }
 
 /// Addresses of webhook receivers on which nothing listens.
@@ -100,7 +147,8 @@ fn dead_receivers(count: usize) -> Vec<SocketAddr> {
 
 /// Returns once each subscription has its partitions. No receiver is running.
 async fn serve(subscriptions: usize, partitions: i32) -> (TestApp, Serving) {
-    let app = app(partitions, &dead_receivers(subscriptions), "", "").await;
+    let app =
+        app(partitions, &dead_receivers(subscriptions), DEFAULT_SETTINGS, DEFAULT_SETTINGS).await;
     let serving = app.serve();
     await_row_count(
         &app,
@@ -173,11 +221,12 @@ async fn relay_peak_mib() -> f64 {
 async fn drain(report: &mut Report, name: &str, dead: usize, backlog: &Backlog) -> f64 {
     let (receiver, mut addresses) = (Receiver::start(Duration::ZERO), dead_receivers(dead));
     addresses.push(receiver.address);
-    let app = app(12, &addresses, "", "").await;
+    let app = app(PARTITIONS, &addresses, DEFAULT_SETTINGS, DEFAULT_SETTINGS).await;
     backlog.write(&app);
     let serving = app.serve();
     let peak = AnonymousPeak::watch(&serving);
 
+    // The subscriptions are named `s0`, `s1` and so on, and the healthy one is the last.
     // Timing from the first request would leave out the records that are decoded ahead of it.
     serving.logged(&format!("subscription=\"s{dead}\"}}: partitions assigned")).await;
     let start = std::time::Instant::now();
@@ -198,6 +247,7 @@ struct IdleCost {
     files: f64,
 }
 
+/// The idle cost for several numbers of subscriptions and partitions.
 async fn idle(report: &mut Report) {
     let measure = async |(app, serving): &(TestApp, Serving)| {
         let [transactions, _] = database_load(app, IDLE_TIME).await;
@@ -231,9 +281,10 @@ async fn idle(report: &mut Report) {
     report.value("idle_30_subscriptions_files", thirty.files, "");
 }
 
-/// Returns once the records wait behind one held record in each of four partitions.
+/// Returns once the records wait behind one held record in each of four partitions. A record that
+/// cannot be applied is *held* in `inbox_hold`, together with the later records of its key.
 async fn blocked(records: usize) -> (TestApp, Serving) {
-    let app = app(4, &dead_receivers(1), "", "record-bytes = 8192").await;
+    let app = app(4, &dead_receivers(1), DEFAULT_SETTINGS, "record-bytes = 8192").await;
     let blocked = Backlog { keys: 1, bytes: 100, ..Backlog::new("key", 0..4, records / 4) };
     // Each partition's first record exceeds `record-bytes`, so it is held and blocks its key.
     Backlog { records: 1, bytes: 10_000, ..blocked.clone() }.write(&app);

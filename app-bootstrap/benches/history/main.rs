@@ -16,7 +16,10 @@ use testkit::service::app;
 
 const APPEND: &str = r#"SELECT countersign.append('shop.order.placed', 'live-' || gen_random_uuid(),
     '{"customer": "Ada", "total": "19.90", "lines": [{"sku": "tea", "quantity": 2}]}')"#;
+/// The events that one run of `seed.sql` inserts.
 const SEED_BATCH: i64 = 250_000;
+/// This must match `seed.sql`.
+const EVENTS_PER_AGGREGATE: i64 = 10;
 
 #[tokio::main]
 async fn main() {
@@ -29,10 +32,12 @@ async fn main() {
         None => 10_000_000,
     };
     let app = TestApp::ready().await;
+    // Enable the operator API, which serves the searches.
     app.edit("[kafka]", "[operators]\nlisten = \"127.0.0.1:0\"\n[kafka]");
 
     let mut database = app.connect().await;
     for first in (0..events).step_by(usize::try_from(SEED_BATCH).unwrap()) {
+        // The parameters are the first and the last event of this batch, and the total.
         let seed = sqlx::query(include_str!("seed.sql"))
             .bind(first + 1)
             .bind(events.min(first + SEED_BATCH))
@@ -50,13 +55,15 @@ async fn main() {
         let line = log.lines().find(|item| item.starts_with("COUNTERSIGN_SERVER="));
         line.map(str::to_owned)
     });
-    time_searches(&line.await, events, if quick { 3 } else { 200 }, &mut report).await;
+    let requests = if quick { 3 } else { 200 };
+    time_searches(&line.await, events, requests, &mut report).await;
     relay.stop().await;
 
     let (turns, appends) = if quick { (1, 1_000) } else { (20, 4_800) };
     time_appends_and_indexing(&app, turns, appends, &mut report).await;
     report.write("history");
 
+    // The test app's database has the same name as its topic.
     let server = environment("COUNTERSIGN_TEST_POSTGRES_URL");
     let mut server = PgConnection::connect(&server).await.unwrap();
     let drop = AssertSqlSafe(format!("DROP DATABASE {} WITH (FORCE)", app.topic));
@@ -112,7 +119,8 @@ async fn time_searches(credentials: &str, events: i64, requests: i64, report: &m
     get("limit=1".to_owned()).await;
     let (mut by_aggregate, mut by_time) = (Vec::new(), Vec::new());
     for request in 0..requests {
-        let aggregate = format!("order-{}", request * (events / 10) / requests + 1);
+        let aggregate =
+            format!("order-{}", request * (events / EVENTS_PER_AGGREGATE) / requests + 1);
         let (took, found) = get(format!("aggregate={aggregate}")).await;
         assert_eq!(found.len(), 10, "{aggregate}");
         by_aggregate.push(took);
@@ -154,6 +162,7 @@ async fn time_appends_and_indexing(app: &TestApp, turns: u32, appends: u32, repo
                     sqlx::query(APPEND).execute(&mut database).await.unwrap();
                 }
             } else {
+                // Each call indexes a bounded number of events, and returns whether more are due.
                 let step = "SELECT countersign.index_history(25)::integer::float8";
                 while query_number(&mut database, step).await > 0.0 {}
             }

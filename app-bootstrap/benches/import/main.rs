@@ -13,6 +13,13 @@ use std::time::{Duration, Instant};
 use testkit::report;
 use testkit::service::app;
 
+/// Where the rows come from.
+#[derive(Clone, Copy)]
+enum Source {
+    PolledTable,
+    Layout1,
+}
+
 /// The cost of one import. Memory is in MiB.
 #[derive(Default)]
 struct Cost {
@@ -35,13 +42,13 @@ async fn main() {
     };
 
     let mut report = Report::default();
-    for source in ["polled", "layout1"] {
+    for (source, kind) in [("polled", Source::PolledTable), ("layout1", Source::Layout1)] {
         let mut memory = Vec::new();
         for rows in [largest / 10, largest] {
             let app = TestApp::ready().await;
-            let cost = match source {
-                "polled" => import_polled_table(&app, rows).await,
-                _ => import_layout1(&app, rows).await,
+            let cost = match kind {
+                Source::PolledTable => import_polled_table(&app, rows).await,
+                Source::Layout1 => import_layout1(&app, rows).await,
             };
 
             let mut value =
@@ -57,6 +64,8 @@ async fn main() {
             }
 
             memory.push(cost.command_memory);
+
+            // The test app's database has the same name as its topic.
             let server = environment("COUNTERSIGN_TEST_POSTGRES_URL");
             let mut server = PgConnection::connect(&server).await.unwrap();
             execute(&mut server, &format!("DROP DATABASE {} WITH (FORCE)", app.topic)).await;
@@ -77,6 +86,8 @@ async fn import_polled_table(app: &TestApp, rows: u32) -> Cost {
          CASE WHEN n <= {rows} * 0.9 THEN 'SENT' ELSE 'NEW' END FROM generate_series(1, {rows}) n; ANALYZE"
     );
     execute(&mut database, &fill).await;
+
+    // Only `adopt apply` copies the rows, so these preparations are not timed.
     app.run(&words("adopt plan outbox --view outbox_records --quiet-seconds 0"));
     app.run(&["contracts", "publish"]);
 
@@ -88,6 +99,7 @@ async fn import_polled_table(app: &TestApp, rows: u32) -> Cost {
     cost
 }
 
+/// Creates and fills the prototype's tables, and times the `migrate` that imports them.
 async fn import_layout1(app: &TestApp, rows: u32) -> Cost {
     let mut database = app.connect().await;
     let migrations = include_str!("../../tests/compat/layout1/13cdc63/postgres/migrations.sql");
@@ -98,7 +110,7 @@ async fn import_layout1(app: &TestApp, rows: u32) -> Cost {
     measure(app, "migrate", None, rows).await
 }
 
-/// Runs a command to its end.
+/// Runs a command to its end, and asserts that it has imported at least `rows` events.
 /// Every 50 ms it samples memory and, if there is one, times an application's insert.
 async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32) -> Cost {
     let (mut database, mut cost) = (app.connect().await, Cost::default());

@@ -1,5 +1,6 @@
-//! Webhooks through the log in PostgreSQL and through Kafka, from the outbox to a receiver that
-//! answers at once. A subscription has its default of 32 requests in flight.
+//! Compares webhook delivery through two brokers: Kafka, and the *log*, which is Countersign's
+//! replacement for a topic inside PostgreSQL. Events go from the outbox to a receiver that answers
+//! at once. A subscription has its default of 32 requests in flight.
 
 use crate::app::{TestApp, within};
 use crate::receiver::{Receiver, append};
@@ -38,8 +39,9 @@ enum Broker {
 
 /// The size of a run.
 pub(crate) struct Size {
+    /// How often each broker is measured.
     pub(crate) turns: usize,
-    /// A multiple of 5,000.
+    /// The events to drain; a multiple of [`TRANSACTION_EVENTS`].
     pub(crate) backlog: usize,
     pub(crate) latency_samples: usize,
 }
@@ -51,6 +53,7 @@ struct Drain {
     backlog: usize,
     /// Delivered events that the outbox retains.
     history: usize,
+    /// Whether an open transaction keeps vacuum from removing dead rows.
     has_old_snapshot: bool,
 }
 
@@ -59,12 +62,13 @@ struct Drained {
     peak_mebibytes: f64,
 }
 
+/// Reports throughput, latency and memory. `with_peers` adds pg-boss, a job queue in PostgreSQL.
 pub(crate) async fn measure(report: &mut Report, size: &Size, with_peers: bool) {
     let plain =
         Drain { broker: Broker::Log, backlog: size.backlog, history: 0, has_old_snapshot: false };
     let drain_rate = async |drain: Drain| drain.run().await.events_per_second;
 
-    let rate = compare(report, "drain", "events/s", size.turns, async |broker| {
+    let log_rate = compare(report, "drain", "events/s", size.turns, async |broker| {
         drain_rate(Drain { broker, ..plain }).await
     })
     .await;
@@ -91,7 +95,7 @@ pub(crate) async fn measure(report: &mut Report, size: &Size, with_peers: bool) 
             report.value(&format!("drain_pg_boss_{}_workers", settings.workers), rate, "events/s");
             best = best.max(rate);
         }
-        report.ratio("drain_log_vs_pg_boss", rate / best);
+        report.ratio("drain_log_vs_pg_boss", log_rate / best);
     }
 }
 
@@ -132,6 +136,8 @@ async fn subscribed(broker: Broker, history: usize) -> (TestApp, Arc<Receiver>) 
     .await;
     relay.stop().await;
 
+    // A short run fixes the subscription's start after the history. Its row in `inbox_filter`
+    // shows that it has started.
     receiver.subscribe(&app, "bench", "start = 'latest'");
     let first_run = app.serve();
     await_row_count(&app, "inbox_filter", 1).await;
@@ -179,9 +185,11 @@ async fn p99(broker: Broker, samples: usize) -> f64 {
     const APPEND: &str = r#"SELECT countersign.append('shop.order.placed', $1, '{"customer": "Ada", "total": "1", "lines": []}')"#;
     const WARM_UP_EVENTS: usize = 100;
 
-    let (app, receiver) = subscribed(broker, 0).await;
+    let history = 0;
+    let (app, receiver) = subscribed(broker, history).await;
     let _serving = app.serve();
-    append(&app, "warm", WARM_UP_EVENTS, WARM_UP_EVENTS).await;
+    let warm_up_keys = WARM_UP_EVENTS;
+    append(&app, "warm", WARM_UP_EVENTS, warm_up_keys).await;
     receiver.accepts(WARM_UP_EVENTS).await;
 
     let mut database = app.connect().await;
@@ -195,7 +203,7 @@ async fn p99(broker: Broker, samples: usize) -> f64 {
     }
     receiver.accepts(WARM_UP_EVENTS + samples).await;
 
-    // A key's requests are in the order of its commits.
+    // A key's requests are in the order of its commits. The warm-up's keys are not in `commits`.
     let mut latencies =
         Vec::from_iter(receiver.requests().iter().filter_map(|request| {
             Some(request.at - commits.get_mut(&request.aggregate)?.remove(0))

@@ -17,6 +17,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 const PAYLOAD_BYTES: [usize; 4] = [100, 2_000, 22_000, 100_000];
 
+/// Reports the delivery rate for each payload size.
 pub(crate) async fn measure(report: &mut Report, events: usize) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -30,9 +31,13 @@ pub(crate) async fn measure(report: &mut Report, events: usize) {
     let settings = format!("url = '{url}'\nca = 'secret://file{}'", ca.path().display());
 
     for bytes in PAYLOAD_BYTES {
-        let app = app(1, &[address], "", "").await;
+        // The fixture subscribes the address over plain HTTP, and the edit switches it to HTTPS.
+        let (partitions, kafka_settings, subscription_settings) = (1, "", "");
+        let app = app(partitions, &[address], kafka_settings, subscription_settings).await;
         app.edit(&format!("url = 'http://{address}/events'"), &settings);
-        Backlog { bytes, keys: 1, ..Backlog::new("key", 0..1, events) }.write(&app);
+
+        // The records go straight to the topic, before the subscription starts.
+        Backlog { bytes, keys: 1, ..Backlog::new("key", 0..partitions, events) }.write(&app);
         let _serving = app.serve();
 
         let mut times = Vec::new();
@@ -45,6 +50,7 @@ pub(crate) async fn measure(report: &mut Report, events: usize) {
     }
 }
 
+/// Serves HTTPS with a certificate of `authority`, and sends the time of each request's arrival.
 #[expect(deprecated, reason = "the alternative would link a third cryptography library")]
 fn listen(listener: TcpListener, authority: &Authority, arrivals: UnboundedSender<Instant>) {
     let (certificate, key) = authority.issue("localhost", ServerAuth);
@@ -75,6 +81,7 @@ fn respond(stream: impl Read + Write, arrivals: &UnboundedSender<Instant>) -> io
     let mut stream = BufReader::new(stream);
     loop {
         let mut head = String::new();
+        // Read up to the empty line that ends the headers.
         while stream.read_line(&mut head)? > "\r\n".len() {}
         let Some(length) = head.lines().find_map(|line| line.strip_prefix("content-length: "))
         else {

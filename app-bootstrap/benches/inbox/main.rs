@@ -21,6 +21,9 @@ use testkit::service::{app, receiver};
 const RECEIVER_LATENCY: Duration = Duration::from_millis(200);
 
 const WARM_UP_EVENTS: usize = 30;
+/// The keys of the backlog whose throughput is measured.
+const BACKLOG_KEYS: usize = 4_000;
+/// The size of the burst of [`Arrival::AtOnce`].
 const FAILING_EVENTS: usize = 500;
 const FAILING_KEYS: usize = 200;
 
@@ -30,6 +33,7 @@ enum Arrival {
     Never,
     /// One for every two healthy events.
     Spread,
+    /// In one burst, after a twentieth of the healthy events.
     AtOnce,
 }
 
@@ -37,7 +41,8 @@ enum Arrival {
 async fn main() {
     let has = |flag: &str| std::env::args().any(|argument| argument == flag);
     let (quick, peers) = (has("--quick"), has("--peers"));
-    // `--quick` only checks that the benchmark works. `--peers` adds River and pg-boss.
+    // `--quick` only checks that the benchmark works. `--peers` also measures the job queues River
+    // and pg-boss.
     let (turns, https_events) = if quick { (1, 5) } else { (3, 500) };
     let (backlog, latency_samples) = if quick { (5_000, 100) } else { (30_000, 1_500) };
     let size = brokers::Size { turns, backlog, latency_samples };
@@ -69,14 +74,17 @@ async fn main() {
 async fn slow_receiver(report: &mut Report, quick: bool) {
     // Events to deliver per concurrent request, events in the backlog, and latency samples.
     let (rounds, backlog, samples) = if quick { (2, 512, 10) } else { (50, 30_000, 1_000) };
-    let memory_mib = throughput(report, 32, rounds, backlog).await;
+    let (default_concurrency, high_concurrency) = (32, 256);
+    let memory_mib = throughput(report, default_concurrency, rounds, backlog).await;
     if !quick {
-        throughput(report, 256, rounds, backlog).await;
-        let memory_mib_at_ten_times = throughput(report, 32, rounds, backlog * 10).await;
+        throughput(report, high_concurrency, rounds, backlog).await;
+        let memory_mib_at_ten_times =
+            throughput(report, default_concurrency, rounds, backlog * 10).await;
         report.ratio("memory_at_ten_times_the_backlog", memory_mib_at_ten_times / memory_mib);
     }
 
-    let normal = healthy_p99(samples, "", Arrival::Never).await;
+    let unused_status = "";
+    let normal = healthy_p99(samples, unused_status, Arrival::Never).await;
     report.value("p99", normal, "ms");
     if quick {
         return;
@@ -94,6 +102,8 @@ async fn slow_receiver(report: &mut Report, quick: bool) {
     }
 }
 
+/// An application with a topic of three partitions and ten database connections, and its slow
+/// receiver.
 async fn app() -> (TestApp, Arc<Receiver>) {
     let app = TestApp::new().await;
     let topic = format!("{}.three", app.topic);
@@ -108,13 +118,14 @@ async fn app() -> (TestApp, Arc<Receiver>) {
 /// It times `rounds` events per concurrent request, and returns the peak resident memory in MiB.
 async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, backlog: usize) -> f64 {
     let (app, receiver) = app().await;
-    append(&app, "order", backlog, 4_000).await;
+    append(&app, "order", backlog, BACKLOG_KEYS).await;
     let mut database = app.connect().await;
     let mut count = async |sql: &'static str| -> i64 {
         sqlx::query_scalar(sql).fetch_one(&mut database).await.unwrap()
     };
-    let relay = app.serve();
 
+    // Relay the whole backlog before there is a subscription, so that only delivery is timed.
+    let relay = app.serve();
     eventually("the backlog is in the topic", async || {
         (count("SELECT count(*) FROM (TABLE countersign.outbox_waiting LIMIT 1) AS any_row").await
             == 0)
@@ -137,6 +148,7 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
         events as f64 / (requests[events - 1].at - requests[0].at + RECEIVER_LATENCY).as_secs_f64();
     let name = format!("concurrency_{concurrency}_backlog_{backlog}");
     report.value(&name, rate, "events/s");
+    // Ideally, each concurrent request delivers one event per `RECEIVER_LATENCY`.
     report.ratio(
         &format!("{name}_vs_ideal"),
         rate * RECEIVER_LATENCY.as_secs_f64() / concurrency as f64,

@@ -13,6 +13,7 @@ enum Event {
     None,
     /// The five columns of a hand-written outbox that Debezium reads.
     Plain,
+    /// A call of `countersign.append`.
     Ours,
 }
 
@@ -24,10 +25,11 @@ pub(crate) struct Appended {
     pub(crate) none: f64,
     pub(crate) plain: f64,
     pub(crate) ours: f64,
-    /// Multixacts created during the measurement.
+    /// Multixacts created during the measurement, which show that writers share row locks.
     pub(crate) multixacts: i32,
 }
 
+/// Runs each variant [`TURNS`] times, for the time `turn`, on `writers` connections.
 pub(crate) async fn measure(bench: &BenchOutbox, writers: usize, turn: Duration) -> Appended {
     let before = multixacts(bench).await;
     bench
@@ -67,13 +69,15 @@ pub(crate) async fn measure(bench: &BenchOutbox, writers: usize, turn: Duration)
     Appended { none, plain, ours, multixacts: multixacts(bench).await - before }
 }
 
-/// The multixacts created so far. The control file has the count only as of the last checkpoint.
+/// The multixacts created so far, as the age of the first id. `pg_control_checkpoint()` would have
+/// the count only as of the last checkpoint.
 async fn multixacts(bench: &BenchOutbox) -> i32 {
     let mut connection = bench.database.connect().await;
     let made = sqlx::query_scalar("SELECT mxid_age('1')").fetch_one(&mut connection);
     made.await.expect("a response")
 }
 
+/// Commits transactions until the deadline. Returns the connection, and their number.
 async fn write(mut connection: PgConnection, event: Event, until: Instant) -> (PgConnection, u64) {
     let mut transactions = 0;
     while Instant::now() < until {

@@ -1,9 +1,9 @@
-//! Debezium with its outbox router under Kafka Connect, on the five-column table that its users
-//! have.
+//! Measures Debezium as the peer that the relay is compared with. It runs with its outbox router
+//! under Kafka Connect, on the five-column table that its users have.
 //!
-//! Invariant: documents of the same size on the same server and broker, with the [`Tuning`] that
-//! suits the load. A first backlog warms the worker up; a second one is inserted while the connector is
-//! stopped, and timed by the topic's end offsets once the connector resumes.
+//! Invariant: it sends documents of the same size as the relay, on the same server and broker, with
+//! the [`Tuning`] that suits the load. A first backlog warms the worker up. A second one is
+//! inserted while the connector is stopped, and timed by the topic's end offsets once it resumes.
 
 use crate::setup::{
     BenchDatabase, Load, POLL_INTERVAL, ROUTER_TABLE, Topic, Topology, resident_mib, settle, until,
@@ -23,7 +23,7 @@ pub(crate) struct Worker {
     pub(crate) pid: u32,
 }
 
-/// What the connector's two waits are set for.
+/// The goal for which the connector's `linger.ms` and `poll.interval.ms` are set.
 #[derive(Clone, Copy)]
 pub(crate) enum Tuning {
     /// Kafka's default `linger.ms`, and a short poll.
@@ -32,6 +32,7 @@ pub(crate) enum Tuning {
     Latency,
 }
 
+/// Debezium's result: events per second, and the Connect worker's memory.
 pub(crate) struct Peer {
     pub(crate) rate: f64,
     pub(crate) resident_mib: f64,
@@ -42,7 +43,9 @@ pub(crate) struct Pipeline<'w> {
     worker: &'w Worker,
     pub(crate) database: BenchDatabase,
     pub(crate) topic: Topic,
+    /// The partition count, and how the publisher reaches the database.
     topology: Topology,
+    /// The connector's path in the worker's REST interface.
     path: String,
 }
 
@@ -100,6 +103,7 @@ impl<'w> Pipeline<'w> {
     }
 }
 
+/// Times the drain of one backlog, after a warm-up.
 pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
     let pipeline = Pipeline::start(worker, Topology::LOCAL).await;
     let Pipeline { database, topic, path, .. } = &pipeline;
@@ -108,12 +112,14 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
     worker.until_records(path, topic, first.into()).await;
     pipeline.stop().await;
     insert(database, load.events, load.aggregates).await;
+    // Flush earlier writes to disk, so that they do not slow the measurement.
     settle();
 
     let before = topic.records();
     pipeline.resume().await;
     until("a first record", Duration::from_millis(1), async || topic.records() > before).await;
 
+    // The records that arrived before the clock starts do not count.
     let (began, early) = (Instant::now(), topic.records());
     let end = before + u64::from(load.events);
     worker.until_records(path, topic, end).await;
@@ -139,6 +145,7 @@ async fn insert(database: &BenchDatabase, events: u32, aggregates: u32) {
 }
 
 impl Worker {
+    /// Waits until the topic has this many records. Panics if the connector fails first.
     async fn until_records(&self, path: &str, topic: &Topic, records: u64) {
         until("Debezium's records", POLL_INTERVAL, async || {
             let found = topic.records();
@@ -162,6 +169,7 @@ impl Worker {
         if task == "FAILED" { task } else { connector }.to_owned()
     }
 
+    /// Returns the response's body. A 404 is allowed, because a new connector has no status yet.
     async fn request(&self, method: &str, path: &str, body: &str) -> String {
         let mut stream = TcpStream::connect(&self.address).await.expect("the worker");
         let request = format!(

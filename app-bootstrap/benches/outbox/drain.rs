@@ -1,4 +1,5 @@
-//! A backlog through `countersign serve`, until its last event is recorded.
+//! Measures how fast `countersign serve` drains a backlog from the outbox into Kafka. An event is
+//! *recorded* once the relay has stored Kafka's acknowledgement in the database.
 
 use crate::report::Report;
 use crate::setup::{BenchOutbox, Load, POLL_INTERVAL, Topology, resident_mib, settle, until};
@@ -7,16 +8,20 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 pub(crate) struct Drained {
+    /// Events per second.
     pub(crate) rate: f64,
     pub(crate) resident_mib: f64,
 }
 
-/// From the first record in the topic to the last event recorded.
+/// Times the drain of `load`, which must be in the outbox already, from the first record in the
+/// topic to the last event recorded.
 pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
     let mut connection = bench.database.connect().await;
+    // Flush earlier writes to disk, so that they do not slow the measurement.
     settle();
     let mut relay = bench.command(&["serve"]).spawn().expect("started");
     until("a first record", Duration::from_millis(1), async || bench.topic.records() > 0).await;
+    // The records that arrived before the clock starts do not count.
     let (began, early) = (Instant::now(), bench.topic.records());
 
     // Polls the broker first, because polling for pending rows would load the database. Each poll
@@ -40,7 +45,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
     Drained { rate: (f64::from(load.events) - early as f64) / took.as_secs_f64(), resident_mib }
 }
 
-/// Compares a build with its baseline in five alternating turns.
+/// Compares a build with its baseline in five turns. `binaries` has the build first.
 pub(crate) async fn compare(
     binaries: [&Path; 2],
     topology: Topology,
@@ -50,6 +55,7 @@ pub(crate) async fn compare(
     let load = Load { events, aggregates: 4_000 };
     let mut rates = [Vec::new(), Vec::new()];
     for turn in 0..5 {
+        // The binaries take turns at going first.
         for index in [turn % 2, 1 - turn % 2] {
             let bench = BenchOutbox::with_binary(binaries[index], topology).await;
             bench.fill(load).await;

@@ -17,6 +17,7 @@ const WARM_UP: u32 = 50;
 /// Returns the median and the 99th percentile in milliseconds.
 pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
     let ends = bench.topic.ends();
+    // Flush earlier writes to disk, so that they do not slow the measurement.
     settle();
     let mut relay = bench.command(&["serve"]).spawn().expect("started");
     let (topic, broker) = (bench.topic.name.clone(), crate::setup::bootstrap());
@@ -55,7 +56,8 @@ pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
     [0.5, 0.99].map(percentile)
 }
 
-/// The ids of the next records after `ends`, and when each arrived.
+/// The ids of the next `wanted` records, and when each arrived. `ends` has the offset at which to
+/// start in each partition.
 pub(crate) fn watch(
     broker: &str,
     topic: &str,

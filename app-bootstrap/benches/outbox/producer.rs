@@ -1,9 +1,11 @@
-//! A bare producer: the same client library, broker, keys, bytes and partitions, and nothing else.
+//! Two baselines for the relay's throughput.
 //!
-//! A bare copy streams the table's rows into the same producer, without validating or recording
-//! them. That is the minimum work of any relay.
+//! The *bare producer* sends the outbox's events from memory. It has the relay's client library,
+//! broker, keys, bytes and partitions, and does nothing else. The *bare copy* streams the table's
+//! rows into the same producer, without validating them or storing the acknowledgements. That is
+//! the minimum work of any relay.
 //!
-//! Invariant: acknowledged by all replicas and idempotent, with settings for throughput; every
+//! Invariant: the producer is idempotent, waits for all replicas and is tuned for throughput. Every
 //! record is acknowledged before the clock stops.
 
 use crate::setup::{BenchOutbox, Topic, bootstrap, settle};
@@ -14,7 +16,8 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
 use std::time::{Duration, Instant};
 
-/// Key, document, id and partition; the lanes of a first destination are its partitions.
+/// Key, document, id and partition. The column `lane` numbers the partitions of all topics, so with
+/// a single topic it is the partition.
 type Record = (String, Vec<u8>, String, i32);
 const RECORDS: &str =
     "SELECT partition_key_text, envelope_bytes, event_id, lane FROM countersign.outbox_event";
@@ -39,12 +42,15 @@ pub(crate) async fn copy_rate(bench: &BenchOutbox) -> f64 {
     };
 
     let records = std::iter::from_fn(move || parts.blocking_recv()).flatten();
-    tokio::join!(read, measure(records)).1
+    let ((), rate) = tokio::join!(read, measure(records));
+    rate
 }
 
+/// Sends the records to a new topic, and returns their number per second.
 async fn measure(records: impl Iterator<Item = Record> + Send + 'static) -> f64 {
     let topic = Topic::create().await;
     let name = topic.name.clone();
+    // Flush earlier writes to disk, so that they do not slow the measurement.
     settle();
     let sent = tokio::task::spawn_blocking(move || send(&name, records)).await;
     let (total, took) = sent.expect("sent");
@@ -53,6 +59,7 @@ async fn measure(records: impl Iterator<Item = Record> + Send + 'static) -> f64 
     total as f64 / took.as_secs_f64()
 }
 
+/// Returns the number of records, and the time from the first acknowledgement to the last.
 fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
     let mut settings = ClientConfig::new();
     for (key, value) in [
@@ -70,7 +77,7 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
     let producer: ThreadedProducer<DefaultProducerContext> = settings.create().expect("a producer");
     // A flush would poll only ten times a second.
     // The client's own timeout bounds each delivery report.
-    let answered = || {
+    let wait_for_acknowledgements = || {
         while producer.in_flight_count() > 0 {
             std::thread::park_timeout(Duration::from_millis(1));
         }
@@ -78,10 +85,10 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
 
     let (mut total, mut began) = (0, Instant::now());
     for (key, value, id, partition) in records {
-        // Like a drain, it counts from the first record in the topic: a new producer waits half a
-        // second for that.
+        // As for the relay, the clock starts once the first record is in the topic. A new producer
+        // needs half a second for that.
         if total == 1 {
-            answered();
+            wait_for_acknowledgements();
             began = Instant::now();
         }
 
@@ -105,6 +112,6 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
         }
     }
 
-    answered();
+    wait_for_acknowledgements();
     (total, began.elapsed())
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 const JOB: &str = "database copy check";
-/// The source of the findings about copies.
+/// The name under which this job replaces its findings in the health report.
 const COPIES: &str = "database copies";
 /// The interval while the relay is waiting or refused.
 const RETRY: Duration = Duration::from_secs(1);
@@ -47,6 +47,8 @@ pub(crate) fn spawn(
     stores: &Stores,
 ) -> oneshot::Receiver<()> {
     let profile = live.get();
+    // The survey lists the groups' members. Its topic only limits the metadata that it fetches, and
+    // need not exist.
     let topic = profile.destinations.first().map(|destination| destination.topic.as_str());
     let watch = CopyWatch {
         profile: live.clone(),
@@ -62,6 +64,7 @@ pub(crate) fn spawn(
 }
 
 impl CopyWatch {
+    /// Signals `inspected` after the first check, and then repeats the checks forever.
     async fn run(mut self, inspected: oneshot::Sender<()>) {
         let mut is_refused = self.first_check().await;
         let _ = inspected.send(());
@@ -73,11 +76,14 @@ impl CopyWatch {
             let pause = if is_refused { RETRY } else { INTERVAL };
             IntervalTimer.sleep(pause).await;
             // The relay reports an outage, and the last finding stays meanwhile.
-            match self.check(&job, is_refused).await {
+            let must_inspect_groups = is_refused;
+            match self.check(&job, must_inspect_groups).await {
                 Ok(refused) => is_refused = refused,
                 Err(SurveyError::Store(error)) => round = Err(error),
                 Err(SurveyError::Brokers(_)) => {}
             }
+
+            // Tell the health report whether this round's database calls succeeded.
             job.check(round);
         }
     }
@@ -102,6 +108,8 @@ impl CopyWatch {
         job: &Liveness,
         must_inspect_groups: bool,
     ) -> Result<bool, SurveyError> {
+        // `job.call` runs a call under the watchdog. `enter_service` returns the reason to suspect
+        // a copy, or else records this process in the database.
         let refusal = match job.call(self.store.enter_service()).await? {
             Some(sign_of_copy) => Some(sign_of_copy.to_string()),
             None => self.refusal_by_rival(job, must_inspect_groups).await?,
@@ -132,6 +140,7 @@ impl CopyWatch {
         Ok(job.call(self.store.refusal()).await?.map(|refusal| refusal.to_string()))
     }
 
+    /// Adds the reason for the delay to the finding that the relay is still starting.
     fn report_wait(&self, error: &SurveyError) {
         let code = match error {
             SurveyError::Store(_) => code::STORE_AWAY,

@@ -31,6 +31,7 @@ impl JetStreamBroker {
     }
 }
 
+/// The destinations to whose subjects other outboxes publish under the same name.
 fn shared_destinations(profile: &Profile) -> Vec<String> {
     let names = profile.destinations.iter().map(|destination| destination.id.to_string());
     names.filter(|name| profile.shares_topic(name)).collect()
@@ -77,7 +78,12 @@ pub(crate) async fn probe(profile: &Profile) -> anyhow::Result<(Probe, Connectio
     Ok((Probe::run(&connection, &profile.stream_bindings()).await, connection))
 }
 
-/// One partition for each destination, after checking the streams unless `offline` is set.
+/// The partition counts that `contracts publish` stores: 1 for each destination, because a stream
+/// has no partitions.
+///
+/// # Errors
+/// Debezium publishes the events, or a stream is unusable. `offline` skips the check of the
+/// streams.
 pub(crate) async fn partitions(
     profile: &Profile,
     store: &PostgresStore,

@@ -18,6 +18,7 @@ pub(crate) fn open(path: &Path) -> anyhow::Result<JournalBroker> {
         opened => return Ok(opened?),
     };
 
+    // Copy the valid records to a file on the same file system, which then replaces the journal.
     let draft = tempfile::tempdir_in(path.parent().context("the journal has no directory")?)?;
     let whole = draft.path().join("whole");
     export_valid(path, &whole, Schemas::Registry(registry()), |_, _| {})?;

@@ -38,10 +38,12 @@ pub(crate) fn spawn(
     let store = stores.relay.clone();
     let metrics = runtime.metrics.clone();
     let queue = store.verifications_of(&runtime.worker);
-    let part = live.get().broker_part();
+    let broker_settings = live.get().broker_part();
     let health = runtime.health.clone();
 
-    runtime.spawn_reloadable(JOB, live, part, move |profile| {
+    // The job is built again whenever the broker's addresses or credentials change. It takes only
+    // the requests for destinations that this process serves.
+    runtime.spawn_reloadable(JOB, live, broker_settings, move |profile| {
         let mut verifier = open(profile, store.clone())?;
         let metrics = metrics.clone();
         verifier.queue = queue.clone();

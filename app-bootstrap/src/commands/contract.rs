@@ -27,6 +27,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<ExitCode> {
     let load = || config::load(file);
     match command {
+        // These subcommands are requests to the operator API.
         ContractsCommand::Action(action) => {
             let connect = |endpoint| operator::connect(endpoint, file, json);
             return Ok(action.0.run(connect).await?.into());
@@ -37,6 +38,7 @@ pub(super) async fn run(
         ContractsCommand::Check(required) => {
             let profile = load()?;
             check(&profile)?;
+            // Fail if a version lacks the compatibility that the command's options require.
             required.enforce(&profile.contracts, Some(incompatibilities))?;
         }
         ContractsCommand::Publish {
@@ -68,18 +70,22 @@ pub(super) fn check(profile: &Profile) -> anyhow::Result<()> {
     check_beside(profile, &[])
 }
 
-/// Like [`check`], without the compatibility of the `published` versions.
+/// Like [`check`], but skips the compatibility check of the `published` versions, each given as
+/// `NAME.vN`.
 pub(super) fn check_beside(profile: &Profile, published: &[String]) -> anyhow::Result<()> {
+    // A profile without destinations only consumes, so it has no contracts.
     if profile.destinations.is_empty() {
         return require_approved_features(profile);
     }
 
     publish::project(profile).check(Some(incompatibilities), published, || {
+        // This fails if a version lacks a usable schema for the schema registry.
         registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
         require_approved_features(profile)
     })
 }
 
+/// Adds the new versions to `contracts.lock`, and warns about the incompatible ones among them.
 async fn lock(profile: &Profile) -> anyhow::Result<()> {
     let earlier = incompatible::locked(profile);
     publish::project(profile).lock()?;
@@ -98,6 +104,8 @@ impl Publish {
             return require_approved_features(profile);
         }
 
+        // Returns each destination's topic, and the versions that the database had before, each
+        // with whether it is retired.
         let save = async |contracts: &[contracts::Contract]| {
             let store = operator::store(profile, &self.user)?;
             let existing = store.contract_retirements().await?;

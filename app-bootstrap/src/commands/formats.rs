@@ -1,5 +1,6 @@
-//! Runs the `journal` and `bundle` commands, which their formats' crates implement, and assigns
-//! their exit codes.
+//! Runs the `journal` and `bundle` commands, which other crates implement, and assigns their exit
+//! codes. A *journal* is an append-only file of events, and a *bundle* is a set of AsyncAPI
+//! contracts for NATS applications.
 
 use clap::Subcommand;
 use inbound_cli::{Exit, print_line, print_stderr};
@@ -55,11 +56,14 @@ pub(super) async fn bundle(command: Bundle, json: bool) -> io::Result<Exit> {
     }
 }
 
+/// Compares the streams and consumers that a bundle needs with the server's, or creates them.
+/// The last error decides the exit code.
 async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result<Exit> {
     let (resources, warnings, version) = match resources.resolve() {
         Ok(resolved) => resolved,
         Err(ResourcesError::Refused(Refused::Findings(findings))) => {
-            return print(&Report::of_findings(&findings, false));
+            let json = false;
+            return print(&Report::of_findings(&findings, json));
         }
         Err(error) => return Ok(fail(error, Exit::Usage)),
     };

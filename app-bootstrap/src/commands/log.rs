@@ -1,6 +1,7 @@
 //! Writes the log to standard error.
 //!
-//! Invariant: a command that a log line suggests acts on the deployment that logged it.
+//! Invariant: a command that a log line suggests acts on the deployment that logged it. The
+//! [`Target`] has the flags that select that deployment, such as `--profile`.
 
 use library_operator_api::target::Target;
 use serde_json::{Map, Value};

@@ -31,10 +31,13 @@ pub(super) async fn run(file: &Path, options: Migrate<Secret>) -> anyhow::Result
     if !store.platform().await?.missing_roles.is_empty() {
         return Ok(print_line(SINGLE_USER)?);
     }
+
+    // The migration is done, so this only prints the summary and the roles to grant.
     inbound_cli::migrate(async |_| Ok(())).await
 }
 
-/// Runs `migrate --only receipts`.
+/// Runs `migrate --only receipts`, for the database of a service that only consumes. A *receipt*
+/// records that it has applied an event.
 pub(super) async fn receipts(file: &Path, user: &Database<Secret>) -> anyhow::Result<()> {
     let profile = &config::load_for_database(file, user.database.as_ref())?;
     let store = open_as_owner(profile, user)?;
@@ -84,6 +87,7 @@ pub(super) fn open_as_owner(
     ))
 }
 
+/// Migrates the schema, and then imports layout 1's tables if `from` finds any.
 pub(super) async fn apply(
     file: &Path,
     store: &PostgresStore,
@@ -91,18 +95,22 @@ pub(super) async fn apply(
     mut report: impl FnMut(MigrationProgress) + Send,
 ) -> anyhow::Result<()> {
     store.migrate_schema(&mut report).await?;
-    // Layout 1 kept contracts and topics in its profile, not in the database.
+
+    // Layout 1 kept contracts and topics in its profile, not in the database. If the import needs
+    // them, they are published from the current profile, and the import is repeated.
     if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, &mut report).await? {
         let profile = &config::load(file).context(reason.clone())?;
         let save = async |contracts: &[contracts::Contract]| {
             let mode = publish::PublishMode::Online;
-            Ok((
+            let bindings =
                 publish::publish(profile, store, contracts, mode, publish::AddedPartitions::Unused)
-                    .await?,
-                Vec::new(),
-            ))
+                    .await?;
+            let earlier_versions = Vec::new();
+            Ok((bindings, earlier_versions))
         };
-        let published = publish::project(profile).publish(true, save).await;
+
+        let writes_lock = true;
+        let published = publish::project(profile).publish(writes_lock, save).await;
         published.context(reason)?;
         if let Layout1Import::NeedsContracts(reason) = store.import_layout1(from, report).await? {
             bail!(reason);

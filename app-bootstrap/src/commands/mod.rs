@@ -92,6 +92,7 @@ impl Cli {
     pub fn parse_arguments() -> Self {
         let mut command = help::grouped(Self::command());
         let arguments = command.get_matches_mut();
+        // Commands that messages suggest repeat flags such as `--profile` and `--server`.
         inbound_cli::remember_target(&arguments);
         let parsed = Self::from_arg_matches(&arguments);
         parsed.unwrap_or_else(|error| error.format(&mut command).exit())
@@ -138,6 +139,8 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let connect = |endpoint| operator::connect(endpoint, profile, json);
 
     match cli.command {
+        // Two forms of `migrate` need no outbox: printing the SQL, and creating only the tables in
+        // which a consuming service records the events that it has applied (its receipts).
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
             let statement = if options.script.is_receipts_only() {
                 receipts_script()
@@ -189,6 +192,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     }
 }
 
+/// Runs one of the basic commands. A profile that configures only NATS handles some of them itself.
 async fn dispatch(
     command: Command<Secret>,
     profile: &Path,
@@ -230,6 +234,7 @@ async fn dispatch(
     Ok(ExitCode::SUCCESS)
 }
 
+/// Prints the build and the settings of each running process, which it serves on a Unix socket.
 async fn describe(profile: &Profile, json: bool) -> anyhow::Result<Exit> {
     let directory = &profile.runtime_directory;
     let sockets = sockets(directory)
@@ -241,6 +246,8 @@ async fn describe(profile: &Profile, json: bool) -> anyhow::Result<Exit> {
     inbound_cli::describe(&profile.file, &sockets, descriptor, json).await
 }
 
+/// Prints this build's *cards*, each of which names a capability and how far it is qualified for
+/// production, and whether the build has the versions that CI has tested.
 fn print_cards(json: bool) -> anyhow::Result<()> {
     let cards = cards();
     let status = Status::of_this_build();

@@ -1,6 +1,7 @@
 //! `migrate`, `status`, `config`, `preflight` and `describe` for a profile with a `[nats]` table.
 //!
-//! Such a profile configures a NATS executor, either alone or together with an outbox.
+//! Such a profile configures an *executor*, which runs the request and reply operations of AsyncAPI
+//! contracts over NATS. If it configures an outbox too, the usual commands handle it instead.
 
 use crate::config::{self, Nats, Secret, keys};
 use crate::runtime::nats as executor;
@@ -106,7 +107,8 @@ pub(super) async fn status(
     }
 }
 
-/// Fails after a harmful change to the executor's tables in PostgreSQL.
+/// Fails if one of the executor's tables in PostgreSQL, named `interaction_*`, was altered in a way
+/// that breaks it.
 async fn check_tables(nats: &Nats) -> anyhow::Result<()> {
     let Some(url) = nats.database.as_ref() else {
         return Ok(());

@@ -34,6 +34,7 @@ pub(super) fn connect(
         return Ok(session(Box::new(Caller::There { server, token })));
     }
 
+    // Without a server, the operator API runs in this process, directly on the database.
     let url = endpoint.user.database.as_ref();
     if url.is_none() && config::Nats::load_alone(profile)?.is_some() {
         return Err(super::nats_profile::no_outbox(profile));
@@ -45,13 +46,16 @@ pub(super) fn connect(
 
     // A user with the database's credentials could make any change in SQL, so nothing is denied.
     let router = local(operators, Principal::owner(local_user()?));
-    // The profile's name for the deployment may not be that of another database.
+
+    // The API reports the profile's name for the deployment, unless `--database` may have selected
+    // another deployment.
     let router = match url {
         None => profile.installation().describe(router),
         Some(_) => router,
     };
 
-    // Without a profile file, `--database` gets the defaults of a development profile.
+    // Without a profile file, `--database` gets the defaults of a development profile. That says
+    // nothing about the database, so it does not count here.
     let is_for_development =
         profile.environment == Environment::Development && profile.file.is_file();
     let client = Local {
@@ -59,7 +63,8 @@ pub(super) fn connect(
         development: is_for_development.then(|| store.clone()),
     };
 
-    // A verification reads payloads, which only the relay's database user may do.
+    // A verification compares a topic with the outbox. It reads payloads, which only the relay's
+    // database user may do.
     let verifier = move || {
         let profile = config::load(&profile.file)?;
         let relay = database::open(&profile, database::DATABASE, &profile.database)?;

@@ -1,8 +1,8 @@
 //! `countersign prepare`: the steps before a rollout, ordered so that a failed check changes as
 //! little as possible.
 //!
-//! Invariant: publishing changes what running relays send, so it comes after every check that does
-//! not depend on it.
+//! Invariant: publishing, which stores the contracts and destinations in the database, changes what
+//! running relays send. So it comes after every check that does not depend on it.
 
 use super::preflight::{self, Stage};
 use super::publish::AddedPartitions;
@@ -23,7 +23,9 @@ pub(super) async fn run(
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let owner = migrate::open_as_owner(profile, &user)?;
-    // The database may have no tables yet. Preflight reports any other failure.
+
+    // Check the contract files. With `json`, `divert_prose` keeps a step's text off standard
+    // output. The database may have no tables yet. Preflight reports any other failure.
     let published = owner.contracts().await.unwrap_or_default();
     let published =
         Vec::from_iter(published.iter().map(|it| format!("{}.v{}", it.name, it.version)));
@@ -34,6 +36,7 @@ pub(super) async fn run(
         return Ok(Exit::NotReady.into());
     }
 
+    // Every URL in the profile must lead to the database that is about to be migrated.
     let owner_key = if user.database.is_some() { "--database" } else { database::DATABASE };
     for ((key, url), _) in preflight::database_users(profile) {
         if key != owner_key && !owner.is_same_database(&database::open(profile, key, url)?).await? {
@@ -88,6 +91,7 @@ fn advise_rerun(error: anyhow::Error) -> anyhow::Error {
     if is_unknown { error.context("the outcome is unknown; run the command again") } else { error }
 }
 
+/// Grants the user of each database URL in the profile the roles that it needs and lacks.
 async fn grant_roles(profile: &Profile, owner: &PostgresStore) -> anyhow::Result<()> {
     for ((key, url), roles) in preflight::database_users(profile) {
         let grantee = database::open(profile, key, url)?;

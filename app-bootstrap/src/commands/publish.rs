@@ -1,5 +1,6 @@
 //! Wires `contracts publish`: checks the topics or streams, and stores the bindings and contracts
-//! in PostgreSQL.
+//! in PostgreSQL. A *contract* is a versioned event type, and a *binding* maps a destination to its
+//! topic and partition count.
 
 use super::registry;
 pub(crate) use super::registry::PublishMode;
@@ -32,6 +33,7 @@ fn remedy(failure: &Failure) -> &'static str {
     }
 }
 
+/// The part of the profile that the `contracts` commands need.
 pub(crate) fn project(profile: &Profile) -> Project<'_> {
     Project {
         profile: &profile.file,
@@ -41,6 +43,7 @@ pub(crate) fn project(profile: &Profile) -> Project<'_> {
     }
 }
 
+/// Publishes `contracts` and the profile's destinations, and returns the stored bindings.
 pub(crate) async fn publish(
     profile: &Profile,
     store: &PostgresStore,
@@ -52,6 +55,7 @@ pub(crate) async fn publish(
         anyhow::bail!(reason);
     }
 
+    // Build the desired state from the files, and refuse an edit of a published version.
     project(profile).check_destinations(contracts)?;
     let registrations = registry::registrations(profile, contracts)?;
     let mut desired = profile.desired_catalog(contracts)?;
@@ -60,6 +64,8 @@ pub(crate) async fn publish(
     let mut plan = Plan::new(store, desired).await?;
     plan.require_unedited()?;
 
+    // Find the partition counts. Added partitions are used only after `groups` have read the
+    // earlier events.
     let offline = mode == PublishMode::Offline;
     let is_kafka = profile.broker() == BrokerKind::Kafka;
     let groups = kafka::topics::handover_groups(profile, store).await?;
@@ -72,11 +78,14 @@ pub(crate) async fn publish(
         }
         plan.set_partitions(&counts)?;
     }
+
+    // Look up the schema registry's ids of the new versions, which are stored with them.
     if !offline {
         plan.set_pins(registry::new_pins(profile, store, registrations, mode).await?);
     }
 
     let report = |note| match note {
+        // Only Kafka topics have partitions.
         Note::AddedPartitions(..) if !is_kafka => {}
         note => print_stderr(format_args!("note: {note}")),
     };

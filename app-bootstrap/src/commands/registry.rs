@@ -42,11 +42,15 @@ pub(super) struct Registration<'c> {
 /// Runs `contracts add`.
 pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<()> {
     let project = super::publish::project(profile);
+
+    // Take the schema from `--proto`, `--subject`, `--avro` or `--schema`. A contract without a
+    // registry schema needs nothing more from this module.
     let mut schema = match (&add.proto, &add.subject) {
         (Some(file), _) => read_protobuf(file).map_err(Error::msg)?,
         (_, Some(subject)) => {
             let latest = client(profile)?.latest(subject).await;
             let (schema, rules) = latest.with_context(|| format!("subject {subject}"))?;
+            // The relay does not run the registry's data rules, such as field encryption.
             rules.for_writing().require_none(subject)?;
             schema
         }
@@ -64,6 +68,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
         "a JSON Schema with references cannot be copied from a subject; save its files and use --schema"
     );
 
+    // Derive the contract's own JSON Schema, which validates the payloads that are appended.
     schema.message = add.message.clone().unwrap_or_default();
     let derived = contract_of(&mut schema).map_err(Error::msg)?;
     if let Some(name) = add.to.as_deref().filter(|name| {
@@ -195,6 +200,8 @@ pub(super) fn registrations<'c>(
                     format.as_str()
                 ),
             };
+
+            // Fail now if the relay could not encode with this schema.
             encoder(&schema).map_err(|error| anyhow!("{}: {error}", contract.stem()))?;
 
             let subject = subjects.assign(Candidate {
@@ -212,6 +219,7 @@ pub(super) fn registrations<'c>(
 }
 
 impl Registration<'_> {
+    /// This version's pin for its type of schema, if it has one.
     pub(super) fn pin_in<'p>(&self, pins: &'p [SchemaPin]) -> Option<&'p SchemaPin> {
         pins.iter().find(|pin| {
             pin.contract == version_key(self.contract)
@@ -219,6 +227,7 @@ impl Registration<'_> {
         })
     }
 
+    /// Adds the remedy to an error. A version that is not pinned yet can still be withdrawn.
     fn explain(&self, profile: &Profile, error: PinError<RegistryError>, is_pinned: bool) -> Error {
         let advise = |error: Error| match withdrawal_advice(&profile.contracts, self.contract) {
             Some(advice) if !is_pinned => anyhow!("{error:#}\n{advice}"),

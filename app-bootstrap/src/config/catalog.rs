@@ -1,4 +1,6 @@
-//! Reads the desired catalog from a profile and its contract files.
+//! Builds the *catalog* that `contracts publish` should store in the database: each destination's
+//! binding to its topic, from the profile, and each version of an event type (a contract), from the
+//! contract files.
 
 use super::Profile;
 use application_core::catalog::{Binding, Catalog, ContractVersion, Desired};
@@ -47,6 +49,8 @@ impl Profile {
         bindings
     }
 
+    /// Adds the settings in each contract's file: its record format, whether an append must supply
+    /// a sequence number, and whether an append locks its aggregate.
     fn versions(&self, contracts: &[Contract]) -> Result<Vec<ContractVersion>, Findings> {
         let formats = contracts::formats(&self.contracts, contracts)?;
         let sequences = contracts::required_sequences(&self.contracts, contracts)?;
@@ -56,9 +60,10 @@ impl Profile {
             let mut version = ContractVersion::new(contract.into());
             version.format = formats[&version.key()].clone();
 
-            // The demo's contracts have no files, and so no rule.
+            // The demo's contracts have no files, so they keep the defaults.
             version.requires_sequence = sequences.get(&version.key()) == Some(&true);
-            version.locks_aggregates &= locks.get(&version.key()) != Some(&false);
+            let opts_out_of_locks = locks.get(&version.key()) == Some(&false);
+            version.locks_aggregates &= !opts_out_of_locks;
             version
         });
         Ok(versions.collect())

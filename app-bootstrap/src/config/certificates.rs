@@ -13,6 +13,8 @@ impl Profile {
         let given = self.settings.iter().filter(|setting| setting.value.is_some());
         given.filter_map(|setting| {
             let name = setting.name.as_str();
+
+            // Find the setting with the certificate's private key. Other settings are skipped.
             let key = match &setting.value {
                 Some(Value::Secret(_)) => format!("{}.key", name.strip_suffix(".certificate")?),
                 _ if name == keys::NATS_CERTIFICATE_FILE.name => {

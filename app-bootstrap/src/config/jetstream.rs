@@ -12,7 +12,8 @@ use domain_core::topic::StreamSubject;
 use outbound_messaging_nats::jetstream::{Binding, Bindings};
 use std::collections::BTreeSet;
 
-/// The keys of `[nats]` that describe the connection. The others belong to operations.
+/// The keys of `[nats]` that describe the connection. The others configure the separate feature
+/// of request and reply operations.
 pub(super) const CONNECTION_KEYS: [&str; 11] = [
     keys::NATS_SERVERS.name,
     keys::NATS_CREDENTIALS_FILE.name,
@@ -44,6 +45,7 @@ const DESTINATION_KEYS: [&str; 9] = [
 const DEFAULT_RECORD_BYTES: u64 = 1 << 20;
 
 impl Profile {
+    /// Each destination's stream and subject, with the requirements on that stream.
     pub(crate) fn stream_bindings(&self) -> Bindings {
         let bindings = self.destinations.iter().filter_map(|destination| {
             let target = StreamSubject::parse(&destination.topic)?;
@@ -79,6 +81,8 @@ impl Profile {
 
 /// The destinations that have a `stream` or a `subject`, even an invalid one.
 pub(super) fn destinations(values: Values<'_>) -> BTreeSet<&str> {
+    // A setting has a line only if the file sets it. `entry_in` gives the NAME of
+    // `destinations.NAME.KEY`.
     let written = values.0.all().iter().filter(|setting| setting.line.is_some());
     written
         .filter_map(|setting| {

@@ -105,6 +105,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
         converted.contracts.extend(files);
     }
 
+    // This key selected SQLite, for which there are no profiles any more.
     if old.contains_key("store.path") {
         converted.notes.push(
             "No profile was written: `serve` needs PostgreSQL and Kafka. \
@@ -154,6 +155,7 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
         new.insert("kafka.evidence".into(), path.display().to_string().into());
     }
 
+    // The old profile could keep the addresses in a separate file.
     if let Some(Value::String(path)) = old.remove("endpoints-file") {
         let mut endpoints = Keys::new();
         if let Some(table) =
@@ -171,6 +173,7 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
         notes.push(format!("Set DATABASE_URL to the database.url of {path}."));
     }
 
+    // One retention period replaces two, so it is the longer one.
     let periods = ["audit-retention", "replay-horizon"]
         .into_iter()
         .filter_map(|key| old.remove(&format!("outbox.retention.{key}")));
@@ -187,7 +190,8 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
     Ok(new)
 }
 
-/// The two files of one manifest's contract, by name.
+/// Converts one manifest into a contract's two files, its terms in TOML and its schema.
+/// Returns the name and the content of each.
 fn contract(file: &Path) -> anyhow::Result<[(String, String); 2]> {
     let manifest: Manifest = serde_saphyr::from_str(&read(file, CONTRACT)?)?;
     let schema_file = file.with_file_name("").join(&manifest.payload_schema.file);
@@ -233,6 +237,7 @@ fn render(keys: &Keys) -> anyhow::Result<String> {
     Ok(sections.collect())
 }
 
+/// The keys under `[app.messaging]`, or `None` if this is no layout 1 profile.
 fn old_keys(table: Table) -> Option<Keys> {
     let mut keys = Keys::new();
     flatten("", table.get("app")?.get("messaging")?.as_table()?.clone(), &mut keys);

@@ -89,6 +89,7 @@ pub(crate) fn load_for_database(
 #[derive(Clone, Copy)]
 enum Needs<'a> {
     Everything,
+    /// Only the database, with the URL of `--database` if there is one.
     Database(Option<&'a Secret>),
 }
 
@@ -118,7 +119,11 @@ pub fn parse(text: &str, file: &Path) -> Result<Profile, Vec<Problem>> {
 }
 
 fn parse_for(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, Vec<Problem>> {
+    // A profile of the first prototype gets one error, which says how to convert it.
     layout1::reject(text)?;
+
+    // Kafka's keys are declared as required, which does not hold with JetStream or a PostgreSQL
+    // log.
     let (mut settings, mut problems) = read::read(text)?;
     jetstream::replace_kafka_defaults(&mut settings, &mut problems);
 
@@ -126,6 +131,7 @@ fn parse_for(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, Vec<P
     log::drop_kafka_requirements(Values(&index), &mut problems);
     problems.extend(validate::profile(Values(&index)));
 
+    // `--database` stands in for a missing `database`, and the brokers' keys may be missing too.
     if let Needs::Database(url) = needs {
         for setting in settings.iter_mut().filter(|setting| keys::DATABASE.matches(&setting.name)) {
             setting.value = setting.value.take().or(url.cloned().map(Value::Secret));
@@ -143,6 +149,7 @@ fn parse_for(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, Vec<P
 
 const VALIDATED: &str = "the profile was validated";
 
+/// Converts settings that have passed validation into typed fields.
 fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
     for setting in &mut settings {
         if keys::RUNTIME_DIRECTORY.matches(&setting.name) {

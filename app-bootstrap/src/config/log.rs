@@ -69,6 +69,7 @@ pub(super) fn first_destination(values: Values<'_>) -> Option<&str> {
 
 /// The name of every destination, valid or not.
 fn destinations(values: Values<'_>) -> impl Iterator<Item = &str> {
+    // Every destination has a setting for `broker`, even if the file omits the key.
     values.0.all().iter().filter_map(|setting| keys::DESTINATION_BROKER.entry_in(&setting.name))
 }
 
@@ -115,6 +116,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     }
 
     let applicable = applicable_keys(values);
+    // A setting has a line only if the file sets it.
     let written = values.0.all().iter().filter(|setting| setting.line.is_some());
     for setting in written.filter(|setting| !applicable.contains(&setting.name)) {
         let remedy = if keys::KAFKA_CONSUMER_MEMORY.matches(&setting.name) {
@@ -127,6 +129,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     }
 }
 
+/// `first` is a destination that has a `broker`, for the error message.
 fn check_destination(validation: &mut Validation<'_>, name: &str, first: &str) {
     let values = validation.values;
     let broker = keys::DESTINATION_BROKER.of(name);
@@ -203,6 +206,7 @@ mod tests {
             }
         }
 
+        // Every key that concerns Kafka is refused.
         let names = KEYS.iter().map(|key| key.name);
         let of_kafka =
             |name: &&str| ["kafka", "registry", "cdc"].iter().any(|part| name.contains(part));

@@ -21,6 +21,7 @@ const CLIENT_ID: &str = login_key(keys::KAFKA_OAUTH_CLIENT_ID);
 const CLIENT_SECRET: &str = login_key(keys::KAFKA_OAUTH_CLIENT_SECRET);
 const EXTENSIONS: &str = login_key(keys::KAFKA_OAUTH_EXTENSIONS);
 const REGION: &str = login_key(keys::KAFKA_AWS_REGION);
+/// Keys that a table must set together.
 const PAIRS: [[&str; 2]; 3] =
     [[USERNAME, PASSWORD], [CERTIFICATE, KEY], [CLIENT_ID, CLIENT_SECRET]];
 
@@ -151,6 +152,7 @@ impl LoginKind {
         }
     }
 
+    /// Whether a key of a login table would have no effect with this kind of login.
     fn ignores(self, key: &str) -> bool {
         match key.split('.').next() {
             Some(USERNAME | PASSWORD) => !self.required_keys().contains(&key),
@@ -243,7 +245,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         );
     }
 
-    let scheme = values.find(keys::KAFKA_OAUTH_TOKEN_URL).and_then(|url| url.get(..5));
+    let scheme = values.find(keys::KAFKA_OAUTH_TOKEN_URL).and_then(|url| url.get(.."http:".len()));
     if production && scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:")) {
         validation.reject(keys::KAFKA_OAUTH_TOKEN_URL, "must be an https URL in production");
     }
@@ -256,6 +258,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     }
 }
 
+/// Rejects a table's missing, unused and malformed keys. Only `[kafka]` has `required` ones,
+/// because the narrower tables inherit them.
 fn check_table(validation: &mut Validation<'_>, table: &str, kind: LoginKind, required: &[&str]) {
     let keys: BTreeMap<_, _> = validation.values.written_in(table).collect();
     let login = kind.as_str();
@@ -300,6 +304,7 @@ fn check_value(key: &str, text: &str) -> Result<(), LoginError> {
     }
 }
 
+/// The names of a subscription's login tables: its own, and that of its dead letters.
 pub(super) fn tables_of(subscription: &str) -> [String; 2] {
     ["kafka", "dead-letter-kafka"].map(|table| format!("subscriptions.{subscription}.{table}"))
 }

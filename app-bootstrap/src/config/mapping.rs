@@ -52,6 +52,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             );
         }
 
+        // Each key is checked in a mapping of its own, so that an error names that key.
         let listed = values.list(keys::SUBSCRIPTION_CONTRACTS.of(name));
         let mut check = |key: String, mapping: Mapping| {
             if let Err(findings) = mapping.check(|id, _| listed.iter().any(|other| other == id)) {
@@ -103,6 +104,7 @@ fn ignores_id_header(values: Values<'_>, subscription: &str) -> bool {
     values.find(keys::SUBSCRIPTION_ID_HEADER.of(subscription)) == Some("ignore")
 }
 
+/// The mapping of the `types` key, whose entries have the form `TYPE=CONTRACT`.
 fn event_types(values: Values<'_>, subscription: &str) -> Mapping {
     values
         .list(keys::SUBSCRIPTION_TYPES.of(subscription))

@@ -200,12 +200,13 @@ fn check_sso(validation: &mut Validation<'_>) {
         }
     }
 
-    let plain_http = !validation.is_production();
+    // Returns `None` unless the URL is protected in transit, and has no query or fragment.
+    let allows_local_http = !validation.is_production();
     let parse = |text: &str| {
         let url = Url::parse(text).ok()?;
         let is_local = matches!(url.host_str()?, "localhost" | "127.0.0.1" | "[::1]");
         let is_private =
-            url.scheme() == "https" || (url.scheme() == "http" && plain_http && is_local);
+            url.scheme() == "https" || (url.scheme() == "http" && allows_local_http && is_local);
         (is_private && url.query().is_none() && url.fragment().is_none()).then_some(url)
     };
 
@@ -227,6 +228,7 @@ fn check_sso(validation: &mut Validation<'_>) {
     }
 }
 
+/// A role reaches all destinations and tenants unless it lists some.
 fn role(values: Values<'_>, name: &str) -> Role {
     let permissions = values.get(keys::ROLE_PERMISSIONS.of(name)).iter();
     Role {

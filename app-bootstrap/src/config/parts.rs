@@ -171,8 +171,9 @@ impl Profile {
             }
         }
 
-        // The list of settings must match the fields above. It keeps the login of a subscription
-        // that only one of the two profiles has.
+        // `settings` has the same values as a flat list, for showing and comparing profiles, so it
+        // must match the fields above. The login of a subscription that only one of the two
+        // profiles has is not taken.
         let is_in_both =
             |name: &str| self.subscription(name).and(newer.subscription(name)).is_some();
         let is_taken = |setting: &Setting| {
@@ -187,7 +188,7 @@ impl Profile {
     }
 
     /// The keys whose values differ in `other`.
-    /// A subscription that only one of them has is named once.
+    /// A subscription that only one of them has is named by its table, instead of by each key.
     pub(crate) fn differences(&self, other: &Self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for (this, that) in [(self, other), (other, self)] {

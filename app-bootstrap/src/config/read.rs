@@ -51,6 +51,9 @@ pub struct Setting {
     pub line: Option<usize>,
 }
 
+/// The leaves by their dotted names. TOML can spell one name in several ways.
+type LeavesByName<'l, 't> = BTreeMap<String, Vec<&'l Leaf<'t>>>;
+
 /// Returns a setting for every declared key, and the errors. An invalid setting has no value.
 ///
 /// # Errors
@@ -60,26 +63,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
     let line_breaks: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
     let line = |span: Range<usize>| 1 + line_breaks.partition_point(|at| *at < span.start);
 
-    // Text pasted from a web page often has these, and they are invisible in an editor.
-    let spaces = text.match_indices('\u{a0}');
-    let non_breaking: BTreeSet<usize> = spaces.map(|(at, _)| line(at..at)).collect();
-
-    let mut problems: Vec<_> = errors
-        .iter()
-        .map(|error| {
-            let line = error.span().map(line);
-            let hint = if line.is_some_and(|line| non_breaking.contains(&line)) {
-                "; this line contains a non-breaking space"
-            } else {
-                ""
-            };
-            Problem {
-                line,
-                key: String::new(),
-                what: format!("invalid TOML: {}{hint}", error.message()),
-            }
-        })
-        .collect();
+    let mut problems = syntax_problems(text, &errors, line);
 
     let mut leaves = Vec::new();
     flatten(&mut Vec::new(), table.get_ref(), &mut leaves).map_err(|span| {
@@ -92,11 +76,12 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         }]
     })?;
 
-    let mut by_name = BTreeMap::<_, Vec<_>>::new();
+    let mut by_name = LeavesByName::new();
     for leaf in &leaves {
         by_name.entry(leaf.path.join(".")).or_default().push(leaf);
     }
 
+    // Some defaults depend on the environment, so it is read first.
     let production = leaves.iter().any(|leaf| {
         let value = leaf.value.map(Spanned::get_ref);
         leaf.path == [ENVIRONMENT.name]
@@ -132,6 +117,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         }
     }
 
+    // Only a profile that reads another service's topic can do without destinations.
     let reads_a_topic =
         leaves.iter().any(|leaf| matches!(leaf.path[..], ["subscriptions", _, "topic"]));
     if names_in("destinations").is_empty() && !reads_a_topic {
@@ -147,6 +133,32 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
     report_unknown_keys(&leaves, &settings, line, &mut problems);
     problems.sort_by_key(|problem| problem.line.unwrap_or(usize::MAX));
     Ok((settings, problems))
+}
+
+/// A problem for each error of the TOML parser. `line` finds the line of a span of `text`.
+fn syntax_problems(
+    text: &str,
+    errors: &[toml::de::Error],
+    line: impl Fn(Range<usize>) -> usize,
+) -> Vec<Problem> {
+    // Text pasted from a web page often has these, and they are invisible in an editor.
+    let spaces = text.match_indices('\u{a0}');
+    let non_breaking: BTreeSet<usize> = spaces.map(|(at, _)| line(at..at)).collect();
+
+    let problem = |error: &toml::de::Error| {
+        let line = error.span().map(&line);
+        let hint = if line.is_some_and(|line| non_breaking.contains(&line)) {
+            "; this line contains a non-breaking space"
+        } else {
+            ""
+        };
+        Problem {
+            line,
+            key: String::new(),
+            what: format!("invalid TOML: {}{hint}", error.message()),
+        }
+    };
+    errors.iter().map(problem).collect()
 }
 
 /// Adds a problem for each value that belongs to no setting.
@@ -217,7 +229,7 @@ fn flatten<'t>(
 fn read_setting(
     key: &'static Key,
     place: &[&str],
-    leaves: &BTreeMap<String, Vec<&Leaf<'_>>>,
+    leaves: &LeavesByName<'_, '_>,
     production: bool,
     line: impl Fn(Range<usize>) -> usize,
     problems: &mut Vec<Problem>,

@@ -1,4 +1,5 @@
-//! The `[registry]` table.
+//! Reads and validates the `[registry]` table of the configuration file, and builds the client of
+//! that schema registry.
 
 use super::Secret;
 use super::keys;
@@ -35,21 +36,24 @@ impl RegistrySettings {
     }
 }
 
+/// Rejects an unusable URL, conflicting credentials, and other keys that need a registry.
+/// `find` gives a key's valid value, whereas `is_written` also holds for an invalid one.
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
-    let key = keys::REGISTRY_URL;
-    match values.find(key) {
-        None if !values.is_written(key) && values.written_in("registry").next().is_some() => {
-            validation.reject(key, "missing; the other keys of [registry] need it")
+    let url_key = keys::REGISTRY_URL;
+    match values.find(url_key) {
+        None if !values.is_written(url_key) && values.written_in("registry").next().is_some() => {
+            validation.reject(url_key, "missing; the other keys of [registry] need it")
         }
         Some(url)
             if url.contains(['@', '?', '#'])
                 || !url.starts_with("https://") && !url.starts_with("http://") =>
         {
-            validation.reject(key, "must be an http or https URL without credentials or a query");
+            validation
+                .reject(url_key, "must be an http or https URL without credentials or a query");
         }
         Some(url) if values.is_production() && !url.starts_with("https://") => {
-            validation.reject(key, "must be an https URL in production")
+            validation.reject(url_key, "must be an https URL in production")
         }
         _ => {}
     }
@@ -70,7 +74,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     }
 
     let is_plain = |url: &str| url.starts_with("http://");
-    if values.is_written(certificate) && values.find(key).is_some_and(is_plain) {
+    if values.is_written(certificate) && values.find(url_key).is_some_and(is_plain) {
         validation.reject(certificate, "needs an https URL in registry.url");
     }
 
@@ -80,7 +84,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             (keys::SUBSCRIPTION_TYPE_FROM.of(name), "schema"),
             (keys::SUBSCRIPTION_UNIONS.of(name), "unwrap"),
         ] {
-            if values.find(setting) == Some(value) && !values.is_written(key) {
+            if values.find(setting) == Some(value) && !values.is_written(url_key) {
                 validation.reject(setting, "needs registry.url");
             }
         }

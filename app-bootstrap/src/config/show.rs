@@ -67,8 +67,8 @@ pub fn reference() -> String {
     text
 }
 
-/// A key whose default is applied by the code that reads it ends its description with "Defaults to
-/// VALUE."
+/// One key's row in the reference. A key whose default is applied by the code that reads it ends
+/// its description with "Defaults to VALUE.", which moves to the column of defaults.
 fn row(key: &Key) -> String {
     let (description, fallback) =
         key.about.split_once(" Defaults to ").unwrap_or((key.about, "none"));

@@ -1,4 +1,9 @@
-//! Typed access to parsed settings, and the collection of validation errors.
+//! Typed access to the parsed settings of a profile (the configuration file), and the collection of
+//! validation errors.
+//!
+//! Every declared key has a setting, which has a line only if the file sets it. `ALWAYS_SET` marks
+//! a key that is required or has a default. A key such as `subscriptions.*.url` has a setting for
+//! each name that `*` stands for.
 
 use super::index::Settings;
 use super::keys;
@@ -54,6 +59,7 @@ impl<'s> Values<'s> {
 
     /// The name of every subscription, valid or not.
     pub(super) fn subscriptions(self) -> impl Iterator<Item = &'s str> {
+        // Any key of a subscription would do, because each has a setting even if it is omitted.
         self.0.all().iter().filter_map(|setting| keys::SUBSCRIPTION_URL.entry_in(&setting.name))
     }
 

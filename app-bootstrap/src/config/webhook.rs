@@ -11,8 +11,8 @@ const VALIDATED: &str = "the profile was validated";
 
 /// Time to record a request's result after its timeout.
 const DRAIN_MARGIN: Duration = Duration::from_secs(5);
-/// A drain blocks the polling thread, and the group evicts a member that does not poll for two
-/// minutes.
+/// The longest wait for the requests in flight when partitions are given up. It blocks the polling
+/// thread, and the consumer group evicts a member that does not poll for two minutes.
 const LONGEST_DRAIN: Duration = Duration::from_secs(65);
 
 /// Where a subscription's events go.

@@ -134,6 +134,7 @@ impl Evidence {
 
 impl Status {
     pub(crate) fn of_this_build() -> Self {
+        // A build with the test feature `qualification` is never a release.
         let stamp = option_env!("COUNTERSIGN_STAMP").filter(|_| !card_files::QUALIFICATION);
         Self::new(Evidence::of_this_build(), stamp)
     }
@@ -213,6 +214,7 @@ mod tests {
     #[test]
     fn every_client_crate_is_pinned_to_its_locked_version() {
         let manifest: toml::Table = include_str!("../../Cargo.toml").parse().unwrap();
+        // The pins are under a target that never matches, so they only constrain the versions.
         let pins = &manifest["target"]["cfg(any())"]["dependencies"];
         let mut crates = client_versions();
         crates.remove("librdkafka");

@@ -1,4 +1,5 @@
-//! Writes a process's own audit entries. A failure is logged, and does not undo the action.
+//! Writes a process's own entries to the audit log in the database. `worker` is the process's name.
+//! A failure is logged, and does not undo the action.
 
 use super::descriptor::Descriptor;
 use crate::chain;

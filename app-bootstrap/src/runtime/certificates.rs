@@ -86,6 +86,7 @@ impl Certificates {
         (!keys.is_empty()).then(|| Finding {
             code: code::SECRETS_REFUSED,
             about: About::Whole("client certificates"),
+            // The process stays ready.
             stops: &[],
             text: explain_mismatch(&keys.join(", ")),
         })

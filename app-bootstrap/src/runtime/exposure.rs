@@ -1,5 +1,5 @@
-//! Reports users that can reach another outbox on the same server, because roles are server-wide.
-//! Delivery is correct meanwhile, so it continues.
+//! Reports an *exposure*: database users that can reach another outbox on the same PostgreSQL
+//! server, because roles are server-wide. Delivery is unaffected, so it continues.
 
 use super::Runtime;
 use super::database::Stores;
@@ -15,7 +15,8 @@ use std::time::Duration;
 const JOB: &str = "database access check";
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// The problem and its remedy, which keeps the access of both stores' users.
+/// Describes the exposure and its remedy, if there is one. The remedy leaves the users of `relay`
+/// and `operators` their access to this database.
 pub(crate) async fn find(
     relay: &PostgresStore,
     operators: Option<&PostgresStore>,
@@ -45,10 +46,12 @@ pub(crate) fn spawn(runtime: &mut Runtime, profile: &Profile, stores: &Stores) {
     runtime.supervisor.spawn_background(JOB, async move {
         let job = health.job(JOB, None);
         loop {
+            // `job.check` reports a database error, after which the last finding stays.
             if let Some(found) = job.check(find(&stores.relay, Some(&stores.operators)).await) {
                 let finding = found.map(|text| Finding {
                     code: code::OUTBOX_EXPOSED,
                     about: About::Whole("database"),
+                    // The process stays ready.
                     stops: &[],
                     text,
                 });

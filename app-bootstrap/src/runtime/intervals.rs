@@ -32,12 +32,13 @@ pub(crate) fn maximum() -> Duration {
     MAXIMUM.unwrap_or(Duration::MAX)
 }
 
-/// The time without progress after which a test wants a finding.
+/// A test's override of the time without progress after which the health report shows a stall.
 pub(crate) fn stall_limit() -> Option<Duration> {
     test_setting("COUNTERSIGN_TEST_STALL_LIMIT_MS")
 }
 
-/// The time without a finished call after which a test wants the watchdog to stop the process.
+/// A test's override of the time without a finished call after which the watchdog stops the
+/// process.
 pub(super) fn watchdog_limit() -> Option<Duration> {
     test_setting("COUNTERSIGN_TEST_WATCHDOG_LIMIT_MS")
 }

@@ -38,9 +38,10 @@ pub(crate) struct Runtime {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) supervisor: Supervisor,
     clock: Arc<ProcessClock>,
-    /// The token of the relay's lease, which also identifies the process's status report.
+    /// The random token of the relay's *lease*: its expiring claim on a share of the outbox. It
+    /// also identifies the process's status report.
     token: ClaimToken,
-    /// Lets the jobs wake the relay.
+    /// Lets a background job wake the relay after it has appended events.
     appended: Arc<Signal>,
 }
 
@@ -79,6 +80,7 @@ impl Runtime {
     /// failure from now on.
     pub(crate) fn new(worker: String, host: &Host) -> Self {
         let clock = Arc::new(ProcessClock::start());
+        // These two settings have an effect only in tests, which shorten the monitor's delays.
         let health = HealthMonitor::new(clock.clone()).with_max_debounce(intervals::maximum());
         let health = Arc::new(health.with_stall_limit(intervals::stall_limit()));
         Self {
@@ -92,7 +94,7 @@ impl Runtime {
         }
     }
 
-    /// The relay's usual observer.
+    /// The relay's usual observer: a pair, which passes each observation to both.
     pub(crate) fn telemetry(&self) -> Arc<(Arc<HealthMonitor>, Arc<Metrics>)> {
         Arc::new((self.health.clone(), self.metrics.clone()))
     }
@@ -194,8 +196,8 @@ impl Runtime {
         });
     }
 
-    /// Starts a background job that uses the brokers and the profile's part `own`. After a reload,
-    /// `start` is called again and its job replaces the running one.
+    /// Starts a background job that uses the database, the brokers and the group of settings `own`.
+    /// When any of those is reloaded, `start` is called again and its job replaces the running one.
     ///
     /// # Errors
     /// If the first call fails. A later failure is logged, and the running job continues.
@@ -273,7 +275,8 @@ impl Runtime {
             () = signals.stop_again() => tracing::warn!("second signal received; exiting now, in-flight batches will be redelivered"),
         }
 
-        // Findings that disappear with the process have not cleared.
+        // Log the last health problems. An `Info` entry would say that one has cleared, although it
+        // only disappears with the process.
         let mut last = self.health.take_log_entries();
         last.retain(|entry| entry.level != application_core::health::Level::Info);
         log_entries(last);

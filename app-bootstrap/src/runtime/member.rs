@@ -1,4 +1,5 @@
-//! Builds this process's member of a subscription, whichever broker it reads from.
+//! Builds a subscription's *member*: its consumer in this process, apart from the broker's client.
+//! It deduplicates events through the inbox tables, and passes them to a webhook or to workers.
 
 use super::database::Stores;
 use crate::config::{Profile, Subscription, WebhookSettings};
@@ -17,8 +18,8 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// A member that reads `topic` as `contracts` says, delivers by key to `receiver`, and starts
-    /// where the profile says.
+    /// A member that reads `topic` and delivers to `receiver`: keys in parallel, and each key's
+    /// events in order. `contracts` selects the event types and decodes their records.
     pub(crate) fn build(
         &self,
         profile: &Profile,
@@ -28,10 +29,14 @@ impl Members {
         receiver: Receiver,
         observer: Arc<dyn Observer>,
     ) -> Member {
+        // Generation 0 is live delivery. Only a replay that reprocesses events has a higher one.
         let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
         let WebhookSettings { policy, timeout, .. } = subscription.webhook.clone();
         let inboxes = &self.stores.inboxes;
-        let inbox = inboxes.receiver_inbox(consumer.clone(), receiver, PostgresInbox::MOST_STORED);
+
+        // The limit of held, retrying and blocked records in each partition.
+        let max_stored = PostgresInbox::MOST_STORED;
+        let inbox = inboxes.receiver_inbox(consumer.clone(), receiver, max_stored);
         let inbox = Arc::new(inbox.with_handler_timeout(timeout));
 
         let traces = self.traces.clone();
@@ -41,6 +46,7 @@ impl Members {
         member.deliver_by_key(policy, inbox);
         member.memory_budget = usize::try_from(profile.consumer_memory()).ok();
         member.observer = Some(observer);
+        // A foreign topic is written by another service, not by this outbox.
         member.reads_foreign_topic = subscription.is_external;
         member.start = subscription.start.clone();
         member

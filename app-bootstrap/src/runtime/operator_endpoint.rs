@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Starts the endpoint if the profile has `operators.listen`. It serves until it is dropped.
+/// `installation` has the deployment's name and broker, which the API reports.
 pub(crate) async fn start(
     profile: &Profile,
     store: &Arc<PostgresStore>,
@@ -30,6 +31,7 @@ pub(crate) async fn start(
     };
 
     let operators = inbound_operator_http::Api::new(store);
+    // Besides plain requests, the API accepts operator commands through durable sessions.
     let commands = Host::new(store.clone(), [sessions::operators()]);
     let (authenticator, token) = authenticator(profile)?;
     let authenticator = authenticator.reporting_to(&runtime.health);
@@ -66,16 +68,16 @@ fn local_address(listener: SocketAddr) -> String {
     }
 }
 
-/// The same findings that `describe` shows.
+/// A function that lists the process's current health problems, as `countersign describe` does.
+/// Each comes with its subject, and in the API's form.
 fn findings(health: &Arc<HealthMonitor>) -> Findings {
     let health = Arc::clone(health);
-    let wire = |reason: Reason| {
+    let for_api = |reason: Reason| {
         let found = reason.finding;
-        let seconds = reason.seconds;
-        let wire = Finding::new(found.code, &found.about, found.text, seconds);
-        (found.about, wire)
+        let finding = Finding::new(found.code, &found.about, found.text, reason.seconds);
+        (found.about, finding)
     };
-    Arc::new(move || health.report().reasons.into_iter().map(wire).collect())
+    Arc::new(move || health.report().reasons.into_iter().map(for_api).collect())
 }
 
 /// Trusts the configured issuer, or else generates one development token.

@@ -1,5 +1,5 @@
-//! Copies the broker's state to the health monitor, the metrics and the descriptor, and logs health
-//! changes.
+//! Copies the broker's state to the health monitor, the metrics and the *descriptor*, which
+//! `countersign describe` prints. It also logs health changes.
 
 use super::broker::ManagedBroker;
 use super::descriptor::Descriptor;
@@ -47,8 +47,12 @@ impl Runtime {
                 health.set_throttling(status.throttling);
                 health.set_findings("topic settings", status.findings.clone());
 
+                // A destination that was just added to the configuration counts as missing until it
+                // is loaded, which is not worth a warning. `are_loading` also triggers that reload.
                 let new = new_destinations.as_mut();
-                if !new.is_some_and(|new| new.are_loading(&health, &status.destinations)) {
+                let is_loading =
+                    new.is_some_and(|new| new.are_loading(&health, &status.destinations));
+                if !is_loading {
                     log_entries(health.take_log_entries());
                 }
                 if let Some(usage) = status.usage {

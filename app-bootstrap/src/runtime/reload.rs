@@ -69,6 +69,7 @@ impl Reloader {
         Self {
             live: LiveProfile::new(profile.clone()),
             parts: profile.parts().into_iter().map(watched).collect(),
+            // The empty text stands for no error.
             file_error: Changes::new(Sha256Digest::of(b"")),
             needs_restart: BTreeSet::new(),
             triggers: Arc::default(),
@@ -105,6 +106,7 @@ impl Reloader {
         report_certificates(&self.live.get(), &stores, &[]);
 
         runtime.supervisor.spawn_background("profile reload", async move {
+            // The parts that were reloaded since the last `secrets reloaded` line.
             let mut unannounced = BTreeSet::new();
             loop {
                 let Polled { changed, failing } = self.poll(&stores, broker.as_ref()).await;
@@ -118,7 +120,8 @@ impl Reloader {
                     tracing::info!("destinations reloaded");
                 }
 
-                // Operators revoke the old credentials when they see this line.
+                // Operators revoke the old credentials when they see this line, so it waits until
+                // no part with secrets is failing.
                 let is_complete = failing.iter().all(|part| *part == Part::Destinations);
                 if is_complete && !unannounced.is_empty() {
                     let parts = Vec::from_iter(std::mem::take(&mut unannounced)).join(",");
@@ -140,6 +143,7 @@ impl Reloader {
         (!names.is_empty()).then(|| Finding {
             code: code::SECRETS_REFUSED,
             about: About::Whole("profile"),
+            // The process stays ready.
             stops: &[],
             text: format!(
                 "the previous values stay in use for {}; the process's log has the cause. \
@@ -153,6 +157,7 @@ impl Reloader {
     /// trigger skips that wait.
     async fn poll(&mut self, stores: &Stores, broker: &dyn ManagedBroker) -> Polled {
         let triggers = &self.triggers;
+        // A forced poll also reloads unchanged parts, and an urgent one accepts a change at once.
         let (is_forced, is_urgent) = tokio::select! {
             () = triggers.force.notified() => (true, true),
             check = timeout(capped(POLL_INTERVAL), triggers.check.notified()) => (false, check.is_ok()),
@@ -161,9 +166,9 @@ impl Reloader {
         let mut in_use = self.live.get();
         let newest = self.read_file(&in_use, is_forced);
         let mut changed = Vec::new();
-
         let mut failing = Vec::new();
         for (part, changes) in &mut self.parts {
+            // The destinations have no secrets, so only a change reloads them.
             let is_forced = is_forced && *part != Part::Destinations;
             match changes.poll(digest(part, &newest)) {
                 Change::None if !is_forced => continue,
@@ -193,7 +198,8 @@ impl Reloader {
     }
 
     /// The profile in use, with the file's version of each part.
-    /// Secret files reload even if the file cannot be used.
+    /// If the file cannot be used, this is the profile in use, so that its secrets still reload.
+    /// It also logs the changes that need a restart, and reports a lasting error in the file.
     fn read_file(&mut self, in_use: &Profile, is_forced: bool) -> Profile {
         let file = config::load(&in_use.file).map_err(anyhow::Error::from);
         let file = file.and_then(|file| match in_use.needs_restart_for(&file) {
@@ -271,7 +277,9 @@ async fn reload(
 pub(crate) struct NewDestinations {
     file: PathBuf,
     triggers: Arc<Triggers>,
+    /// The destinations that were looked up in the file, each of which is tried only once.
     checked_names: BTreeSet<String>,
+    /// When to stop waiting for the reload; `None` while none is in progress.
     deadline: Option<Instant>,
 }
 

@@ -1,5 +1,6 @@
 //! Reports a dropped schema as data loss, because the relay's own errors cannot tell it from a
-//! pending migration. Also reports changed tables and a missing Citus guard.
+//! pending migration. Also reports tables that were altered, and a database with Citus that
+//! lacks the safeguard which `countersign migrate` installs for it.
 
 use super::intervals::IntervalTimer;
 use application_core::clock::Timer as _;
@@ -33,6 +34,7 @@ pub(crate) async fn dropped_tables(store: &PostgresStore) -> Option<String> {
 /// vanished schema stays until an outbox with the same store id is back. It is unchanged while the
 /// database does not answer.
 pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
+    // The outbox's random id, which is new when the schema is created again.
     let mut known_store_id = None;
     let mut vanished = false;
     let mut rounds_until_comparison = 0;
@@ -52,16 +54,13 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
             Ok(schema.presence)
         };
 
+        // `job.check` reports a database error, and returns `None` for it. Without a new problem,
+        // the earlier finding stays unless it is cleared here.
         let problem = match job.check(presence.await) {
             Some(SchemaPresence::TablesDropped) => Some(format!("{TABLES_DROPPED}. {REMEDY}")),
             Some(SchemaPresence::Absent) => Some(format!("{SCHEMA_DROPPED}. {REMEDY}")),
             Some(SchemaPresence::Present) => match job.call(store.store_id()).await {
-                Ok(id)
-                    if vanished
-                        && known_store_id
-                            .as_ref()
-                            .is_some_and(|known_store_id| *known_store_id != id) =>
-                {
+                Ok(id) if vanished && known_store_id.as_ref().is_some_and(|known| *known != id) => {
                     Some(RECREATED.to_owned())
                 }
                 Ok(id) => {
@@ -79,6 +78,7 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
             let finding = Finding {
                 code: code::SCHEMA_MISSING,
                 about: About::Whole("database"),
+                // The process is not ready for these roles meanwhile.
                 stops: &[Role::Relay, Role::Append, Role::Consumer],
                 text,
             };

@@ -5,7 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 /// Stop signals that arrive within this time count as one.
-/// `timeout` signals both a process and its group.
+/// The `timeout` command signals both a process and its group.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

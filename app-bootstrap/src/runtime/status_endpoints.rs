@@ -1,5 +1,5 @@
-//! Serves liveness, readiness and metrics on `metrics.listen`, and those plus the descriptor on a
-//! local socket.
+//! Serves liveness, readiness and metrics on `metrics.listen`, and on a Unix socket. The socket
+//! also serves the *descriptor*: the build and settings that `countersign describe` prints.
 //!
 //! Invariant: every endpoint is read-only, and the network address reveals no configuration.
 
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Serves until it is dropped.
 pub(crate) struct StatusEndpoints {
     _local: Option<LocalServer>,
-    _open: Option<OperatorServer>,
+    _network: Option<OperatorServer>,
 }
 
 impl StatusEndpoints {
@@ -29,30 +29,30 @@ impl StatusEndpoints {
         health: &Arc<HealthMonitor>,
         metrics: &Arc<Metrics>,
     ) -> anyhow::Result<Self> {
-        let mut all = public_routes(health, metrics);
+        let mut routes = public_routes(health, metrics);
         #[cfg(feature = "qualification")]
-        all.extend(crate::runtime::fault::panicking_page());
+        routes.extend(crate::runtime::fault::panicking_page());
 
-        let open = match profile.metrics {
+        let network = match profile.metrics {
             Some(address) => {
-                let server = OperatorServer::start(address, pages(all.clone())).await;
+                let server = OperatorServer::start(address, pages(routes.clone())).await;
                 Some(server.with_context(|| format!("metrics.listen: cannot bind {address}"))?)
             }
             None => None,
         };
 
         let descriptor = descriptor.clone();
-        let described = Arc::clone(health);
-        all.push((
+        let monitor = Arc::clone(health);
+        routes.push((
             "/descriptor",
             Arc::new(move || {
-                let json = serde_json::to_string(&descriptor.with(described.report()));
+                let json = serde_json::to_string(&descriptor.with(monitor.report()));
                 answer(json.is_ok(), json.unwrap_or_default())
             }),
         ));
 
         let folder = &profile.runtime_directory;
-        let local = LocalServer::start(folder, all);
+        let local = LocalServer::start(folder, routes);
         if let Err(error) = &local {
             let text = format!(
                 "cannot create the status socket in {}, so `countersign describe` will not find this process: {error}; \
@@ -64,7 +64,7 @@ impl StatusEndpoints {
             tracing::warn!(code, "{text}");
             health.set_findings("status socket", vec![Finding { code, about, stops: &[], text }]);
         }
-        Ok(Self { _local: local.ok(), _open: open })
+        Ok(Self { _local: local.ok(), _network: network })
     }
 }
 
@@ -72,6 +72,7 @@ fn public_routes(health: &Arc<HealthMonitor>, metrics: &Arc<Metrics>) -> Vec<(&'
     let metrics = Arc::clone(metrics);
     vec![
         ("/livez", Arc::new(|| answer(true, "{}".to_owned()))),
+        // Each *role* is one kind of work for which a process can be ready or not.
         ("/readyz", readiness(&Role::OWN_WORK, health, Some(metrics.clone()))),
         ("/readyz/relay", readiness(&[Role::Relay], health, None)),
         ("/readyz/consumer", readiness(&[Role::Consumer], health, None)),
@@ -103,6 +104,7 @@ fn readiness(
     })
 }
 
+/// A JSON response with the status 200 if `yes`, and otherwise 503.
 fn answer(yes: bool, json: String) -> Answer {
     let body = Body::Json(json);
     Answer { yes, body }

@@ -59,7 +59,8 @@ pub(crate) struct Opened {
     pub(crate) run: BoxFuture<'static, Result<(), ConsumerError>>,
 }
 
-/// A subscription starts as soon as its contracts exist, which a developer may be writing now.
+/// The error of [`Consumers::open`] for a subscription whose contracts (event types) do not exist
+/// yet. A developer may be writing them now, so it is retried sooner and counts as no failure.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct AwaitsContracts(pub(crate) String);
@@ -146,18 +147,29 @@ async fn monitor(
 
         let found = states.iter().flat_map(|(name, state)| {
             let state = state.lock().unwrap_or_else(PoisonError::into_inner);
-            let stalled = stall_finding(name, &state, &health);
-
-            let held = held.get(name).map(|records| Finding::records_held(name, *records));
-            let delay = state.as_ref().ok().and_then(|status| status.throttling());
-            let throttled =
-                delay.map(|delay| Finding::throttled(About::Subscription(name.clone()), delay));
-            let incidents = state.as_ref().map(|status| incidents(name, status));
-            stalled.into_iter().chain(incidents.unwrap_or_default()).chain(held).chain(throttled)
+            subscription_findings(name, &state, held.get(name).copied(), &health)
         });
         health.set_findings("subscriptions", found.collect());
         ProcessTimer.sleep(Duration::from_secs(1)).await;
     }
+}
+
+/// All health findings of one subscription. `held` is the number of its held records, if it has
+/// any.
+fn subscription_findings(
+    name: &str,
+    state: &Result<Arc<ConsumerStatus>, String>,
+    held: Option<u64>,
+    health: &HealthMonitor,
+) -> Vec<Finding> {
+    let stalled = stall_finding(name, state, health);
+    let incidents = state.as_ref().map(|status| incidents(name, status));
+    let held = held.map(|records| Finding::records_held(name, records));
+
+    let delay = state.as_ref().ok().and_then(|status| status.throttling());
+    let throttled =
+        delay.map(|delay| Finding::throttled(About::Subscription(name.to_owned()), delay));
+    stalled.into_iter().chain(incidents.unwrap_or_default()).chain(held).chain(throttled).collect()
 }
 
 /// The finding for a subscription that has failed, is stalled, or has made no progress in time.
@@ -178,7 +190,8 @@ fn stall_finding(
     Some(Finding::subscription_without_progress(name, stall))
 }
 
-/// A subscription's topic incidents, as health findings.
+/// The problems that a consumer has found with its topic, as health findings. A blocking one makes
+/// the process unready as a consumer.
 fn incidents(name: &str, status: &ConsumerStatus) -> Vec<Finding> {
     let incidents = status.topic_incidents().into_iter().map(|incident| Finding {
         code: incident.code,
@@ -203,6 +216,8 @@ async fn run_with_restarts(
     while !*stopped.borrow() {
         let (profile, outdated) = live.watch(Part::Webhook(name.clone()));
         let subscription = profile.subscription(&name).expect("a reload removes no subscription");
+
+        // The consumer stops at shutdown, or when a reload has changed its settings.
         let mut ending = stopped.clone();
         let stop = async move {
             tokio::select! {

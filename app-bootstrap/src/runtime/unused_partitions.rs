@@ -1,5 +1,5 @@
-//! Logs the topics that have more partitions than the outbox uses, as they do after `dev` or an
-//! offline publish.
+//! Logs the topics that have more partitions than the outbox uses, as they do after
+//! `countersign dev` or `contracts publish --offline`, neither of which asks Kafka for the count.
 
 use super::ManagedBroker;
 use super::intervals::IntervalTimer;

@@ -10,7 +10,8 @@ use application_core::watchdog::Limits;
 use outbound_persistence_postgres::PostgresStore;
 use std::time::Duration;
 
-/// The interval of retention, and the most that `relay.poll-interval` allows.
+/// The longest that a healthy task sleeps: the interval of the retention job, and the most that
+/// `relay.poll-interval` allows.
 const LONGEST_PAUSE: Duration = Duration::from_mins(1);
 
 /// Covers a busy machine, and the calls that have a few transactions.
@@ -36,9 +37,11 @@ impl Runtime {
     }
 }
 
+/// The time without progress after which a task counts as stuck: one limit for ordinary calls, and
+/// one for those with [`LONG_DEADLINE`].
 fn limits(stores: &Stores) -> Limits {
     match intervals::watchdog_limit() {
-        // The real limits have about the same ratio.
+        // A test has shortened the limit. The real limits have about the same ratio.
         Some(shortened) => Limits::new(shortened, 3 * shortened),
         None => Limits::new(limit(stores, PostgresStore::DEADLINE), limit(stores, LONG_DEADLINE)),
     }

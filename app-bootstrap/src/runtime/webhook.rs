@@ -117,13 +117,14 @@ pub(crate) fn connect_client(profile: &Profile) -> anyhow::Result<ConnectClient>
     Ok(connect)
 }
 
-/// An error for contract names that are not published although others of the destination are. Such
-/// a name is probably misspelt, and the real contract's events would be skipped permanently. A
-/// mapped contract need not be published.
+/// An error message if the subscription lists contracts (event types) that the database lacks,
+/// although it has others of the same destination. Such a name is probably misspelt, and the real
+/// contract's events would be skipped permanently.
 pub(crate) fn unknown(
     subscription: &Subscription,
     published: &[PublishedContract],
 ) -> Option<String> {
+    // Another service's topic has no contracts in this database.
     if subscription.is_external {
         return None;
     }
@@ -143,6 +144,7 @@ pub(crate) fn unknown(
 }
 
 /// The contracts of a subscription that are neither published for its destination nor mapped.
+/// A mapped contract is one that the subscription assigns to records which name none.
 pub(crate) fn unpublished(
     subscription: &Subscription,
     published: &[PublishedContract],

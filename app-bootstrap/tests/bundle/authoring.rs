@@ -8,7 +8,8 @@ use crate::{CommandOutput, bundle};
 use std::fs::{read_to_string, write};
 
 // Files of the example bundle, `examples/plant`, of which each test has a copy.
-// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file, and `[file, text]`
+// writes a whole file. Commands run in the folder above the copy, which is named `plant`.
 const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
 const WORKER: &str = "worker/asyncapi/asyncapi.yaml";
 const STREAMS: &str = "shared/streams.json";
@@ -68,6 +69,8 @@ fn init_adds_a_profile_to_an_existing_document() {
         let out = succeeded(bundle(&plant, &["init", name]));
         assert!(out.contains("1 contract: verified offline"), "{out}");
         assert!(out.contains("responders of `askPrice`"), "{out}");
+
+        // The document's text stays, with a newer AsyncAPI version. The new section follows it.
         let written = read_to_string(&path).unwrap();
         let kept = text.trim_start_matches('\u{feff}').replace("3.0.0", "3.1.0");
         assert!(written.starts_with(&kept), "{written}");
@@ -164,6 +167,9 @@ fn a_request_that_a_stream_captures_is_rejected() {
     let plant = Plant::new();
     plant.edit(&["prices/asyncapi.yaml", EXISTING]);
     succeeded(bundle(&plant, &["init", "plant"]));
+
+    // Put both contracts on the same NATS deployment (`binding`). Then add the subject to the
+    // stream, in both files that define it.
     plant.edit(&["prices/asyncapi.yaml", "binding: default", "binding: plant"]);
     plant.edit(&[STREAMS, "\"crew.*.*\"", "\"crew.*.*\", \"prices.us.x\""]);
     plant.edit(&[PLANNER, "[crew.*.*]", "[crew.*.*, prices.us.x]"]);

@@ -7,7 +7,9 @@ use crate::plant::Plant;
 use serde_json::Value;
 
 // Files of the example bundle, `examples/plant`, of which each test has a copy.
-// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file, and `[file, text]`
+// writes a whole file. `sign` updates the hashes with which the files pin each other, and `lock`
+// writes the bundle's lock file. A planner asks its peers, the workers, to approve a site.
 const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
 const WORKER: &str = "worker/asyncapi/asyncapi.yaml";
 const SHARED_SCHEMAS: &str = "shared/crew.yaml";
@@ -99,6 +101,7 @@ fn link_diff_and_topology_print_links_breaking_changes_and_the_graph() {
     allow_longer_peer_names(&new);
     new.edit(&[PLANNER, "sendNotice: {action: send", "sendSites: {action: send"]);
 
+    // `link` says for each pair of operations whether they fit.
     let pairs = bundle(&new, &["link", "plant"]);
     assert_eq!(
         pairs.out,
@@ -107,6 +110,7 @@ fn link_diff_and_topology_print_links_breaking_changes_and_the_graph() {
          urn:example:worker sendAnswer -> urn:example:planner onAnswer: linked, fits\n"
     );
 
+    // `diff` fails for breaking changes, and passes for an unchanged bundle.
     let older = old.folder().to_str().unwrap();
     let changed = bundle(&new, &["diff", older, "plant"]);
     assert_eq!(changed.code, Some(1));
@@ -118,6 +122,8 @@ fn link_diff_and_topology_print_links_breaking_changes_and_the_graph() {
          urn:example:planner sendSites: added\n"
     );
     assert_eq!(bundle(&old, &["diff", older, "plant"]).code, Some(0));
+
+    // `topology` prints a Mermaid graph.
     assert_eq!(
         bundle(&old, &["topology", "plant"]).out,
         "flowchart LR\n  app0[\"urn:example:planner 1.0.0\"]\n  app1[\"urn:example:worker 1.0.0\"]\n  \
@@ -269,6 +275,7 @@ fn link_payload_names_the_first_difference() {
             "Site: {description: A hall, type: string, maxLength: 9}",
             "/properties/site/maxLength: the sender has nothing, and the receiver has 9",
         ),
+        // The worker no longer requires the field `site`.
         ("fence, site]", "fence]", "/required: "),
     ] {
         let plant = Plant::new();

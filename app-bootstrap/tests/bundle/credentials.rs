@@ -26,8 +26,10 @@ fn write_file(plant: &Plant, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-/// Runs `bundle provision --plan`, and asserts that its errors contain no password or NKey seed
-/// (`SUA…`).
+/// Runs `bundle provision --plan` on the example bundle, whose consumers need a peer's name. It
+/// connects and compares, but creates nothing.
+///
+/// Asserts that the errors contain no password or NKey seed (`SUA…`).
 fn plan(plant: &Plant, url: &str, flags: &[&str]) -> CommandOutput {
     let command = ["provision", "plant", "--plan", "--value=peer=north", "--server", url];
     let output = bundle(plant, &[&command[..], flags].concat());
@@ -71,6 +73,8 @@ fn accepts_passwords_tokens_and_nkeys() {
         ));
         assert_accepted(&plan(&plant, &nats.url(), &["--nkey", &seed]));
 
+        // No login, a wrong password and an unknown NKey. The error follows the one warning that
+        // the example bundle always has.
         for output in [
             plan(&plant, &nats.url(), &[]),
             plan(&plant, &url_with_login(&nats, "ops:hunter3"), &[]),
@@ -91,6 +95,7 @@ fn accepts_passwords_tokens_and_nkeys() {
             );
         }
 
+        // A token is a login without a colon.
         let nats = Nats::configured(version, "authorization { token: hunter4 }");
         assert_accepted(&plan(&plant, &url_with_login(&nats, "hunter4"), &[]));
     }

@@ -10,7 +10,9 @@ use std::fmt::Write as _;
 use std::process::Command;
 
 // Files of the example bundle, `examples/plant`, of which each test has a copy.
-// An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
+// An edit `[file, old, new]` replaces the first occurrence of `old` in the file, and `[file, text]`
+// writes a whole file. `sign` updates the hashes with which the files pin each other, and `relock`
+// writes a lock file for the current files without validating them.
 const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
 const SHARED_SCHEMAS: &str = "shared/crew.yaml";
 const STREAMS: &str = "shared/streams.json";
@@ -170,7 +172,8 @@ fn errors_in_a_large_contract_take_bounded_memory() {
         plant
     };
 
-    // A listed error is copied at every level above it.
+    // 20,000 invalid entries, 40 levels deep. A validator that lists them all copies each error at
+    // every level above it.
     let wrong = comma_separated(20_000, |_| "1".to_owned());
     let deep = format!("{}{{allOf: [{wrong}]}}{}", "{items: ".repeat(40), "}".repeat(40));
     let plant = with_schemas(&format!("    Deep: {deep}\n"));

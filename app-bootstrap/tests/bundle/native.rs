@@ -60,7 +60,8 @@ fn streams(name: &'static str, verdict: Verdict, changes: impl IntoIterator<Item
     }
 }
 
-/// A case with one stream, and one consumer of it for each item of `changes`.
+/// A case with one stream, which has `stream_changes`, and one consumer of it for each item of
+/// `changes`. `json!({})` changes nothing.
 fn consumers(
     name: &'static str,
     verdict: Verdict,
@@ -208,6 +209,7 @@ fn cases() -> Vec<Case> {
 fn checker_accepts(case: &Case) -> bool {
     let plant = Plant::new();
     let resource_id = |number: usize| format!("s{number}");
+    // `authority` says that the contract owns the resource. Every consumer reads the first stream.
     let owned = |config: &Value| json!({"authority": "contract", "config": config});
     let streams = case.streams.iter().enumerate();
     let streams: serde_json::Map<_, _> =
@@ -219,6 +221,8 @@ fn checker_accepts(case: &Case) -> bool {
             (resource_id(number), with(owned(config), &json!({"stream": "s0"})))
         })
         .collect();
+
+    // The case becomes one more contract in a copy of the valid example bundle.
     let text = json!({"asyncapi": "3.1.0", "id": "urn:a", "info": {"title": "A", "version": "1.0.0"},
         "x-nats-contract": {"version": "0.2.0-draft",
             "deployment": {"binding": "here", "minimumServerVersion": "2.11.0"},
@@ -277,7 +281,8 @@ fn servers_accept_every_configuration_that_the_checker_accepts() {
     let mut mismatches = Vec::new();
     let verdicts: Vec<bool> = cases.iter().map(checker_accepts).collect();
     for version in versions() {
-        let nats = Nats::start(version, 1);
+        let nodes = 1;
+        let nats = Nats::start(version, nodes);
         for (case, accepted) in cases.iter().zip(&verdicts) {
             // On a busy machine, a retried request can conflict with its own first attempt.
             let served = (0..3).any(|_| server_accepts(&nats, case));

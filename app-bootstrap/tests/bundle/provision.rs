@@ -51,7 +51,8 @@ fn creates_owned_resources_once_and_reports_drift() {
 
         let again = provision(&plant, &nats, "--apply");
         assert_eq!(again.out.matches(": matches the contract").count(), 4, "{}", again.out);
-        // A manual change to the stream.
+
+        // A manual change to the stream is reported, and not reverted.
         let mut config = nats.answer("STREAM.INFO.CREW", &json!({}))["config"].clone();
         config["max_msgs"] = 5.into();
         config["max_msgs_per_subject"] = 2.into();
@@ -72,7 +73,9 @@ fn creates_owned_resources_once_and_reports_drift() {
 
 #[test]
 fn compares_external_resources_but_never_writes_them() {
-    let (plant, nats) = (Plant::new(), Nats::start(NEWEST_SERVER, 1));
+    let nodes = 1;
+    let (plant, nats) = (Plant::new(), Nats::start(NEWEST_SERVER, nodes));
+
     // Make the stream external, so that no contract in the bundle owns it.
     let config = std::fs::read_to_string(plant.path(STREAMS)).unwrap();
     let planner = std::fs::read_to_string(plant.path(PLANNER)).unwrap();
@@ -132,6 +135,8 @@ fn names_a_missing_value_an_unknown_binding_and_an_unreachable_server() {
 
     let value = plan(&["--value=peer=North"]);
     assert!(value.err.contains("`North` is not a valid `peer`"), "{}", value.err);
+
+    // A binding names the NATS deployment that a contract is for.
     let binding = plan(&["--binding=office"]);
     assert!(binding.err.contains("these bindings: plant"), "{}", binding.err);
 

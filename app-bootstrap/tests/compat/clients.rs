@@ -15,10 +15,13 @@ const SCRIPT_PARTS: [&str; 2] = [
     "adapters/outbound/persistence-postgres/packaged/template.sql",
 ];
 
-/// Edits of the released suites, each for an entry of the changelog: the file, its released text
-/// and the replacement. Each must pass with both the released and the current library.
+/// Edits that adapt the released test suites to intended changes of behaviour, which the changelog
+/// lists. Each has the file, its released text and the replacement, and the comment above it states
+/// the new behaviour. Some disable a test, by renaming it or removing its `@Test`. An edited suite
+/// must pass with both the released and the current library.
 const INTENDED_BREAKS: [(&str, &str, &str); 20] = [
-    // A receipt does not commit alone, as these tests' setup made it do.
+    // `receive`, which records that an event was applied, can no longer commit by itself. These
+    // tests' setup relied on that.
     ("go/test/frameworks_test.go", "countersign.receive(", "countersign.receive_in_transaction("),
     (
         "java/src/test/java/countersign/FrameworksTest.java",
@@ -35,7 +38,7 @@ const INTENDED_BREAKS: [(&str, &str, &str); 20] = [
         "countersign.receive(",
         "countersign.receive_in_transaction(",
     ),
-    // That check waits for the commit, and until then a migration cannot alter the receipts' table.
+    // That rule is checked at commit, and until then a migration cannot alter the receipts' table.
     (
         "python/test/test_receiver.py",
         "EVENT)\n        connection.execute(script",
@@ -43,7 +46,7 @@ const INTENDED_BREAKS: [(&str, &str, &str); 20] = [
     ),
     // An append locks its aggregate, so a hook that runs before the write keeps the order too.
     ("python/test/test_model_hooks.py", "[2 if keeps_order else 1]", "[2]"),
-    // A check without contracts fails.
+    // Checking an outbox that has no contracts is now an error instead of a warning.
     (
         "go/test/contracts_test.go",
         "check(must(countersign.Load(fstest.MapFS{})).CheckContracts(ctx, connection))",
@@ -105,9 +108,9 @@ const INTENDED_BREAKS: [(&str, &str, &str); 20] = [
 ];
 
 /// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current
-/// schema.
-pub(crate) fn checkout_with_current_schema(commit: &str, run_test_script: &str) -> PathBuf {
-    let tree = checkout(commit, run_test_script);
+/// schema. `test_name` keeps the trees of concurrent tests apart.
+pub(crate) fn checkout_with_current_schema(commit: &str, test_name: &str) -> PathBuf {
+    let tree = checkout(commit, test_name);
     fs::remove_dir_all(tree.join(MIGRATIONS)).unwrap();
     copy_directory(&root().join(MIGRATIONS), &tree.join(MIGRATIONS));
 

@@ -65,6 +65,7 @@ fn released_profiles_and_lock_files_are_accepted() {
         }
     }
 
+    // This profile sets keys that the examples do not use.
     run(&mut countersign(
         root(),
         "config show --profile app-bootstrap/tests/compat/every-key.toml",
@@ -78,6 +79,7 @@ fn released_journals_open_whole() {
     let commits = releases().into_iter().map(|release| release.commit);
     for commit in commits.chain([FIRST_JOURNAL.to_owned()]) {
         let golden = checkout(&commit, "journals").join("adapters/outbound/journal/golden");
+        // Each sample journal is named after the set of record schemas (`--registry`) that it uses.
         for name in ["facts", "broker"] {
             run(&mut countersign(
                 &golden,

@@ -31,6 +31,7 @@ impl Libraries {
         Self::from_messages(&run(cargo(root()).args(arguments.split(' '))))
     }
 
+    /// Finds each crate's library file in Cargo's JSON messages, one per line.
     fn from_messages(messages: &str) -> Self {
         let (mut built, mut search_paths) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for line in messages.lines() {
@@ -83,6 +84,7 @@ impl Libraries {
     }
 
     /// Runs `rustc` or `rustdoc` on a package's library, with every feature that users may enable.
+    /// The feature `qualification` is only for tests.
     pub(crate) fn library(&self, tool: &str, package: &Package) -> Command {
         let mut command = self.on_source(tool, package, "src/lib.rs");
         let features = package.keys("features");
@@ -93,6 +95,8 @@ impl Libraries {
         command
     }
 
+    /// Prepares `tool` for one source file as Cargo would: with the package's dependencies, Cargo's
+    /// variables, and those that its build script sets.
     fn on_source(&self, tool: &str, package: &Package, source: &str) -> Command {
         let dependencies = ["dependencies", "dev-dependencies", "build-dependencies"]
             .into_iter()

@@ -2,7 +2,9 @@
 //! work.
 //!
 //! `record/` wrote the fixtures. An event's id is its aggregate, named after the state that the
-//! release left it in, and a sequence number: `failed-2` is parked behind `failed-1`.
+//! release left it in, and a sequence number: `failed-2` is parked behind `failed-1`. The relay
+//! published `rejected-1` and `rejected-2`, but the webhook rejected the first, so its subscription
+//! stores both. `cdc-1` was appended while Debezium was meant to publish.
 
 use crate::app::{LIMIT, TestApp, eventually};
 use crate::release::{Release, copy_directory, oldest_and_newest, read, releases};
@@ -45,7 +47,7 @@ async fn released_database_migrates_whole_and_resumes() {
 }
 
 /// Migrates, and asserts that every column of every row is unchanged, and that the tables are
-/// those of a new database.
+/// those of a new database. It also keeps the restored dump from being refused as a copy.
 pub(crate) async fn migrate_whole(app: &TestApp) {
     let rows = column(app, ROW_QUERIES).await.join(" UNION ALL ");
     let mut lost = column(app, &rows).await;
@@ -54,12 +56,14 @@ pub(crate) async fn migrate_whole(app: &TestApp) {
     lost.retain(|row| !after.contains(row));
     assert!(lost.is_empty(), "rows lost or changed: {lost:#?}");
 
-    // The dump of a release that has recorded its instance is recognized as a copy.
+    // Newer releases record the database's identity, its `instance`, which includes object ids. A
+    // restored dump has other ids, so it is reported as a copy that no relay may serve.
     if !column(app, "SELECT instance FROM countersign.outbox_served_instance").await.is_empty() {
         assert_eq!(column(app, "SELECT sign FROM countersign.reported_copy()").await, ["OBJECTS"]);
 
         // Makes the database look upgraded in place, which keeps its object ids. Accepting the copy
-        // with `outbox claim` instead would hide the ranks that the release has stored.
+        // with `outbox claim` instead would overwrite the ranks that the release has stored, which
+        // decide between two databases in one consumer group.
         let in_place = "UPDATE countersign.outbox_served_instance SET instance = '0/' || countersign.database_objects()";
         execute(app, in_place).await;
     }
@@ -73,7 +77,8 @@ pub(crate) async fn migrate_whole(app: &TestApp) {
 /// Serves the migrated database. Only the pending events may be delivered at first; the others
 /// follow, in order, once an operator has released them.
 async fn resume(app: &TestApp) {
-    let receiver = Receiver::start(None);
+    let rejected_id = None;
+    let receiver = Receiver::start(rejected_id);
     app.edit(WEBHOOK_URL, &receiver.url);
     app.run(&["contracts", "check"]);
     app.run(&["contracts", "publish"]);
@@ -84,6 +89,19 @@ async fn resume(app: &TestApp) {
     accepted.retain(|id| !id.starts_with("pending-"));
     assert!(accepted.is_empty(), "the upgrade released {accepted:?}");
 
+    assert_released_states(app);
+    resolve_unfinished_work(app);
+    assert_delivers_the_rest_in_order(app, &receiver).await;
+    assert_released_append_works(app, &receiver).await;
+    assert_eq!(relay.stop().await, Some(0));
+
+    // The release's queue of session commands continues, and so does the audit log's hash chain.
+    crate::commands::resume(&PostgresStore::new(app.url.parse().unwrap(), 1)).await;
+    std::fs::write(app.path().join("new.jsonl"), app.run(&["audit", "export"])).unwrap();
+    app.run(&["audit", "verify", "audit.jsonl", "new.jsonl"]);
+}
+
+fn assert_released_states(app: &TestApp) {
     for (id, state) in [
         ("delivered-1", "DELIVERY_RECORDED"),
         ("failed-1", "EXHAUSTED"),
@@ -97,7 +115,10 @@ async fn resume(app: &TestApp) {
         assert_eq!(field(app, &format!("events show {id}"), "state"), state, "{id}");
     }
     assert_eq!(field(app, "events show cdc-1", "eventId"), "cdc-1");
+}
 
+/// Frees the failed, held, paused and rejected events, and cancels the replay that never began.
+fn resolve_unfinished_work(app: &TestApp) {
     // The release selected `failed-1` for a bulk requeue.
     run_action(app, &format!("bulk apply {}", field(app, "bulk list", "bulkId")));
     run_action(app, "events requeue held-1");
@@ -107,7 +128,9 @@ async fn resume(app: &TestApp) {
     );
     run_action(app, &format!("inbox retry {}", field(app, "inbox list", "record")));
     run_action(app, &format!("replay cancel {}", field(app, "replay list", "id")));
+}
 
+async fn assert_delivers_the_rest_in_order(app: &TestApp, receiver: &Receiver) {
     // This event follows `delivered-1` in its partition, so its arrival proves that the inbox
     // skipped the old record.
     let append = r#"SELECT countersign.append('shop.order.placed', 'delivered',
@@ -132,19 +155,16 @@ async fn resume(app: &TestApp) {
     accepted.sort_by(|a, b| a.split('-').next().cmp(&b.split('-').next()));
     accepted.dedup();
     assert_eq!(accepted, expected);
+}
 
-    // The fixture's own append statement still adds an event, which is delivered.
+/// The fixture's own append statement still adds an event, which is delivered.
+async fn assert_released_append_works(app: &TestApp, receiver: &Receiver) {
     execute(app, &read(app.path().join("append.sql"))).await;
     let newest =
         column(app, "SELECT event_id FROM countersign.outbox_event ORDER BY position DESC").await;
     assert_ne!(newest[0], "delivered-2");
 
     receiver.wait_for(&[&newest[0]]).await;
-    assert_eq!(relay.stop().await, Some(0));
-
-    crate::commands::resume(&PostgresStore::new(app.url.parse().unwrap(), 1)).await;
-    std::fs::write(app.path().join("new.jsonl"), app.run(&["audit", "export"])).unwrap();
-    app.run(&["audit", "verify", "audit.jsonl", "new.jsonl"]);
 }
 
 /// Recreates the release's project directory, database and topic.
@@ -161,7 +181,7 @@ async fn restore(release: &Release) -> TestApp {
     app
 }
 
-/// Loads the app's `dump.sql`.
+/// Loads the app's `dump.sql`, and moves its timestamps forward by the fixture's age.
 pub(crate) async fn load(app: &TestApp) {
     let dump = read(app.path().join("dump.sql"));
     for script in [ROLES, &dump, include_str!("redate.sql")] {

@@ -39,10 +39,12 @@ fn nats_worker_and_journal_examples_compile() {
     }
 }
 
+/// The folder of a released example, in a checkout that has the current migrations.
 fn example(name: &str) -> PathBuf {
     checkout_with_current_schema(&last_release(), name).join("examples").join(name)
 }
 
+/// Compiles an example's library, binary and tests against the current crates, and runs the tests.
 fn run_example(directory: PathBuf) {
     let libraries = Libraries::current();
     let package = Package::at(directory);

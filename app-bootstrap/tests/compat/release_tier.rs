@@ -74,6 +74,9 @@ async fn released_binary_relays_beside_the_current_one() {
     app.run(&["contracts", "publish"]);
 
     let current = app.serve();
+
+    // Both relays must send, as `outbox_window` shows with a row for each batch. Then the old one
+    // stops while events are pending.
     for restarted in [false, true] {
         let since = column(&app, "SELECT now()::text").await.remove(0);
         let senders = format!(
@@ -100,6 +103,11 @@ async fn released_binary_relays_beside_the_current_one() {
     wait_until_drained().await;
     assert_eq!(current.stop().await, Some(0));
 
+    assert_each_round_once_in_order(&app, rounds).await;
+}
+
+/// Asserts that the topic has each aggregate's events of the rounds 1 to `rounds`, in that order.
+async fn assert_each_round_once_in_order(app: &TestApp, rounds: u64) {
     let mut delivered = BTreeMap::<_, Vec<u64>>::new();
     for event in app.records(usize::try_from(rounds * AGGREGATES).unwrap()).await {
         let round = event["payload"]["total"].as_str().unwrap().parse().unwrap();

@@ -2,7 +2,8 @@
 //! completes.
 //!
 //! `record/` wrote the fixtures. An event's id is its aggregate, named after the state that the
-//! release left it in, and a sequence number: `failed-2` is parked behind `failed-1`.
+//! release left it in, and a sequence number: `failed-2` is parked behind `failed-1`. The events
+//! `portfolio-N` come from `countersign demo`, which relays from this database to a journal file.
 
 use crate::release::{copy_directory, oldest_and_newest, releases, run};
 use crate::service::{countersign, dispose, documents, embedded_api, export_audit};
@@ -34,9 +35,12 @@ async fn released_database_migrates_whole_and_resumes() {
         let (directory, file) = (scratch.path(), scratch.path().join("countersign.db"));
         copy_directory(&release.fixtures.join("sqlite"), directory);
         let mut database = connect(&file).await;
+
+        // Without this, old events would have expired. `column` also runs statements without rows.
         let redate = column(&mut database, REDATE).await.join(";");
         column(&mut database, &redate).await;
 
+        // Opening the store migrates it, which must keep every row.
         let rows = column(&mut database, ROW_QUERIES).await.join(" UNION ALL ");
         let mut lost = column(&mut database, &rows).await;
         let store = Arc::new(SqliteStore::open(&file).await.unwrap());
@@ -44,6 +48,7 @@ async fn released_database_migrates_whole_and_resumes() {
         lost.retain(|row| !after.contains(row));
         assert!(lost.is_empty(), "rows of {} lost or changed: {lost:#?}", release.commit);
 
+        // The events, and the inbox's one held record, are as the release left them.
         let api = embedded_api(&store);
         for (id, state) in [
             ("portfolio-0001", "DELIVERY_RECORDED"),
@@ -58,6 +63,8 @@ async fn released_database_migrates_whole_and_resumes() {
 
         let held: Value = api.see(&format!("{BASE}/inbox")).await.unwrap();
         assert_eq!(held["records"][0]["trouble"], "UNREADABLE: not JSON", "{held}");
+
+        // Requeue the two failed events, append a new one, and let the demo deliver them all.
         for id in ["failed-1", "held-1"] {
             dispose(&store, id, "REMEDIATE_AND_REQUEUE").await;
         }
@@ -69,6 +76,9 @@ async fn released_database_migrates_whole_and_resumes() {
 
         // The demo's 12 events, the six that the recorder added, and `pending-3`.
         assert_eq!(["committed", "recorded", "applied"].map(|count| &account[count]), [19; 3]);
+
+        // The release's queue of session commands continues, and so does the audit log's hash
+        // chain.
         crate::commands::resume(&*store).await;
         std::fs::write(directory.join("new.jsonl"), export_audit(&store).await).unwrap();
         run(&mut countersign(directory, "audit verify audit.jsonl new.jsonl"));

@@ -4,7 +4,10 @@
 //! later rows of its key.
 //!
 //! In `execute_as_app`, `ROW(key, value)` inserts a row. `wait_for_values(key, total)` waits until
-//! the topic has `total` records of all keys, and returns the values of that key.
+//! the topic has `total` records of all keys, and returns the values of that key. `wait_for_queue`
+//! waits for the given numbers of queued rows. `Adopted::new(ddl)` creates the table `outbox`,
+//! adopts it and starts a relay. The column `aggregatetype` has the topic, which is named like the
+//! database.
 
 use crate::adopt_fixture::{
     Adopted, OUTBOX, adopt_command, count, create_user, execute, run_expecting_exit,
@@ -21,7 +24,8 @@ const EXIT_FAILURE: i32 = 1;
 const RUNBOOK: &str = include_str!("../../../runbooks/adoption.md");
 
 impl Adopted {
-    async fn alter(&self, sql: &str) {
+    /// Runs SQL as the database's administrator, instead of as the application.
+    async fn execute_as_admin(&self, sql: &str) {
         execute(&mut self.app.connect().await, sql).await;
     }
 
@@ -40,7 +44,8 @@ impl Adopted {
         assert_eq!(count(&mut self.app.connect().await, &audit).await, 1);
     }
 
-    /// Applies the plan with the privileges that the guide lists.
+    /// Runs `adopt apply` with the privileges that the guide lists, as the new owner of `tables`.
+    /// Returns its output.
     async fn apply_as_owner(&self, tables: &[&str]) -> String {
         let mut grants = vec!["GRANT countersign_operator TO {user}".to_owned()];
         grants.extend(tables.iter().map(|table| format!("ALTER TABLE {table} OWNER TO {{user}}")));
@@ -67,38 +72,41 @@ async fn reports_and_repairs_a_replaced_table() {
     table.execute_as_app("ROW(k, 1)").await;
 
     // The trigger stays on the old table, so the next two rows are missed.
-    table.alter("ALTER TABLE outbox RENAME TO retired; CREATE TABLE outbox (LIKE retired INCLUDING ALL); \
+    table.execute_as_admin("ALTER TABLE outbox RENAME TO retired; CREATE TABLE outbox (LIKE retired INCLUDING ALL); \
          INSERT INTO outbox TABLE retired; GRANT ALL ON outbox TO PUBLIC").await;
     table.execute_as_app("ROW(k, 2); ROW(k, 3)").await;
 
-    let relay = "GRANT countersign_relay TO {user}; REVOKE ALL ON SCHEMA public FROM PUBLIC";
-    let relay = create_user(&table.app, "relay", relay).await;
+    // The relay's user must see the problem, even without access to the table's schema.
+    let grants = "GRANT countersign_relay TO {user}; REVOKE ALL ON SCHEMA public FROM PUBLIC";
+    let relay_url = create_user(&table.app, "relay", grants).await;
     for command in [&["adopt", "status"][..], &["preflight"], &["status"]] {
         let printed = run_expecting_exit(
             EXIT_PROBLEM_FOUND,
-            table.app.command(command).env("DATABASE_URL", &relay),
+            table.app.command(command).env("DATABASE_URL", &relay_url),
         );
         assert!(printed.contains("the trigger is missing"), "{printed}");
     }
-    table.alter("GRANT USAGE ON SCHEMA public TO PUBLIC").await;
+    table.execute_as_admin("GRANT USAGE ON SCHEMA public TO PUBLIC").await;
 
+    // Applying the plan again moves the trigger. The missed rows remain a problem.
     let printed = table.apply_as_owner(&["outbox", "retired"]).await;
     assert!(printed.contains("Up to 2 rows"), "{printed}");
     for command in [&["adopt", "status"][..], &["status"]] {
         let printed = run_expecting_exit(
             EXIT_PROBLEM_FOUND,
-            table.app.command(command).env("DATABASE_URL", &relay),
+            table.app.command(command).env("DATABASE_URL", &relay_url),
         );
         assert!(printed.contains("adopt acknowledge"), "{printed}");
     }
 
+    // The runbook's statement inserts the missed rows again, here without a lower time limit.
     let reinsert = runbook_sql("WITH missed").replace(":'since'", "'-infinity'");
-    table.alter(&reinsert).await;
+    table.execute_as_admin(&reinsert).await;
     // Repeating it publishes nothing.
-    table.alter(&reinsert).await;
+    table.execute_as_admin(&reinsert).await;
 
     // The old table no longer publishes its inserts.
-    table.alter("INSERT INTO retired SELECT * FROM outbox WHERE payload = '2'").await;
+    table.execute_as_admin("INSERT INTO retired SELECT * FROM outbox WHERE payload = '2'").await;
     table.execute_as_app("ROW(k, 4)").await;
     assert_eq!(table.wait_for_values("k", 4).await, ["1", "2", "3", "4"]);
 
@@ -112,7 +120,7 @@ async fn reports_and_repairs_a_replaced_table() {
 async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     let table = Adopted::new(OUTBOX).await;
     let mut owner = table.app.connect().await;
-    table.alter("ALTER TABLE outbox DISABLE TRIGGER countersign_adopt").await;
+    table.execute_as_admin("ALTER TABLE outbox DISABLE TRIGGER countersign_adopt").await;
     eventually("the relay has noticed", async || {
         let noted = "countersign.outbox_adoption WHERE missed_rows";
         (count(&mut owner, noted).await == 1).then_some(())
@@ -124,7 +132,7 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     let early = sqlx::raw_sql(acknowledge).execute(&mut owner).await;
     assert!(early.unwrap_err().to_string().contains("needs repair"));
 
-    table.alter("ALTER TABLE outbox ENABLE TRIGGER countersign_adopt").await;
+    table.execute_as_admin("ALTER TABLE outbox ENABLE TRIGGER countersign_adopt").await;
     let printed = run_expecting_exit(EXIT_PROBLEM_FOUND, &mut table.app.command(&["status"]));
     assert!(printed.contains("may have unpublished rows"), "{printed}");
 
@@ -141,9 +149,9 @@ async fn counts_missed_rows_whose_ids_were_used_before() {
     let create = "CREATE TABLE outbox (id serial, aggregatetype text DEFAULT current_database(), aggregateid text DEFAULT 'k', payload text)";
     let table = Adopted::new(create).await;
     let insert = "INSERT INTO outbox (payload) VALUES ('a'), ('b')";
-    table.alter(insert).await;
+    table.execute_as_admin(insert).await;
     table.wait_for_values("k", 2).await;
-    table.alter(&format!("DROP TABLE outbox; {create}; {insert}")).await;
+    table.execute_as_admin(&format!("DROP TABLE outbox; {create}; {insert}")).await;
     assert!(table.apply_as_owner(&["outbox"]).await.contains("Up to 2 rows"));
 }
 
@@ -151,7 +159,7 @@ async fn counts_missed_rows_whose_ids_were_used_before() {
 async fn follows_a_table_that_becomes_a_partition() {
     let mut table = Adopted::new(OUTBOX).await;
     // The new parent table has no trigger until the plan is applied again.
-    table.alter("ALTER TABLE outbox RENAME TO first; CREATE TABLE outbox (LIKE first) PARTITION BY LIST (aggregateid); \
+    table.execute_as_admin("ALTER TABLE outbox RENAME TO first; CREATE TABLE outbox (LIKE first) PARTITION BY LIST (aggregateid); \
          ALTER TABLE outbox ATTACH PARTITION first FOR VALUES IN ('k'); CREATE TABLE rest PARTITION OF outbox DEFAULT; \
          GRANT ALL ON outbox TO PUBLIC").await;
     run_expecting_exit(EXIT_PROBLEM_FOUND, &mut table.app.command(&["adopt", "status"]));
@@ -164,10 +172,14 @@ async fn follows_a_table_that_becomes_a_partition() {
 async fn a_renamed_table_keeps_its_adoption() {
     let mut table = Adopted::new(OUTBOX).await;
     table
-        .alter("ALTER TABLE outbox RENAME TO events; ALTER TABLE events RENAME aggregateid TO key")
+        .execute_as_admin(
+            "ALTER TABLE outbox RENAME TO events; ALTER TABLE events RENAME aggregateid TO key",
+        )
         .await;
     table.app.run(&["adopt", "plan", "public.outbox", "--rename-column", "aggregateid=key"]);
-    table.alter("CREATE VIEW outbox AS TABLE events; GRANT ALL ON outbox TO PUBLIC").await;
+    table
+        .execute_as_admin("CREATE VIEW outbox AS TABLE events; GRANT ALL ON outbox TO PUBLIC")
+        .await;
     table.apply_as_owner(&["events"]).await;
     table.execute_as_app("ROW(k, 1)").await;
     assert_eq!(table.wait_for_values("k", 1).await, ["1"]);
@@ -194,7 +206,7 @@ async fn keeps_the_order_across_a_renamed_key_column() {
             .contains("the record key cannot change")
     );
 
-    table.alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id").await;
+    table.execute_as_admin("ALTER TABLE outbox RENAME aggregateid TO aggregate_id").await;
     table.execute_as_app("ROW(k, 2); ROW(other, 1)").await;
     wait_for_queue(&table.app, waiting(0).quarantined(3).blocked(1)).await;
     rename(&table, "type=typo");
@@ -221,10 +233,10 @@ async fn keeps_the_order_across_a_renamed_key_column() {
 #[tokio::test(flavor = "multi_thread")]
 async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
     let mut table = Adopted::new(OUTBOX).await;
-    table.alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id").await;
+    table.execute_as_admin("ALTER TABLE outbox RENAME aggregateid TO aggregate_id").await;
     table.execute_as_app("ROW(k, 1); ROW(k, 2)").await;
     wait_for_queue(&table.app, waiting(0).quarantined(2)).await;
-    table.alter("ALTER TABLE outbox RENAME aggregate_id TO aggregateid").await;
+    table.execute_as_admin("ALTER TABLE outbox RENAME aggregate_id TO aggregateid").await;
     let undo = |from| ["undo-rename", "outbox", "--from", from, "--to", "aggregateid"];
     run_expecting_exit(EXIT_REJECTED, &mut adopt_command(&table.app, &undo("typo")));
     table.run_audited_repair(&undo("aggregate_id"), "renamedColumn").await;
@@ -252,7 +264,7 @@ async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
 
     // The same check notices a real change.
     let grant = "GRANT DELETE ON countersign.outbox_event TO countersign_reader";
-    table.alter(grant).await;
+    table.execute_as_admin(grant).await;
     assert!(store.has_drifted().await.unwrap());
 }
 
@@ -260,7 +272,7 @@ async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
 async fn a_renamed_table_gets_a_topic_under_either_name() {
     let table = Adopted::new(OUTBOX).await;
     let app = &table.app;
-    table.alter("ALTER TABLE outbox RENAME TO events").await;
+    table.execute_as_admin("ALTER TABLE outbox RENAME TO events").await;
 
     // Plans name the table by its old, its new and its qualified name. All update one adoption.
     let route = ["--set", "route.topic.replacement=${routedByValue}"];

@@ -3,7 +3,9 @@
 //! and in bounded batches. A row that cannot be published is quarantined instead.
 //!
 //! In `execute_as_app`, `ROW(key, value)` inserts a row. `wait_for_values(key, total)` waits until
-//! the topic has `total` records of all keys, and returns the values of that key.
+//! the topic has `total` records of all keys, and returns the values of that key. `wait_for_queue`
+//! waits for the given numbers of queued rows. `Adopted::new(ddl)` creates the table, adopts it and
+//! starts a relay. A row has an id, a topic (named like the database), a key, a type and a payload.
 
 use crate::adopt_fixture::{
     Adopted, BINARY, JSON, OUTBOX, adopt_command, count, execute, run_expecting_exit,
@@ -35,7 +37,7 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
     // A call takes a whole batch of ordinary rows.
     // Around the bad and large ones it admits rows singly, up to 60 a call.
     for expected in [500, 60, 60, 60, 10, 0] {
-        let release = sqlx::query_scalar::<_, i32>("SELECT countersign.release_adopted_rows(500)");
+        let release = sqlx::query_scalar::<_, i32>(POLL);
         assert_eq!(release.fetch_one(&mut database).await.unwrap(), expected);
     }
 
@@ -117,6 +119,8 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     let Adopted { relay, mut app_connection, app } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     let mut owner = app.connect().await;
+
+    // A column that is added after the adoption must be copied to the queue too.
     execute(&mut owner, "ALTER TABLE outbox ADD added text DEFAULT 'later'").await;
 
     // Row `n` has `n` as its key and as its value.
@@ -155,6 +159,8 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     execute(&mut owner, inline).await;
     execute(&mut app_connection, &insert(40)).await;
     assert_eq!(count(&mut owner, "countersign.outbox_event").await, 41);
+
+    // The trigger function that was generated for queueing is gone.
     assert_eq!(count(&mut owner, "pg_proc WHERE proname LIKE 'queue_insert%'").await, 0);
 }
 
@@ -218,6 +224,8 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
     let hold = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT FROM countersign.outbox_adopted_row; \
                 SELECT pg_sequence_last_value('countersign.outbox_adopted_row_number_seq')";
     execute(dump, hold).await;
+
+    // Index scans keep the plans the same for a small and a large table.
     execute(database, "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off").await;
 
     assert_eq!(admit(database, "k", 1_000).await, 1_000);

@@ -36,7 +36,9 @@ async fn plan_and_serve(app: &TestApp, slot_options: &str) -> (Serving, String) 
     )
     .await;
 
-    let config = router_config(app, name, "", &[("table.include.list", r"shop_.*\.outbox")]);
+    // The explicit table list replaces the helper's single table.
+    let no_table = "";
+    let config = router_config(app, name, no_table, &[("table.include.list", r"shop_.*\.outbox")]);
     std::fs::write(app.path().join("c.json"), json!(config.0).to_string()).unwrap();
     let printed = plan(app, "shop_a.outbox", &["--connector", "c.json"]);
     app.run(&["migrate"]);
@@ -49,7 +51,8 @@ async fn plan_and_serve(app: &TestApp, slot_options: &str) -> (Serving, String) 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_new_table_that_the_connector_would_have_read() {
     let app = &empty_app().await;
-    let (_relay, warning) = plan_and_serve(app, "").await;
+    let slot_options = "";
+    let (_relay, warning) = plan_and_serve(app, slot_options).await;
     let apply =
         |table| run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["apply", table]));
     let status = |code| run_expecting_exit(code, &mut app.command(&["adopt", "status"]));
@@ -88,6 +91,8 @@ async fn a_failover_slot_is_recreated_as_one() {
     let is_supported =
         count(database, "pg_settings WHERE name = 'sync_replication_slots'").await == 1;
     let _relay = plan_and_serve(app, if is_supported { ", failover => true" } else { "" }).await;
+
+    // `adopt apply` and `adopt revert` run in steps, and the process kills itself after this one.
     let kill_after_step = |action, step| {
         output(
             adopt_command(app, &[action, "shop_a.outbox"]).env("COUNTERSIGN_TEST_KILL_AFTER", step),
@@ -95,6 +100,7 @@ async fn a_failover_slot_is_recreated_as_one() {
     };
     let drop_slot = "SELECT pg_drop_replication_slot(current_database())";
 
+    // The takeover is interrupted, and the connector's slot is lost meanwhile.
     kill_after_step("apply", "stop-connector");
     execute(database, drop_slot).await;
     // The abort restores the slot from its copy.
@@ -104,6 +110,7 @@ async fn a_failover_slot_is_recreated_as_one() {
         &mut app.command(&["cutover", "abort", "--reference", "CHG-1", "--reason", "test"]),
     );
 
+    // After a complete takeover, the revert creates the slot with its failover option.
     run_expecting_exit(EXIT_SUCCESS, &mut adopt_command(app, &["apply", "shop_a.outbox"]));
     kill_after_step("revert", "create-slot");
     let failover = "pg_replication_slots s WHERE slot_name = current_database() AND to_jsonb(s) -> 'failover' = 'true'";

@@ -5,6 +5,9 @@
 //! passed it.
 //!
 //! `outbox.published(n)` waits for `n` records, and returns the sorted ids of the topic's events.
+//! `CdcOutbox::new` takes lines for the profile's `[cdc]` table: `ALLOW` permits ordered contracts
+//! and unvalidated payloads. `switch` changes the authority, and runs further SQL, which is empty
+//! here. `Production` is the connector that publishes, as opposed to a rehearsal.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::eventually;
@@ -26,8 +29,18 @@ const REMOVE_OLD: &str = "SELECT countersign.remove_old('0 s', 100)";
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     let outbox = CdcOutbox::new(ALLOW).await;
-    let (app, cdc) = (&outbox.app, &outbox.cdc);
-    // Three events are appended under other authorities, and two after the switch to CDC.
+    append_under_each_authority(&outbox).await;
+    assert_retention_waits_for_the_proof(&outbox).await;
+    assert_events_are_append_only(&outbox).await;
+    assert_survives_a_migration_and_other_writes(&outbox).await;
+    assert_publishes_in_commit_order(&outbox).await;
+    assert_an_erased_event_is_not_missing(&outbox).await;
+}
+
+/// Appends three events under other authorities, and `first` and `held` after the switch to CDC.
+/// `held` gets a legal hold, which exempts it from retention.
+async fn append_under_each_authority(outbox: &CdcOutbox) {
+    let cdc = &outbox.cdc;
     outbox.append(&["history"]).await;
     cdc.prepare(Production).await.unwrap();
     outbox.start_connector().await;
@@ -38,6 +51,11 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     outbox.switch_to_cdc().await;
     outbox.append(&["first", "held"]).await;
     outbox.sql("INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event WHERE event_id = 'held'").await;
+}
+
+/// Ends with `first` deleted. Under CDC, an event is `CLAIMED` until it is confirmed.
+async fn assert_retention_waits_for_the_proof(outbox: &CdcOutbox) {
+    let cdc = &outbox.cdc;
 
     // Neither the connector's offset nor a record in the topic is enough on its own to allow
     // deletion.
@@ -63,13 +81,21 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     assert_eq!(outbox.value(proof).await, "2");
     assert_eq!(outbox.value(REMOVE_OLD).await, "1");
     assert_eq!(outbox.value(STATES).await, format!("{others}, held DELIVERY_RECORDED"));
+}
 
+/// Any update is refused; the column is arbitrary.
+async fn assert_events_are_append_only(outbox: &CdcOutbox) {
     for change in [
         "UPDATE countersign.outbox_event SET vouched = true",
         "TRUNCATE countersign.outbox_event CASCADE",
     ] {
         assert!(refusal(outbox.try_sql(change).await).contains("append-only"));
     }
+}
+
+/// Adds the event `migrated`.
+async fn assert_survives_a_migration_and_other_writes(outbox: &CdcOutbox) {
+    let app = &outbox.app;
 
     // The connector survives a new column, and a `migrate` that reinstalls the functions.
     outbox.sql("ALTER TABLE countersign.outbox_event ADD COLUMN added_later text; UPDATE countersign.installation SET source_digest = ''").await;
@@ -88,9 +114,12 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     assert!(
         outbox.run_expecting_exit(EXIT_FAILURE, "cdc remove").contains("cut over to polling first")
     );
+}
 
-    // CDC publishes in commit order, not in sequence order, which is why it refuses ordered
-    // contracts by default.
+/// CDC publishes in commit order, not in sequence order, which is why it refuses ordered contracts
+/// by default. Adds two events of the aggregate `same`.
+async fn assert_publishes_in_commit_order(outbox: &CdcOutbox) {
+    let app = &outbox.app;
     let append = |sequence| {
         format!(
             "SELECT countersign.append('shop.order.placed', 'same', '{PAYLOAD}', {sequence}, event_id => 'sequence-{sequence}')"
@@ -103,8 +132,11 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     let all = read(app, &app.topic, ReadFrom::Beginning).await;
     let ids = all.iter().filter_map(|record| record.header("id")?.strip_prefix("sequence-"));
     assert_eq!(ids.collect::<Vec<_>>(), ["2", "1"]);
+}
 
-    // An erased event does not count as missing, and its record stays in the topic.
+/// Erases the aggregate `same`, under the erasure id `gone`. Its records stay in the topic.
+async fn assert_an_erased_event_is_not_missing(outbox: &CdcOutbox) {
+    let (app, cdc) = (&outbox.app, &outbox.cdc);
     let why = "--reference DSR-1 --reason test";
     outbox.json(EXIT_SUCCESS, &format!("events erase --aggregate same --key gone {why}"));
     approve_erasure(app, "gone").await;
@@ -126,6 +158,8 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
 async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     let outbox = CdcOutbox::new("").await;
     let (app, name) = (&outbox.app, &outbox.app.topic);
+
+    // Four obstacles: an ordered contract, an unvalidated event, another slot and a missing topic.
     outbox.append(&["unvalidated"]).await;
     outbox.sql(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     app.edit("[cdc]", "[cdc]\nheartbeat-topic = 'no-such-topic'");
@@ -140,6 +174,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         assert!(report.contains(blocker), "{report}");
     }
 
+    // Remove all four.
     app.edit("heartbeat-topic = 'no-such-topic'", "ordered-contracts = 'allow'");
     outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     outbox
@@ -164,6 +199,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(report.contains("absent does not exist"), "{report}");
 
+    // A valid setup passes, and its generated configuration has the route but no password.
     outbox.sql(&bind("shop-events", name, "envelope")).await;
     outbox.run_expecting_exit(EXIT_SUCCESS, "cdc verify");
     let generated = outbox.json(EXIT_SUCCESS, "cdc config");
@@ -194,12 +230,16 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     outbox
         .sql(&append(", schema_sha256 => (SELECT schema_sha256 FROM countersign.outbox_contract)"))
         .await;
+
+    // A new ordered contract (the argument `true`) is rejected unless the connector allows those.
     outbox.sql("UPDATE countersign.outbox_cdc_connector SET allow_ordered = false").await;
     let ordered = "SELECT countersign.publish_contract('shop.other', 1, 'shop-events', 'order', true, '1 day', 'internal', '{}')";
     assert!(refusal(outbox.try_sql(ordered).await).contains("shop.other"));
 
     outbox.sql("UPDATE countersign.outbox_cdc_connector SET allow_ordered = true").await;
     outbox.sql(ordered).await;
+
+    // A binding must keep the envelope format, and a topic to which the connector has a route.
     for (change, problem) in [
         (bind("shop-events", &outbox.app.topic, "cloudevents"), "only the envelope format"),
         (bind("shop-events", "moved", "envelope"), "no route to topic moved"),

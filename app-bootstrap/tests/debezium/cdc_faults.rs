@@ -1,6 +1,9 @@
 //! While a Debezium connector publishes the outbox (CDC), no event is lost if the connector lacks
 //! the Write ACL, or if its worker crashes before it commits its offset. The crash only repeats a
 //! record.
+//!
+//! `outbox.published(n)` waits for `n` records, and returns the topic's sorted event ids.
+//! `outbox.serve()` starts a relay, which under CDC only monitors the connector.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::{TestApp, within};
@@ -26,6 +29,7 @@ const DEFAULT_MAX_MESSAGE_BYTES: &str = "1048588";
 /// One test, because a broker and a worker take long to start.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
+    // A broker with ACLs, and a Connect worker of this test's own. `login` has the SASL settings.
     let (_broker, address, login) = broker().await;
     let login: toml::Table = login.parse().unwrap();
     let ca = login["ca"].as_str().unwrap().strip_prefix("secret://file").unwrap();
@@ -34,6 +38,8 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let app = TestApp::at(address.to_string()).await;
     let connect = Connect::at(&app, format!("http://{}", worker.url().await));
     let mut outbox = CdcOutbox::on(app, connect, ALLOW).await;
+
+    // The connector's producer logs in as `USER`.
     let jaas = format!(
         "org.apache.kafka.common.security.plain.PlainLoginModule required username=\"{USER}\" password=\"secret\";"
     );
@@ -61,6 +67,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "preflight").contains("lacks the Write ACL")
     );
 
+    // Once the connector is the publisher, the relay only needs to read.
     outbox.switch_to_cdc().await;
     let checks = outbox.run_expecting_exit(EXIT_SUCCESS, "preflight");
     assert!(checks.contains(&format!("  reading topic {topic}")), "{checks}");
@@ -93,6 +100,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let batch = std::fs::read(segment).unwrap();
     assert!(i64::from_be_bytes(batch[PRODUCER_ID_BYTES].try_into().unwrap()) >= 0);
 
+    // The second fault: a crash between publishing a record and committing its offset.
     let offsets = format!("connect-{}-offsets", worker.address().port());
     let limit_offset_size = async |bytes: &str| {
         let settings = [("cleanup.policy", "compact"), ("max.message.bytes", bytes)];
@@ -107,6 +115,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     })
     .await;
 
+    // The event is found in the topic, although the connector's offset does not cover it.
     outbox.append(&["twice"]).await;
     let lsn = outbox.cdc.current_lsn().await.unwrap();
     assert_eq!(outbox.published(2).await, ["denied", "twice"]);

@@ -4,6 +4,8 @@
 //!
 //! `remove_old('0 s', 100)` runs retention with a period of zero, and returns how many events it
 //! deleted. `outbox.published(n)` waits for `n` records, and returns the topic's sorted event ids.
+//! `outbox.stop()` stops the connector, and `confirm` looks for its events in the topic. `ALLOW`
+//! lets CDC publish the sample events. The second argument of `switch` is further SQL to run.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::{TestApp, environment, eventually, get, within};
@@ -70,6 +72,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     })
     .await;
 
+    // While the connector is healthy, every metric that is monitored exists.
     outbox.wait_until_ready().await;
     wait_for_metric("countersign_cdc_streaming{role=\"production\"} 1").await;
     assert!(!monitored_metrics().is_empty());
@@ -79,6 +82,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     }
     assert!(!outbox.run_expecting_exit(EXIT_SUCCESS, "outbox status").contains("UNVERIFIED"));
 
+    // The connector stops after one more event, and misses the next two.
     outbox.append(&["sent"]).await;
     outbox.await_caught_up().await;
     outbox.stop().await;
@@ -87,12 +91,15 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     wait_for_metric("countersign_reason_seconds{code=\"CDC_CONNECTOR_DOWN\"}").await;
 
     wait_for_metric("countersign_cdc_unconfirmed_events{role=\"production\"} 2").await;
+
+    // Losing its slot turns the outage into a gap.
     outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     outbox.wait_until_unready("DATA_GAP_SUSPECTED").await;
     wait_for_metric("countersign_reason_seconds{code=\"DATA_GAP_SUSPECTED\"}").await;
     let status = outbox.app.output(&["outbox", "status"]).stdout;
     assert!(String::from_utf8(status).unwrap().contains("DATA_GAP_SUSPECTED"));
 
+    // A new slot repairs nothing, and the outbox does not return to the relay by itself.
     outbox.sql(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     assert_eq!(outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"], "SLOT_MISSING");
     assert!(outbox.run_expecting_exit(EXIT_FAILURE, "cdc update").contains("cannot be used again"));
@@ -157,6 +164,7 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     outbox.append(&["overlooked"]).await;
     outbox.await_caught_up().await;
 
+    // Move the comparison's saved offsets past that record.
     let ends = outbox.cdc.topics.end_offsets(&outbox.app.topic).await.unwrap();
     outbox
         .sql(&format!("UPDATE countersign.outbox_cdc_topic SET offsets = '{}'", json!(ends)))

@@ -2,6 +2,9 @@
 //! contracts were all retired (closed to appends) gets no route, so it does not block CDC and
 //! cannot be unretired under it. Deleting a retired topic must not keep other events from being
 //! confirmed, that is, found in their topics.
+//!
+//! `ALLOW` has the `[cdc]` settings that let CDC publish these contracts. `switch_to_cdc` makes the
+//! connector the publisher, and `start_connector` runs it in Kafka Connect.
 
 use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
@@ -33,6 +36,8 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
     outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     outbox.run_expecting_exit(EXIT_SUCCESS, RETIRE);
     outbox.run_expecting_exit(EXIT_SUCCESS, "cdc verify");
+
+    // A cutover would not consider the retired topic either.
     let store = PostgresStore::at(&outbox.app.url, TlsPolicy::Optional, 1).unwrap();
     assert_eq!(store.outbox_facts().await.unwrap().topics, [outbox.app.topic.as_str()]);
 

@@ -1,6 +1,8 @@
 //! A shadow connector rehearses publishing with Debezium (CDC): it copies new events to a separate
 //! topic while the relay keeps publishing. Its records must equal the relay's, and
-//! `cdc shadow compare` must report each one that is missing or differs.
+//! `cdc shadow compare` must report each one that is missing or differs. An event is *confirmed*
+//! once its record is found in the shadow's topic. The argument of `CdcOutbox::new` has further
+//! settings for `[cdc]`, of which a shadow needs none.
 
 use crate::EXIT_PROBLEM_FOUND;
 use crate::app::within;
@@ -58,11 +60,14 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     // `early`, the 20 ordinary events and `007`. The relay sends `history` too, which makes 23.
     assert_eq!(report["events"], json!({"matched": 22, "mismatched": 0, "missing": 0}));
 
+    // Compare the shadow's records with those that the relay sends.
     let relay = app.serve();
     let mut relayed = records(app, &app.topic, 23).await;
     relay.stop().await;
     relayed.retain(|record| record.header("id") != Some("history"));
     let shadowed = read(app, &topic, ReadFrom::Beginning).await;
+
+    // A record's timestamp is the time of the append, not the event's own future date.
     let dated = shadowed.iter().find(|record| record.header("id") == Some("007")).unwrap();
     let appended = "SELECT floor(extract(epoch FROM created_at) * 1000) FROM countersign.outbox_event WHERE event_id = '007'";
     assert_eq!(dated.timestamp.unwrap().to_string(), outbox.value(appended).await);
@@ -82,7 +87,19 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         assert_eq!(content(shadowed), content(relayed));
     }
 
-    // A record with the right id but another value or key does not confirm its event.
+    assert_reports_altered_records(&outbox, &topic).await;
+    assert_removal_leaves_nothing(&outbox, &name).await;
+
+    // The 22 matched events, `altered` and `rekeyed` have CDC columns, and a later event has none.
+    outbox.append(&["later"]).await;
+    assert_eq!(outbox.value(stamped).await, "24");
+}
+
+/// A record with the right id but another value or key does not confirm its event. This stops the
+/// shadow, and writes one record of each kind to its `topic` instead. Both get the key of
+/// `altered`.
+async fn assert_reports_altered_records(outbox: &CdcOutbox, topic: &str) {
+    let app = &outbox.app;
     outbox.cdc.stop(Shadow).await.unwrap();
     within(CONNECT_LIMIT, "the shadow stops", async || {
         outbox.cdc.verify(Shadow).await.unwrap()?.is_stopped().then_some(())
@@ -100,26 +117,24 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     let envelope = outbox.value(envelope).await;
     for (id, value) in [("altered", PAYLOAD), ("rekeyed", &envelope)] {
         let headers = OwnedHeaders::new().insert(Header { key: "id", value: Some(id) });
-        let record = FutureRecord::to(&topic).key(&key).payload(value).headers(headers);
+        let record = FutureRecord::to(topic).key(&key).payload(value).headers(headers);
         producer.send(record, CONNECT_LIMIT).await.unwrap();
     }
 
     let report = outbox.json(EXIT_PROBLEM_FOUND, "cdc shadow compare --wait 0");
     assert_eq!(report["events"], json!({"matched": 22, "mismatched": 2, "missing": 2}));
     assert_eq!(report["appendedLater"], 0);
+}
 
-    assert!(outbox.run_expecting_exit(EXIT_SUCCESS, "cdc remove --shadow").contains(&name));
-    // Removal leaves no slot, publication, enabled trigger or unconfirmed event.
+/// Removing the shadow `name` leaves no slot, publication, enabled trigger or unconfirmed event.
+async fn assert_removal_leaves_nothing(outbox: &CdcOutbox, name: &str) {
+    assert!(outbox.run_expecting_exit(EXIT_SUCCESS, "cdc remove --shadow").contains(name));
     let left = format!(
         "SELECT (SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}') + (SELECT count(*) FROM pg_publication) \
               + (SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'cdc%' AND tgenabled <> 'D') \
               + (SELECT count(*) FROM countersign.outbox_cdc_pending)"
     );
     assert_eq!(outbox.value(&left).await, "0");
-
-    // The 22 matched events, `altered` and `rekeyed` have CDC columns, and a later event has none.
-    outbox.append(&["later"]).await;
-    assert_eq!(outbox.value(stamped).await, "24");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,10 @@
 //! `gate()` shows the publisher (`POLLING_V2` is the relay), the epoch, which rises with each
 //! cutover, and whether appends are open or frozen. `approved(flags)` plans and approves a cutover,
 //! and returns its steps. `load.advance()` waits until the writers have committed more events.
+//! `kill_after(point, command)` kills the command after a step's effect (`STEP`), or after that is
+//! stored (`STEP:recorded`) or reverted (`STEP:undone`). `assert_delivered` checks that the topic
+//! has every event, in order and from one publisher. `replication_objects()` names the database's
+//! slots and publications.
 
 use crate::EXIT_REJECTED;
 use crate::app::within;
@@ -107,6 +111,7 @@ async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
         )
         .await;
 
+    // The audit log's hash chain has survived the crashes.
     let export = outbox.app.run(&["audit", "export"]);
     std::fs::write(outbox.app.path().join("audit"), export).unwrap();
     outbox.app.run(&["audit", "verify", "audit", "audit"]);
@@ -228,6 +233,8 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     crash_after_every_step(&outbox, "--to polling --recover").await;
     let records = outbox.assert_delivered(&load.finish().await).await;
     let by_connector = records.iter().filter(|record| is_from_connector(record));
+
+    // The events of the connector's epoch have no `lane`, which only the relay uses.
     let of_epoch = "SELECT count(*) FROM countersign.outbox_event WHERE lane IS NULL AND contract_id = 'shop.order.placed'";
     let of_epoch: usize = outbox.value(of_epoch).await.parse().unwrap();
 

@@ -82,6 +82,8 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     Outbox::set_up(&app, &connect).await;
     app.edit(&format!("brokers = [\"{address}\"]"), &login);
 
+    // A cutover also sends test events, to a topic of their own. At first both may write
+    // everywhere.
     let topics = [app.topic.clone(), sentinel_topic(&app)];
     for topic in &topics {
         for user in [RELAY, CONNECTOR] {
@@ -117,6 +119,9 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
             })
             .await
         };
+
+        // `load.advance()` waits for more commits, which shows that appends are not frozen. The
+        // cutover asks for the grant only after the revocation.
         wait_for_instruction("ACTION REQUIRED: revoke Write").await;
         load.advance().await;
         assert!(!wait_for_instruction("revoke Write").await.contains("grant Write"));
@@ -142,6 +147,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
             })
             .await;
 
+            // Without `--connector-principal`, no step would give the relay its ACL back.
             let output = outbox.run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling");
             assert!(output.contains("the relay may not write"), "{output}");
         }

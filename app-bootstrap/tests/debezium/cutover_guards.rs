@@ -2,6 +2,10 @@
 //! has one runner (a `cutover run` process) at a time, limits how long appends are frozen, and
 //! rejects writers and runners that are out of date. `gate()` shows the publisher (`POLLING_V2` is
 //! the relay), the epoch, which rises with each cutover, and whether appends are open or frozen.
+//!
+//! `approved(flags)` plans and approves a cutover. `kill_after("STEP:recorded", command)` kills the
+//! command once that step is stored. `load.advance()` waits until the writers have committed more,
+//! and `assert_delivered` checks that the topic has all their events, in order.
 
 use crate::app::signal;
 use crate::cutover::start_writers;
@@ -73,6 +77,7 @@ async fn needs_an_approval_and_audits_every_transition() {
          switch_epoch switch confirm unfreeze reconcile finish_cutover"
     );
 
+    // They are enough for the way back too.
     as_operator("cutover plan --to polling --recover");
     as_operator("cutover approve 2 --approval CAB-2");
     as_operator("cutover run");
@@ -86,14 +91,15 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     let outbox = Outbox::new().await;
     let load = start_writers(&outbox).await;
     // A pause that begins after the checks keeps the relay from draining.
-    let stall = async |flags| {
+    let prepare_stalled_cutover = async |flags| {
         outbox.approved(flags);
         outbox.kill_after("catch-up:recorded", "cutover run");
         outbox.run_expecting_exit(EXIT_SUCCESS, "outbox pause --all");
         load.advance().await;
     };
-    stall("--to cdc --freeze-limit 1").await;
 
+    // The freeze ends at its limit of one second.
+    prepare_stalled_cutover("--to cdc --freeze-limit 1").await;
     let output = outbox.run_expecting_exit(EXIT_FAILURE, "cutover run");
     assert!(output.contains("timed out"), "{output}");
     assert_eq!(outbox.gate().await, "POLLING_V2 1 OPEN");
@@ -101,7 +107,8 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     outbox.run_expecting_exit(EXIT_SUCCESS, "outbox unpause --all");
     outbox.run_expecting_exit(EXIT_SUCCESS, "cutover abort");
 
-    stall("--to cdc").await;
+    // No other command may interfere with the second cutover's freeze, but SIGINT ends it.
+    prepare_stalled_cutover("--to cdc").await;
     let mut runner = outbox.command("cutover run");
     let runner = runner.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     outbox.until("SELECT admission = 'FROZEN' FROM countersign.outbox_gate").await;
@@ -187,7 +194,8 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     let commit = format!("SELECT countersign.commit_cutover(1, {stale_ticket})");
     let mut other = outbox.app.connect().await;
     let error = other.execute(sqlx::AssertSqlSafe(commit)).await.unwrap_err();
-    assert_eq!(sqlstate(&error), "CS001");
+    let refused_by_countersign = "CS001";
+    assert_eq!(sqlstate(&error), refused_by_countersign);
 
     open.execute("COMMIT").await.unwrap();
     assert!(block_in_place(|| runner.wait()).unwrap().success());

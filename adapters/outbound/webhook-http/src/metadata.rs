@@ -16,9 +16,11 @@ const FRAGILE: [char; 2] = ['.', '_'];
 const STANDARD_ATTRIBUTES: [&str; 8] =
     ["id", "source", "specversion", "type", "datacontenttype", "dataschema", "subject", "time"];
 
-/// Adds the event's schema type, its standard `CloudEvents` attributes, and the `forwarded` record
-/// headers and extensions. Each is named `countersign-KIND-NAME`, where the kind is `schema`, `ce`
-/// (`CloudEvents`) or `header`.
+/// Adds the event's schema type, its standard `CloudEvents` attributes, and the record headers and
+/// extension attributes that the subscription lists in `forwarded`.
+///
+/// Each is named `countersign-KIND-NAME`, where the kind is `schema`, `ce` (`CloudEvents`) or
+/// `header`.
 ///
 /// nginx and gunicorn drop names with dots or underscores, so such a header is repeated under an
 /// escaped name.

@@ -12,6 +12,7 @@ const EXCERPT_BYTES: usize = 512;
 /// How long that part is waited for.
 const EXCERPT_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// Classifies a response and keeps the start of its body. `now` is the Unix time.
 pub(crate) async fn read(
     response: &mut library_http::Response<Incoming>,
     now: Duration,
@@ -33,6 +34,8 @@ pub(crate) async fn read(
 
     // A slow body is cut short.
     let _ = timeout(EXCERPT_TIMEOUT, read).await;
+
+    // PostgreSQL cannot store a NUL in text.
     let excerpt = String::from_utf8_lossy(&excerpt).replace('\0', "\u{fffd}");
     Response { status, kind, excerpt }
 }

@@ -1,24 +1,27 @@
-//! Gives workers the headers and the body of a webhook request, so that the libraries read an event
-//! in one way.
+//! Builds the request for a *worker*: an application process that takes its events from the
+//! database instead of over HTTP. It has the headers and the body of a webhook request, so that the
+//! client libraries parse both alike.
 
 use crate::metadata;
 use application_core::inbox::ports::{Received, WorkerRequest};
 use library_http::header::HeaderMap;
 use serde_json::{Map, Value};
 
-/// `destination` is posted for a record that names none, and `forwarded` names the record headers to
-/// pass on.
+/// The request for one event, with its headers as a JSON object. `destination` goes into the body
+/// of a record that names no destination itself. `forwarded` names the record headers to pass on.
 pub fn worker_request(event: &Received, destination: &str, forwarded: &[String]) -> WorkerRequest {
     let mut metadata = HeaderMap::new();
     metadata::add(&mut metadata, event, forwarded);
 
-    let own = [
+    let id_and_trace = [
         ("webhook-id", Some(event.event_id.as_str())),
         ("traceparent", event.record.headers.traceparent.as_deref()),
         ("tracestate", event.record.headers.tracestate.as_deref()),
     ];
-    let headers =
-        metadata.iter().map(|(name, value)| (name.as_str(), value.to_str().ok())).chain(own);
+    let headers = metadata
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.to_str().ok()))
+        .chain(id_and_trace);
     let headers: Map<_, _> =
         headers.filter_map(|(name, value)| Some((name.to_owned(), value?.into()))).collect();
     WorkerRequest {

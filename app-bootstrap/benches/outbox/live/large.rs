@@ -1,5 +1,8 @@
 //! The cost of an event in a large outbox, with the default sequence and with aggregates' versions.
 //!
+//! An event's *sequence* orders it within its aggregate, and is in the index `outbox_event_order`.
+//! It is either the aggregate's version, or by default the event's position in the outbox.
+//!
 //! The outbox is in a steady state: retention removes events as fast as the writers append them.
 //! The run changes server settings with `ALTER SYSTEM`, and resets them when it ends.
 
@@ -23,7 +26,7 @@ const TURN_SECONDS: u32 = 60;
 /// A way of numbering events.
 struct Sequence {
     name: &'static str,
-    /// The sequence of the stored event `i`.
+    /// An SQL expression for the sequence of the stored event number `i`.
     stored: &'static str,
     /// Appends an event of a new aggregate, whose id ends in random digits of the event's id.
     append: &'static str,
@@ -46,21 +49,26 @@ const SEQUENCES: [Sequence; 2] = [
 
 /// Counters that only grow.
 struct Counters {
+    /// The highest position.
     appended: f64,
+    /// The lowest position, which rises as retention removes events.
     removed: f64,
     page_images: f64,
     /// Pages of `outbox_event_order` that were not in the shared buffers.
     index_reads: f64,
 }
 
-/// Measures each kind of sequence beside `stored` events. `second` is shorter in a quick run.
+/// Measures each kind of sequence beside `stored` events.
+/// `second` is the unit of all phases' lengths, which a quick run shortens.
 pub(crate) async fn measure(stored: u32, second: Duration, report: &mut Report) {
     let mut uncompressed_wal = Vec::new();
     for sequence in &SEQUENCES {
         let bench = fill(sequence, stored).await;
         report.value(&format!("large_{}_index", sequence.name), index_mib(&bench).await, "MiB");
 
-        let mut subject = Subject::countersign(&bench, sequence.append, 1, second, None).await;
+        let (relays, connect_pid) = (1, None);
+        let mut subject =
+            Subject::countersign(&bench, sequence.append, relays, second, connect_pid).await;
         let checkpoints = ServerSetting::set("checkpoint_timeout", CHECKPOINT_TIMEOUT).await;
         for compression in compressions().await {
             let _compression = ServerSetting::set("wal_compression", &compression).await;
@@ -101,6 +109,7 @@ async fn fill(sequence: &Sequence, stored: u32) -> BenchOutbox {
     bench.finish_background_work().await;
     settle();
 
+    // The retention period is the age of the oldest event, and at least a minute.
     let age = "SELECT greatest(extract(epoch FROM now() - created_at), 60)::bigint \
                  FROM countersign.outbox_event ORDER BY position LIMIT 1";
     let age = sqlx::query_scalar(age).fetch_one(&mut bench.database.connect().await).await;
@@ -109,7 +118,8 @@ async fn fill(sequence: &Sequence, stored: u32) -> BenchOutbox {
     bench
 }
 
-/// Retention removes only the events that a settled batch has reached. This adds one each second.
+/// Retention removes only the events that a *settled* batch has reached: one whose result is stored
+/// in `outbox_window`. This SQL adds such a batch for each second of events.
 fn settled_batches() -> String {
     format!(
         "INSERT INTO countersign.outbox_window \
@@ -120,13 +130,17 @@ fn settled_batches() -> String {
     )
 }
 
+/// Runs the relay beside the writers for one turn, and returns the figures of that turn.
 async fn turn(bench: &BenchOutbox, subject: &mut Subject<'_>) -> Figures {
     subject.start().await;
     let rate = Rate::PerSecond(RATE.into());
-    subject.phase(rate, 0, LEAD_IN_SECONDS).await;
+
+    // The lead-in is a phase of its own, so that the counters leave it out too.
+    let no_lead_in = 0;
+    subject.phase(rate, no_lead_in, LEAD_IN_SECONDS).await;
 
     let before = Counters::read(bench).await;
-    let mut figures = subject.phase(rate, 0, TURN_SECONDS).await;
+    let mut figures = subject.phase(rate, no_lead_in, TURN_SECONDS).await;
     let after = Counters::read(bench).await;
     subject.stop().await;
 

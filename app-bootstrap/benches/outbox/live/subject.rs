@@ -24,9 +24,9 @@ pub(super) struct Subject<'s> {
     database: &'s BenchDatabase,
     traffic: Traffic,
     relays: Vec<Child>,
-    /// The Connect worker's process id.
+    /// The Kafka Connect worker's process id, if one is running.
     connect: Option<u32>,
-    /// One second, or less in a quick run.
+    /// The unit of all phases' lengths: one second, or less in a quick run.
     second: Duration,
     /// The publisher's peak memory when it was last stopped.
     pub(super) memory_mib: f64,
@@ -42,7 +42,7 @@ impl<'s> Subject<'s> {
         second: Duration,
         connect: Option<u32>,
     ) -> Self {
-        // Only this function is timed, so appends do not pay for it.
+        // PostgreSQL tracks the time of reconciliation only, so that appends do not pay for it.
         let track = "ALTER FUNCTION countersign.reconcile SET track_functions = 'pl'";
         bench.database.run(track.to_owned()).await;
         Self::new(System::Countersign { bench, relays, statement }, second, connect).await
@@ -79,6 +79,8 @@ impl<'s> Subject<'s> {
         }
     }
 
+    /// The name in the report. `adopted` is Countersign relaying the rows that writers insert into
+    /// a table of Debezium's layout.
     pub(super) fn name(&self) -> &'static str {
         match self.system {
             System::Countersign { statement: INSERT, .. } => "adopted",
@@ -104,6 +106,7 @@ impl<'s> Subject<'s> {
         }
     }
 
+    /// Stops the publisher, and notes its memory.
     pub(super) async fn stop(&mut self) {
         if let System::Debezium(pipeline) = self.system {
             pipeline.stop().await;
@@ -140,6 +143,7 @@ impl<'s> Subject<'s> {
         pause(self.second * seconds).await;
         let after = self.usage().await;
         self.traffic.stop().await;
+        // This waits for the last events. The ledger has the times of each event's stages.
         let ledger = self.traffic.settle().await;
 
         let (period, elapsed) = (before.at..after.at, (after.at - before.at).as_secs_f64());
@@ -173,7 +177,7 @@ impl<'s> Subject<'s> {
                 ("p99_ms", percentile(0.99)),
                 ("worst_ms", percentile(1.0)),
             ]);
-            figures.extend(tail(&ledger, |committed| period.contains(committed)));
+            figures.extend(slowest_by_stage(&ledger, |committed| period.contains(committed)));
         }
 
         let groups = GROUPS.map(|group| (format!("cores_{group}"), cores(group)));
@@ -186,7 +190,9 @@ impl<'s> Subject<'s> {
         // A relay polls quickly for a minute after an event. An idle backend may report its
         // transactions ten seconds late.
         let lead_in = if self.relays.is_empty() { 12 } else { 72 };
-        let mut figures = self.phase(Rate::Idle, lead_in, 30).await;
+        let seconds = 30;
+        let mut figures = self.phase(Rate::Idle, lead_in, seconds).await;
+
         self.traffic.write_one().await;
         let first = latencies(&self.traffic.settle().await, |_| true)[0];
         figures.insert("first_event_ms".to_owned(), first);
@@ -196,11 +202,12 @@ impl<'s> Subject<'s> {
     /// Saturated writers with and without a relay.
     /// Alternating turns cancel out changes in the machine's speed.
     pub(super) async fn saturation(&mut self, turns: u32) -> Figures {
+        let (lead_in, seconds) = (2, 5);
         let (mut alone, mut delivered) = (0.0, 0.0);
         for _ in 0..turns {
             alone += self.commit_rate().await;
             self.start().await;
-            delivered += self.phase(Rate::Saturated, 2, 5).await["delivered_per_s"];
+            delivered += self.phase(Rate::Saturated, lead_in, seconds).await["delivered_per_s"];
             self.stop().await;
         }
 
@@ -225,7 +232,9 @@ impl<'s> Subject<'s> {
     /// writers.
     pub(super) async fn retention(&mut self) -> Figures {
         let mut connection = self.database.connect().await;
-        // The events' count, last position and bytes, and the bytes of one row of the batch table.
+
+        // The events' count, last position and bytes, and the bytes of one row of the batch table,
+        // `outbox_window`.
         let stored = "SELECT count(*)::float8, max(position), pg_total_relation_size('countersign.outbox_event')::float8, \
                              (SELECT pg_total_relation_size('countersign.outbox_window') / count(*) FROM countersign.outbox_window)::float8 \
                         FROM countersign.outbox_event";
@@ -237,9 +246,11 @@ impl<'s> Subject<'s> {
                    UPDATE countersign.outbox_window SET written_at = written_at - interval '90 days'";
         self.database.run(age.to_owned()).await;
         self.database.run("VACUUM ANALYZE".to_owned()).await;
+        // Flush those writes to disk, so that they do not slow the measurement.
         settle();
-        self.traffic.start(Rate::Saturated, self.second);
 
+        // Retention runs when the relay starts, and is done once the last aged event is gone.
+        self.traffic.start(Rate::Saturated, self.second);
         let (began, before) = (Instant::now(), self.traffic.started());
         self.spawn().await;
         until("retention has finished", Duration::from_millis(100), async || {
@@ -275,8 +286,12 @@ fn latencies(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> Vec<f64> {
     latencies
 }
 
-/// What the slowest 1% of the selected events waited for, on average.
-fn tail(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> [(&'static str, f64); 3] {
+/// The mean milliseconds that the slowest 1% of the selected events spent in each stage.
+/// `selected` is given an event's commit time.
+fn slowest_by_stage(
+    ledger: &Ledger,
+    selected: impl Fn(&Instant) -> bool,
+) -> [(&'static str, f64); 3] {
     let mut slowest: Vec<_> =
         ledger.committed.iter().filter(|(_, at)| selected(at)).map(|(serial, _)| serial).collect();
     slowest

@@ -18,6 +18,7 @@ const WRITERS: usize = 16;
 const AGGREGATES: u64 = 4_000;
 /// The payload's timestamp, which is replaced by `#` and a serial number of equal length.
 const SERIAL_FIELD: &str = "2026-12-17T16:00:00Z";
+const SERIAL_DIGITS: usize = SERIAL_FIELD.len() - 1;
 
 /// How a writer adds an event, through Countersign or to Debezium's table. Both take the event id,
 /// the aggregate id and the payload.
@@ -52,13 +53,14 @@ pub(super) enum Rate {
     Single,
     /// Poisson arrivals with this mean.
     PerSecond(f64),
+    /// Every writer commits as fast as it can.
     Saturated,
     /// Saturated, with the statements of [`TPC_B`] in each transaction.
     TpcB,
 }
 
 /// When each event was inserted, committed and handed to the Kafka client, and when it first
-/// reached the consumer.
+/// reached the consumer. The keys are the events' serial numbers.
 #[derive(Default)]
 pub(super) struct Ledger {
     pub(super) inserted: HashMap<u64, Instant>,
@@ -121,7 +123,8 @@ impl Traffic {
         self.payload = PAYLOAD.replace(r#""lines":["#, &lines).into();
     }
 
-    /// `second` is shorter than a second in a quick run.
+    /// Starts the writers, which run until [`Self::stop`]. `second` is the unit of the silences of
+    /// [`Rate::Single`], which a quick run shortens.
     pub(super) fn start(&mut self, rate: Rate, second: Duration) {
         let writers = match rate {
             Rate::Idle => 0,
@@ -205,6 +208,7 @@ fn random_u32() -> u32 {
     first
 }
 
+/// Commits the `business` statements, a business row and one event, and notes the event's times.
 async fn write(
     connection: &mut PgConnection,
     business: &[&'static str],
@@ -226,7 +230,7 @@ async fn write(
     let event = sqlx::query(statement)
         .bind(&id)
         .bind(format!("order-{}", serial % AGGREGATES))
-        .bind(payload.replace(SERIAL_FIELD, &format!("#{serial:019}")));
+        .bind(payload.replace(SERIAL_FIELD, &format!("#{serial:0SERIAL_DIGITS$}")));
     let inserted = Instant::now();
     event.execute(&mut *tx).await.expect("an event");
     tx.commit().await.expect("a commit");
@@ -236,6 +240,7 @@ async fn write(
     ledger.committed.insert(serial, Instant::now());
 }
 
+/// A consumer that starts at the end of each partition.
 fn assign(topic: &Topic) -> BaseConsumer {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap())
@@ -263,7 +268,7 @@ fn consume(consumer: &BaseConsumer, shared: &Shared) {
         let (record, at) = (record.expect("a record"), Instant::now());
         let value = String::from_utf8_lossy(record.payload().expect("a value"));
         let (_, serial) = value.rsplit_once('#').expect("a serial number");
-        let serial = serial[..19].parse().expect("a serial number");
+        let serial = serial[..SERIAL_DIGITS].parse().expect("a serial number");
         let timestamp = UNIX_EPOCH
             + Duration::from_millis(
                 record.timestamp().to_millis().expect("a timestamp").unsigned_abs(),

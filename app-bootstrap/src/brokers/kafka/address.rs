@@ -1,5 +1,9 @@
 //! Tests new broker addresses before a running relay switches to them.
 //!
+//! The database records the id of the Kafka cluster that serves each destination, so that a
+//! mistaken address cannot split its events between two clusters. A *refused* cluster gets no
+//! events until an operator accepts it.
+//!
 //! Invariant: a relay that can still reach a destination's cluster does not leave it. It records
 //! the other cluster as refused, so that a later outage does not complete a mistaken move.
 //! Otherwise the switch proceeds, and the next lease renewal checks the cluster id, as it does at

@@ -1,4 +1,5 @@
-//! Wires the CDC use cases to PostgreSQL, Kafka and Kafka Connect.
+//! Wires the CDC use cases to PostgreSQL, Kafka and Kafka Connect. Under CDC, a Debezium connector
+//! publishes the outbox's events instead of the relay.
 
 use crate::brokers::kafka::login;
 use crate::config::{Part, Profile};
@@ -29,7 +30,7 @@ pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Resu
 }
 
 /// Each destination's partition count while a connector is active, when the relay's principal may
-/// lack the Write ACL that the producer's own probe requires. `None` under any other authority.
+/// lack the Write ACL that the producer's own probe requires. `None` if no connector is active.
 pub(crate) async fn partitions(
     profile: &Profile,
     store: &PostgresStore,
@@ -64,11 +65,13 @@ pub(crate) fn spawn(
     let health = runtime.health.clone();
     let metrics = runtime.metrics.clone();
     if profile.cdc.connect_endpoint().is_none() {
+        // Without Kafka Connect's address, the job only reports if a connector needs monitoring.
         let watch = async move { watch_unconfigured(store.as_ref(), &ProcessTimer, &health).await };
         runtime.supervisor.spawn_background(NAME, watch);
         return Ok(());
     }
 
+    // The monitor is built again whenever Kafka Connect's URL or credentials change.
     runtime.spawn_reloadable(NAME, live, Part::Connect, move |profile| {
         let metrics = metrics.clone();
         let monitor = CdcMonitor {

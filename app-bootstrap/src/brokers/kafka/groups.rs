@@ -1,4 +1,5 @@
-//! Lists the members of a database's consumer groups, which show whether a copy of it is in service.
+//! Detects a copy of the database, such as a staging clone, that is in service too. Its processes
+//! would appear as members of this database's Kafka consumer groups.
 
 use super::login::connection;
 use super::producer::configuration;
@@ -7,6 +8,8 @@ use crate::config::Profile;
 use inbound_messaging_kafka::{GroupSurvey, SurveyError};
 use outbound_persistence_postgres::PostgresStore;
 
+/// Lists the groups' members, and lets `survey` record in the database what they show.
+///
 /// Uses a subscription's login for its own group, and the relay's for any other.
 pub(crate) async fn inspect_groups(
     profile: &Profile,

@@ -1,4 +1,5 @@
-//! Reads a login's secrets and builds its Kafka connection.
+//! Builds Kafka connections. A *login* is one client's credentials, from a *table* of the profile
+//! (the TOML configuration file): `[kafka]` for the relay, or a subscription's own.
 //!
 //! Invariant: all unreadable secrets of a login are reported together, each by its profile key.
 
@@ -14,12 +15,14 @@ use outbound_messaging_kafka::{
 use secrecy::{ExposeSecret as _, SecretString};
 use std::collections::BTreeMap;
 
+/// A login's secrets, by their keys within its table.
 type Secrets<'l> = BTreeMap<&'l str, SecretString>;
 
 /// Digests of the subscriptions' own credentials, by table.
 pub(super) struct SubscriptionLogins(BTreeMap<String, Vec<Sha256Digest>>);
 
 impl SubscriptionLogins {
+    /// A login with an unreadable secret is left out.
     pub(super) fn read(profile: &Profile) -> Self {
         let digests = own_logins(profile).filter_map(|(login, _, _)| {
             let secrets = read(&login).ok()?;
@@ -41,6 +44,7 @@ impl SubscriptionLogins {
             .filter(|(login, _, _)| self.0.get(login.table()) != current.0.get(login.table()))
             .collect();
 
+        // Only a failure that the credentials may have caused rejects them. An outage does not.
         for (login, topic, access) in changed {
             if let Err(failure) = probe(profile, &login, topic, access).await?
                 && matches!(
@@ -55,8 +59,8 @@ impl SubscriptionLogins {
     }
 }
 
-/// The subscription and dead-letter logins that differ from the relay's, with the access that each
-/// needs.
+/// The subscription and dead-letter logins that differ from the relay's, each with its topic and
+/// the access that it needs there.
 fn own_logins(profile: &Profile) -> impl Iterator<Item = (Login, &str, Access)> {
     let mut logins = Vec::new();
     for subscription in &profile.subscriptions {
@@ -122,6 +126,7 @@ fn tls(login: &Login) -> anyhow::Result<Tls> {
     Ok(tls)
 }
 
+/// `None` for a login without SASL.
 fn sasl(login: &Login, secrets: &Secrets<'_>) -> Result<Option<Sasl>, LoginError> {
     // The parser requires these keys, and the constructors reject empty values.
     let secret = |key| secrets.get(login_key(key)).cloned().unwrap_or_default();

@@ -3,6 +3,8 @@
 //! The *handover* prevents this for the consumer groups that the profile lists: delivery waits
 //! until they have read the old partitions.
 //!
+//! A destination's *bound* partitions are those that the database has stored for it, and uses.
+//!
 //! Invariant: a destination that has sent events keeps its partitions until an operator says so.
 
 use super::login::connection;
@@ -72,6 +74,8 @@ pub(crate) async fn decide(
         let Destination { name, topic, .. } = &bound;
         let keeps_topic =
             profile.destinations.iter().any(|new| new.id.as_str() == name && new.topic == *topic);
+
+        // Only a destination that has sent events to this same topic has an order to lose.
         let grown = counts.get_mut(name).filter(|count| **count > bound.partitions);
         let Some(count) = grown.filter(|_| keeps_topic && in_use.contains(name)) else {
             continue;

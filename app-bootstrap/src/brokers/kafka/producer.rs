@@ -87,6 +87,7 @@ impl ManagedBroker for KafkaBroker {
         })
     }
 
+    /// Tests the changed addresses and logins first, so that a failure leaves the old ones in use.
     async fn reload(&self, profile: &Profile) -> anyhow::Result<()> {
         let configuration = configuration(profile)?;
         let mut in_use = self.in_use.lock().await;
@@ -104,6 +105,8 @@ impl ManagedBroker for KafkaBroker {
 /// The producer's configuration, from the current values of its secrets.
 pub(crate) fn configuration(profile: &Profile) -> anyhow::Result<Configuration> {
     let connection = login::connection(profile, &profile.relay_login())?;
+
+    // The *evidence* is a signed document in which the cluster's owner attests its settings.
     let evidence = profile.kafka.evidence.as_ref().map(|files| {
         let [document, signature] = files.read().map_err(anyhow::Error::msg)?;
         let environment = profile.environment.as_str();

@@ -1,8 +1,9 @@
-//! Stands in for the producer of a profile without destinations, whose principal may be unable to
-//! write.
+//! Stands in for the Kafka producer in a process that only consumes. Its profile has no
+//! destinations to send to, and its principal may be unable to write.
 //!
-//! Invariant: it serves no destination, so the process leases no lane.
-//! Its lease only carries its status reports.
+//! Invariant: its routes are empty, so the relay is assigned no *lane* (a partition's share of the
+//! outbox) and never publishes. The relay still runs, because it carries the process's status
+//! reports to the database.
 
 use super::login;
 use crate::config::Profile;
@@ -30,6 +31,7 @@ fn no_destinations() -> Failure {
 
 #[async_trait::async_trait]
 impl RelayBroker for ReadOnly {
+    /// Reports that nothing was sent, without an error.
     fn publish(&self, _: Batch) -> BoxFuture<'static, PublishResult> {
         Box::pin(async { PublishResult::nothing(BatchOutcome::Short) })
     }
@@ -66,6 +68,7 @@ impl ManagedBroker for ReadOnly {
         Ok(BrokerStatus::default())
     }
 
+    /// There is no producer to replace, so this only tests each subscription's login.
     async fn reload(&self, profile: &Profile) -> anyhow::Result<()> {
         for subscription in &profile.subscriptions {
             let login = profile.subscription_login(subscription);

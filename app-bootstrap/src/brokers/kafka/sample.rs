@@ -1,5 +1,7 @@
 //! Before a destination first writes to a topic, samples its records for another format, key or
-//! partitioner. A default setting that does not fit fails the first publication.
+//! partitioner. A mismatch is a warning. If the profile leaves that setting at its default, it
+//! fails the first *publication*: the run of `contracts publish` that binds the destination to the
+//! topic.
 
 use super::login;
 use crate::config::{Destination, Profile};
@@ -25,7 +27,7 @@ struct Warning<'p> {
     is_unfit_default: bool,
 }
 
-/// Returns each warning with its topic.
+/// Returns a topic and a text for each warning.
 pub(crate) async fn warnings(profile: &Profile, store: &PostgresStore) -> Vec<(String, String)> {
     sample(profile, store).await.into_iter().map(Warning::with_topic).collect()
 }
@@ -44,8 +46,9 @@ pub(crate) async fn check(
     // differs from the topic's shows that this is still the first real publication.
     let is_first_publication = |new: &Destination| {
         !published.iter().any(|old| {
-            (old.name.as_str(), &old.topic) == (new.id.as_str(), &new.topic)
-                && (old.partitions > 1 || counts.get(&old.name) == Some(&1))
+            let is_same_binding = (old.name.as_str(), &old.topic) == (new.id.as_str(), &new.topic);
+            let was_published_online = old.partitions > 1 || counts.get(&old.name) == Some(&1);
+            is_same_binding && was_published_online
         })
     };
 
@@ -93,6 +96,7 @@ async fn sample<'p>(profile: &'p Profile, store: &PostgresStore) -> Vec<Warning<
         {
             Ok(found) => warnings.extend(found.into_iter().map(|mismatch| Warning {
                 destination,
+                // A mismatch is not clear if at most a tenth of the keys disagree.
                 is_unfit_default: mismatch.is_clear && !profile.sets(name, mismatch.setting),
                 text: mismatch.text,
             })),
@@ -100,6 +104,7 @@ async fn sample<'p>(profile: &'p Profile, store: &PostgresStore) -> Vec<Warning<
                 let text =
                     format!("the check of its format, keys and partitioner was skipped: {error}");
                 warnings.push(Warning { destination, text, is_unfit_default: false });
+                // The other topics are on the same unavailable brokers.
                 if matches!(error, TopicReadError::Unavailable { .. }) {
                     break;
                 }

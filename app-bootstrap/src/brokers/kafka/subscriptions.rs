@@ -1,4 +1,6 @@
-//! Creates the Kafka consumer of a webhook subscription.
+//! Creates the Kafka consumer of a *subscription*: an entry in the configuration whose events go to
+//! a webhook or to workers. An *external* subscription reads another service's topic instead of
+//! one of this outbox. A *contract* is an event type.
 
 use crate::brokers::kafka::login::connection;
 use crate::config::{Profile, Subscription};
@@ -10,6 +12,7 @@ use application_core::inbox::replay::Stop;
 use inbound_messaging_kafka::{Configuration, KafkaConsumer};
 use std::sync::Arc;
 
+/// `Members` builds the part of a consumer that does not depend on the broker.
 pub(crate) struct KafkaConsumers(pub(crate) Members);
 
 #[async_trait::async_trait]
@@ -23,7 +26,9 @@ impl Consumers for KafkaConsumers {
     ) -> anyhow::Result<Opened> {
         let consumer = consumer(&self.0, profile, subscription, observer).await?;
 
-        // It may have left a topic with unread events, or `dev` may have stored records from a log.
+        // This fails if the subscription has unread events in a topic that it read before.
+        // Otherwise it keeps any records that it stored from a log in PostgreSQL, as under
+        // `countersign dev`.
         let name = subscription.consumer.as_str();
         self.0.stores.inboxes.take_over_subscription(name, &subscription.topic).await?;
 
@@ -44,8 +49,10 @@ async fn consumer(
     let dead_letters = connection(profile, &profile.dead_letter_login(subscription))?;
     let mut configuration = Configuration::new(reader, &subscription.topic);
     let published = stores.relay.contracts().await?;
-    if let Some(unknown) = unknown(subscription, &published) {
-        anyhow::bail!(unknown);
+
+    // A misspelled contract name would make the subscription skip the real contract's events.
+    if let Some(error) = unknown(subscription, &published) {
+        anyhow::bail!(error);
     }
 
     configuration.group =
@@ -53,11 +60,11 @@ async fn consumer(
     configuration.dead_letter_topic = subscription.dead_letter_topic.clone();
     configuration.record_bytes = subscription.record_bytes;
 
-    let mut contracts = contracts::Subscription::new(if subscription.is_external {
-        subscription.record_bytes as usize
-    } else {
-        usize::MAX
-    });
+    // Say which contracts to deliver, and how to decode them. Payloads are not validated, and only
+    // another service's records have a size limit here.
+    let max_bytes =
+        if subscription.is_external { subscription.record_bytes as usize } else { usize::MAX };
+    let mut contracts = contracts::Subscription::new(max_bytes);
     for contract in &subscription.contracts {
         contracts.add_unchecked(contract);
     }
@@ -66,6 +73,8 @@ async fn consumer(
         contracts.set_decoder(registry.decoder());
     }
 
+    // The mapping turns records without an envelope into events. It takes each contract's aggregate
+    // type from the database.
     contracts.set_mapping(
         published.iter().fold(subscription.mapping.clone(), |mapping, contract| {
             mapping.aggregate_type(&contract.name, &contract.aggregate)
@@ -75,6 +84,9 @@ async fn consumer(
     let member =
         members.build(profile, subscription, &subscription.topic, contracts, receiver, observer);
     let mut consumer = KafkaConsumer::new(configuration, member)?;
+
+    // A default group's name contains the database's name. The consumer stays in the group in which
+    // it last ran, even if that name has changed.
     if subscription.group_prefix.as_deref().is_none() {
         let default = super::topics::default_group(&stores.relay, subscription).await?;
         consumer = consumer.in_default_group(default);

@@ -48,7 +48,8 @@ pub(crate) async fn group(
     }
 }
 
-/// The store id in the group's name separates databases that have the same name.
+/// The parts of the group name of a subscription without a `group-prefix`. The outbox's random id
+/// in it separates databases that have the same name.
 pub(super) async fn default_group(
     store: &PostgresStore,
     subscription: &Subscription,
@@ -75,6 +76,9 @@ pub(super) async fn group_to_join(
     let name = subscription.consumer.as_str();
     let prefix = subscription.group_prefix.as_deref();
     let group = group(store, subscription).await?;
+
+    // The store returns the former group if the prefix has changed. It moves the subscription only
+    // when it is also told that Kafka shows that group as vacated, which the second call does.
     let Some(former) = store.change_group_prefix(name, prefix, &group, None).await? else {
         return Ok(group);
     };
@@ -121,8 +125,8 @@ struct KafkaInspector {
     store: Arc<PostgresStore>,
     producer: Arc<Kafka>,
     clients: Mutex<Clients>,
-    /// With the generation of the producer when it was created.
-    /// It is replaced with the producer, and after a failure.
+    /// The client that reads the partitions' bounds, with the producer's generation when it was
+    /// created. It is replaced together with the producer, and after a failure.
     log_watch: tokio::sync::Mutex<Option<(u64, LogWatch)>>,
 }
 
@@ -131,7 +135,7 @@ impl KafkaInspector {
         self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Uses a subscription's login for its own group, and the relay's for a declared one.
+    /// Uses a subscription's login for its own group, and the relay's for any other.
     async fn connect(&self, topic: &str, name: &str) -> anyhow::Result<Inspector> {
         let profile = &*self.profile.get();
         let mut login = configuration(profile)?.connection;
@@ -161,6 +165,7 @@ impl TopicInspector for KafkaInspector {
         partitions: i32,
     ) -> Result<(TopicIdentity, Vec<PartitionOffsets>), BrokerError> {
         let key = (topic.to_owned(), group.to_owned());
+        // The client is put back only after a success.
         let open = self.clients().remove(&key);
         let client = match open {
             Some(client) => client,
@@ -177,6 +182,7 @@ impl TopicInspector for KafkaInspector {
         // keep connecting.
         if self.identify(topic).await.is_none() {
             if self.producer.reachable().is_err() {
+                // Closing a client blocks.
                 let open = self.log_watch.lock().await.take();
                 tokio::task::spawn_blocking(move || drop(open));
             }

@@ -1,4 +1,5 @@
-//! Creates the consumer of a webhook subscription that reads a log.
+//! Creates the consumer of a subscription that reads a *log*: the replacement for a topic when
+//! PostgreSQL is the broker. One poll watches the logs of all subscriptions in the process.
 
 use crate::config::{Profile, Subscription};
 use crate::runtime::database::Stores;
@@ -31,9 +32,12 @@ impl LogConsumers {
         traces: &Traces,
         relay: &mut RelayOptions,
     ) -> Self {
+        // An external subscription reads another service's Kafka topic.
         let own = profile.subscriptions.iter().filter(|one| !one.is_external);
         let destinations = Vec::from_iter(own.map(|one| one.destination.clone()));
-        let is_needed = !destinations.is_empty();
+        let has_subscriptions = !destinations.is_empty();
+
+        // Without a fixed interval, the poll adapts to the traffic.
         let interval = (relay.polling == Polling::Fixed).then_some(relay.settings.poll_interval);
 
         let logs = Logs {
@@ -45,13 +49,16 @@ impl LogConsumers {
             retention: profile.keep,
         };
 
-        if is_needed {
+        if has_subscriptions {
             const TASK: &str = "log poll";
             let (watch, store) = (logs.watch.clone(), stores.relay.clone());
             let liveness = runtime.health.watchdog().watch(TASK);
             runtime.supervisor.spawn_background(TASK, async move {
+                // The poll never returns.
                 match watch.run(&*store, &liveness).await {}
             });
+
+            // A pair of observers passes each observation to both.
             relay.observer = Some(Arc::new((runtime.telemetry(), logs.watch.clone())));
         }
         Self { members: Members { stores: stores.clone(), traces: traces.clone() }, logs }
@@ -66,15 +73,18 @@ impl LogConsumers {
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> Opened {
+        // Deliver these event types, without a size limit and without validating their payloads.
         let mut contracts = contracts::Subscription::new(usize::MAX);
         for contract in &subscription.contracts {
             contracts.add_unchecked(contract);
         }
 
+        // A failover can lose an event that a webhook has received already. To notice that, each
+        // subscription remembers its own deliveries.
         let logs = Logs { delivered: Arc::default(), ..self.logs.clone() };
         let receiver = match receiver {
             Receiver::Webhook(webhook) => Receiver::Webhook(logs.delivered.watch(webhook)),
-            // A failover that loses an event loses a worker's writes too.
+            // Workers write to the same database, so that failover would undo their work too.
             workers @ Receiver::Workers(_) => workers,
         };
 
@@ -82,7 +92,8 @@ impl LogConsumers {
         let mut member =
             self.members.build(profile, subscription, &topic, contracts, receiver, observer);
 
-        // Under `dev`, a Kafka profile's `start` is meant for its topic.
+        // `countersign dev` uses logs whatever the profile's broker is. The `start` setting is then
+        // meant for the real topic, so it is ignored.
         if profile.broker() != BrokerKind::PostgreSql {
             member.start = Start::Earliest;
         }
@@ -104,8 +115,10 @@ impl Consumers for LogConsumers {
     ) -> anyhow::Result<Opened> {
         let receiver = receiver(subscription)?;
         let published = self.members.stores.relay.contracts().await?;
-        if let Some(unknown) = unknown(subscription, &published) {
-            anyhow::bail!(unknown);
+
+        // A misspelled contract name would make the subscription skip the real contract's events.
+        if let Some(error) = unknown(subscription, &published) {
+            anyhow::bail!(error);
         }
 
         Ok(self.consumer(profile, subscription, receiver, observer, stop))

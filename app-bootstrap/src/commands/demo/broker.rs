@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub(super) struct LosesOneAck {
     broker: Arc<dyn RelayBroker>,
-    /// The batch whose last acknowledgement is lost.
+    /// The id of the first batch, whose last acknowledgement is lost; `None` until it is sent.
     lost: Mutex<Option<[u8; 16]>>,
 }
 
@@ -29,18 +29,22 @@ impl LosesOneAck {
 impl RelayBroker for LosesOneAck {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
+
+        // A batch that was pipelined behind that one must not overtake its retry. `Short` means
+        // that nothing was sent, and makes the relay send it again.
         if lost.is_some() && batch.follows == *lost {
             return ready(PublishResult::nothing(BatchOutcome::Short)).boxed();
         }
 
-        let first = lost.is_none();
+        let is_first_batch = lost.is_none();
         lost.get_or_insert(batch.batch_id);
         let publishing = self.broker.publish(batch);
-        if !first {
+        if !is_first_batch {
             return publishing;
         }
 
-        let lose = |mut published: PublishResult| {
+        let lose_last_acknowledgement = |mut published: PublishResult| {
+            // Each acknowledged event has an offset.
             if published.offsets.pop().is_some() {
                 let reason = "the demo dropped this acknowledgement to show a retry";
                 let failure =
@@ -49,7 +53,7 @@ impl RelayBroker for LosesOneAck {
             }
             published
         };
-        publishing.map(lose).boxed()
+        publishing.map(lose_last_acknowledgement).boxed()
     }
 
     fn reachable(&self) -> Result<(), Failure> {

@@ -1,5 +1,5 @@
-//! The demo without servers: SQLite holds the business tables and the outbox, and a journal is the
-//! broker.
+//! The demo without servers: SQLite holds the business tables and the outbox, and a journal (an
+//! append-only file) is the broker. The crate `portfolio` is the sample application.
 
 use super::account::Account;
 use super::{Demo, commit, failure, relay};
@@ -17,12 +17,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Commits, relays and consumes the input's events, and returns the report on them.
 pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
     let temporary = tempfile::tempdir()?;
     let folder = demo.data_dir.unwrap_or_else(|| temporary.path().to_owned());
     std::fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create directory {}", folder.display()))?;
 
+    // Open the database and the journal, and register the application's event types.
     let file = folder.join("countersign.db");
     let journal = folder.join("events.journal");
     let store = Arc::new(
@@ -44,6 +46,7 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
         incident = failure::requeue(&business, &store).await?;
     }
 
+    // The relay would retry forever after a write error, so that ends the demo.
     let journal_fails = async {
         while broker.journal().failure().is_none() {
             ProcessTimer.sleep(Duration::from_secs(1)).await;
@@ -55,6 +58,7 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
     }
 
     // Consume the whole journal, and count how often each event is in it.
+    // The inbox needs no room for records that cannot be applied, because none is held here.
     let max_stored = 0;
     let inbox = store.inbox(super::consumer()?, portfolio::effect_in_file(), max_stored);
     let subscription = portfolio::subscription();

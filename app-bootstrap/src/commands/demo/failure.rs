@@ -34,6 +34,9 @@ pub(super) async fn requeue(
     let id = EventId::parse(REJECTED)?;
     let failed = store.event_details(&id).await?.context("the first sample is missing")?;
     let status = failed.delivery;
+
+    // Requeue the event through the operator API, in this process. The generation and the row
+    // version make the request fail if the event has changed since it was read.
     let operators = inbound_operator_http::Api::of_outbox(store);
     let api = Caller::Here(inbound_operator_http::local(
         operators,
@@ -44,7 +47,8 @@ pub(super) async fn requeue(
         "disposition": Disposition::Requeue.as_str(), "deliveryGeneration": status.generation, "rowVersion": status.row_version,
         "reasonCode": "BROKER_FIXED", "reason": "The broker accepts the record now", "reference": "INC-1",
     });
-    api.act(&format!("{BASE}/outbox/{id}/dispositions"), "demo-requeue", &requeue).await?;
+    let idempotency_key = "demo-requeue";
+    api.act(&format!("{BASE}/outbox/{id}/dispositions"), idempotency_key, &requeue).await?;
 
     let audited =
         store.history(&id).await?.decisions.pop().context("the requeue was not audited")?;

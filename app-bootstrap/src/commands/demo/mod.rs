@@ -144,9 +144,13 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
     };
 
     let mut runtime = Runtime::new("demo".to_owned(), &crate::runtime::Host::Binary);
+    // One lost acknowledgement shows a retry, and the inbox dropping the duplicate.
     let broker = Arc::new(LosesOneAck::new(broker));
     runtime.spawn_relay(store.clone(), broker, contracts, options);
-    while store.outbox(1).await?.backlog.unresolved > 0 && !observer.is_done() {
+
+    // It only matters whether any event is unresolved, so the store may stop counting at the first.
+    let count_limit = 1;
+    while store.outbox(count_limit).await?.backlog.unresolved > 0 && !observer.is_done() {
         tokio::select! {
             () = ProcessTimer.sleep(POLL_INTERVAL) => {}
             failure = runtime.supervisor.failure() => return Err(failure.into()),

@@ -1,4 +1,5 @@
-//! The demo on the profile's PostgreSQL and Kafka.
+//! `countersign demo` on the PostgreSQL and Kafka of the profile (the configuration file).
+//! The crate `portfolio` is the sample application.
 
 use super::account::Account;
 use super::{POLL_INTERVAL, commit, relay};
@@ -25,7 +26,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// The database connections that the consumer's handler may use at once.
+const HANDLER_CONNECTIONS: u32 = 4;
 
+/// Commits, relays and consumes the input's events, and returns the report on them.
 pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Account> {
     profile.require_kafka("the demo")?;
     let development = profile.environment == Environment::Development;
@@ -42,6 +46,8 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
         .iter()
         .find(|entry| Some(&entry.id) == destination)
         .map(|destination| destination.topic.clone());
+
+    // Create the tables, and register the application's event types.
     let owner = database::open(profile, DATABASE, &profile.database)?;
     owner.migrate().await?;
     publish(
@@ -58,27 +64,30 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
     let (stores, broker) = connect(profile, &health).await?;
     let store = stores.relay;
 
+    // Commit the input, and relay its events. `refusals` has the errors of rejected lines.
     let business = Business::on_server(profile.database.read()?.expose_secret()).await?;
     let refusals = commit(&business, input).await?;
     let catalog = Arc::new(Published::from_catalog(store.clone()));
     relay(&store, broker.producer(), catalog).await?;
 
+    // Read the topic back, and count the records of each event id.
     let brokers = profile.kafka.brokers.clone();
     let topic = topic.context("the profile lacks [destinations.portfolio-events]")?;
-    let read = topic.clone();
-    let copies = tokio::task::spawn_blocking(move || {
-        let mut copies = BTreeMap::new();
-        read_back_topic(&brokers, &read, READ_TIMEOUT, |record| {
-            *copies.entry(record.id.unwrap_or_default().to_owned()).or_default() += 1;
+    let topic_to_read = topic.clone();
+    let copies_by_id = tokio::task::spawn_blocking(move || {
+        let mut copies_by_id = BTreeMap::new();
+        read_back_topic(&brokers, &topic_to_read, READ_TIMEOUT, |record| {
+            *copies_by_id.entry(record.id.unwrap_or_default().to_owned()).or_default() += 1;
         })?;
-        anyhow::Ok(copies)
+        anyhow::Ok(copies_by_id)
     });
-    let copies = copies.await??;
+    let copies_by_id = copies_by_id.await??;
 
+    // Consume until the application has applied every event that reached the topic.
     let committed = business.committed().await?;
-    let published = committed.iter().filter(|id| copies.contains_key(*id));
+    let published = committed.iter().filter(|id| copies_by_id.contains_key(*id));
     let applied = consume(profile, &store, &business, topic, published.count()).await?;
-    Account::of(&business, &*store, &copies, applied, refusals).await
+    Account::of(&business, &*store, &copies_by_id, applied, refusals).await
 }
 
 /// Consumes the topic until `published` events are applied or the time is up.
@@ -98,7 +107,12 @@ async fn consume(
     configuration.group = Some(format!("portfolio-activity-{}", &database[..12]));
 
     let max_stored = PostgresInbox::MOST_STORED;
-    let inbox = store.inbox(super::consumer()?, portfolio::effect_on_server(), 4, max_stored);
+    let inbox = store.inbox(
+        super::consumer()?,
+        portfolio::effect_on_server(),
+        HANDLER_CONNECTIONS,
+        max_stored,
+    );
     let stores = Arc::new(inbox).stores();
     let member = library_consumer::member::Member::new(
         &configuration.topic,

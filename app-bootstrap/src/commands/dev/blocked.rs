@@ -1,5 +1,5 @@
-//! Prints each failed event and each event that is parked behind one, with the commands that free
-//! them.
+//! Prints each failed event with the commands that resolve it. It blocks its aggregate, whose later
+//! events are *parked* until then, and those are printed too.
 
 use super::printable;
 use crate::runtime::process::ProcessTimer;
@@ -38,9 +38,13 @@ pub(super) async fn report(store: Arc<PostgresStore>) {
 }
 
 impl Reporter {
+    /// Prints the events that have failed or were parked since the last poll.
     async fn poll(&mut self) -> Result<(), StoreError> {
-        let mut failed = self.store.blocked_aggregates(None, None, 0, PAGE).await?.events;
-        // The others were paused by an operator.
+        // The first page, without filters. Each aggregate is represented by its first undelivered
+        // event. If that is `Ready`, it has not failed: an operator has paused the aggregate.
+        let after_position = 0;
+        let mut failed =
+            self.store.blocked_aggregates(None, None, after_position, PAGE).await?.events;
         failed.retain(|event| event.delivery.state != State::Ready);
         if failed == self.failed {
             return Ok(());
@@ -93,6 +97,7 @@ impl Reporter {
     }
 }
 
+/// The commands that resolve a failed event. `aimed` adds the flags that select this deployment.
 fn remedies(failed: &EventId) -> String {
     format!(
         "To drop that event and send the later ones:\n  {}\n\

@@ -59,10 +59,14 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     let mut runtime = Runtime::new(worker_name(), &crate::runtime::Host::Binary);
     runtime.health.set_development();
     runtime.health.set_broker_kind(BrokerKind::PostgreSql);
+
+    // The console always runs, on loopback, with a generated token instead of a token issuer.
     let configured = profile.operators.as_ref().map(|operators| operators.listen.port());
     let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
     profile.operators =
         Some(Operators { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, port)), issuer: None });
+
+    // Prepare the database, and publish the contracts (the event types) from their files.
     let store = Arc::new(database::open(&profile, DATABASE, &profile.database)?);
     migrate(&store).await?;
     real_relay::require_none(&store).await?;
@@ -70,6 +74,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     let mut reloader = Reloader::new(profile.file.clone(), store.clone());
     reloader.poll().await;
 
+    // Start the console. The descriptor summarizes this process's build and settings.
     webhooks::check(&profile)?;
     let signals = Signals::listen().context("cannot install signal handlers")?;
     let descriptor = Descriptor::new(&profile, &Tuple::of(&profile), &runtime.worker);
@@ -78,6 +83,8 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     let console = console.context("cannot start the console; choose another port with --port")?;
     audit::settings(&store, &runtime.worker, &descriptor).await;
 
+    // Events go to logs in PostgreSQL, which stand in for topics, and are printed. If the profile
+    // names another broker, they are exempt from reconciliation, which would not find them there.
     let address = console.as_ref().context("no console")?.address();
     let uses_logs = profile.broker() == BrokerKind::PostgreSql;
     let producer = Arc::new(DevProducer {
@@ -87,6 +94,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     });
     runtime.spawn_health_probe(producer.clone(), descriptor, None);
 
+    // Start the subscriptions, the relay and the background jobs.
     let mut relay = RelayOptions::of(&profile);
     relay.settings.limits.longest_wait = LONGEST_BACKOFF;
     let stores = Stores::shared(&store);
@@ -103,7 +111,8 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     let blocked = blocked::report(store.clone());
     runtime.supervisor.spawn_background("blocked aggregates", blocked);
     print_stderr("waiting for events; press Ctrl-C to stop");
-    runtime.run_until(signals, SHUTDOWN_TIMEOUT, || (), real_relay::appears(&store)).await
+    let ignore_sighup = || ();
+    runtime.run_until(signals, SHUTDOWN_TIMEOUT, ignore_sighup, real_relay::appears(&store)).await
 }
 
 /// Prints a summary with the payload and a console link, or the envelope as one line of JSON.
@@ -129,6 +138,7 @@ fn print_event(envelope: &[u8], console: SocketAddr, json: bool) {
 fn printable(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
+        // Unicode's line and paragraph separators, and its bidirectional controls.
         let is_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         match character {
             // JSON allows these only between tokens.

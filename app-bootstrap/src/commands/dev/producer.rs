@@ -1,4 +1,5 @@
-//! The broker of `countersign dev`: a log for every published destination, whatever its topic is.
+//! The broker of `countersign dev`. It sends every destination's events to a log in PostgreSQL,
+//! whichever topic is configured, and shows each envelope to a listener.
 
 use crate::config::Profile;
 use crate::runtime::{BrokerStatus, ManagedBroker};
@@ -17,7 +18,9 @@ type Listener = Box<dyn Fn(&[u8]) + Send + Sync>;
 pub(super) struct DevProducer {
     pub(super) log: LogProducer,
     pub(super) listener: Listener,
-    /// Set if the profile names another broker, in which a later `serve` must not miss the events.
+    /// The store, if the configured broker is not PostgreSQL. The events then never reach their
+    /// topics, so the store records how far `dev` has taken them. Otherwise a later `serve` would
+    /// report them as missing.
     pub(super) unreconciled: Option<Arc<PostgresStore>>,
 }
 
@@ -57,6 +60,7 @@ impl RelayBroker for DevProducer {
         self.log.check_topic(lane).await
     }
 
+    /// `None` means that every destination is served.
     fn routes(&self) -> Option<Arc<Routes>> {
         None
     }

@@ -1,4 +1,5 @@
-//! Publishes the destinations and contracts whenever their files change.
+//! Under `countersign dev`, stores the destinations and the *contracts* (event types with schemas)
+//! in the database whenever their files change. This is called *publishing* them.
 //!
 //! Invariant: the relay validates with an edited schema before the database accepts appends under
 //! it. Invalid files leave the published contracts in place.
@@ -86,7 +87,8 @@ impl Reloader {
     }
 
     async fn reload(&mut self) -> anyhow::Result<()> {
-        // Files are noted before they are parsed, so that an edit in between causes another reload.
+        // The snapshot is taken before the files are parsed, so that an edit in between causes
+        // another reload. The first load of the profile only finds the folder.
         let folder = config::load(&self.profile)?.contracts;
         let files = snapshot(&self.profile, &folder);
         let profile = config::load(&self.profile)?;
@@ -94,6 +96,7 @@ impl Reloader {
             contracts::load(&folder).map_err(|Findings(all)| anyhow::anyhow!(all.join("\n")))?;
         self.publish(&profile, &loaded).await?;
 
+        // `dev` accepts an edit of a locked version, but other commands do not.
         if let Err(Findings(locked)) = contracts::command::check(&folder, None) {
             print_stderr(format_args!(
                 "`countersign contracts check` will fail: {}",
@@ -118,7 +121,8 @@ impl Reloader {
         publish::project(profile).check_destinations(contracts)?;
         let mut desired = profile.desired_catalog(contracts)?;
 
-        // A log has envelopes, so it needs no registry.
+        // `dev` sends events to a log in PostgreSQL, which needs no schema registry. So a format
+        // that needs one, such as Avro, is replaced.
         for binding in &mut desired.catalog.bindings {
             if binding.format.format.schema_type().is_some() {
                 binding.format.format = Format::Payload;
@@ -126,10 +130,12 @@ impl Reloader {
         }
 
         let mut plan = Plan::new(&*self.store, desired).await?;
-        if let Some(counts) = publish::partition_counts(profile, &self.store, true).await? {
+        let offline = true;
+        if let Some(counts) = publish::partition_counts(profile, &self.store, offline).await? {
             plan.set_partitions(&counts)?;
         }
 
+        // This runs before the database accepts appends under the edited schemas.
         let switch_relay = async {
             let published = overlay(plan.catalog().contracts(), self.store.clone());
             published.refresh().await?;

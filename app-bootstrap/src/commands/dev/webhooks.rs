@@ -1,7 +1,7 @@
 //! Runs the subscriptions as `serve` does, and prints what they do.
 //!
-//! Invariant: a subscription starts only when all its contracts exist, because it would skip the
-//! events of a misspelled one for good.
+//! Invariant: a subscription starts only when all its contracts (event types) exist. With a
+//! misspelled name, it would skip the real contract's events permanently.
 
 use crate::brokers::log::LogConsumers;
 use crate::config::{Profile, Subscription};
@@ -29,7 +29,7 @@ impl DevConsumers {
         Self { logs, store, awaited: Mutex::default() }
     }
 
-    /// Returns whether the subscription waited for other contracts before.
+    /// Stores the contracts that a subscription waits for, and returns whether they have changed.
     fn note_awaited(&self, name: &str, contracts: &[String]) -> bool {
         let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
         awaited.insert(name.to_owned(), contracts.to_vec()).unwrap_or_default() != contracts
@@ -85,6 +85,7 @@ impl Consumers for DevConsumers {
         }
 
         let printer = Arc::new(Printer { name: name.to_owned(), stall: Mutex::default() });
+        // A pair of observers passes each observation to both.
         let observer = Arc::new((printer.clone(), observer));
         let receiver = match receiver(subscription)? {
             Receiver::Webhook(inner) => Receiver::Webhook(Arc::new(Printed { inner, printer })),

@@ -1,4 +1,5 @@
-//! Checks the outbox tables that `countersign adopt` took over.
+//! Checks the applications' own outbox tables that `countersign adopt` took over. A trigger on each
+//! captures its rows for the relay.
 //! Only a problem that loses rows fails the preflight.
 
 use super::Findings;
@@ -20,7 +21,8 @@ pub(super) async fn check(store: &PostgresStore, findings: &mut Findings) {
         findings.pass(SUBJECT, "their rows are captured");
     }
 
-    // `statuses` has just shown that the database answers.
+    // `statuses` has just shown that the database answers. An `unpublishable` finding fails
+    // `countersign prepare`, and is a warning in a standalone preflight.
     for table in store.origin_only_adoptions().await.unwrap_or_default() {
         findings.unpublishable(
             SUBJECT,
@@ -32,6 +34,7 @@ pub(super) async fn check(store: &PostgresStore, findings: &mut Findings) {
     }
 
     for problem in problems {
+        // `stops` lists the roles of a process that the problem makes unready.
         match problem.stops {
             [] => findings.warn(SUBJECT, problem.text),
             _ => findings.fail(SUBJECT, problem.text),

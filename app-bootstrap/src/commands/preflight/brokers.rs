@@ -73,6 +73,8 @@ async fn is_under_cdc(profile: &Profile) -> bool {
     matches!(connector, Ok(Some(connector)) if connector.active)
 }
 
+/// Records the result of testing a login. The outer error is an unusable secret, and the inner one
+/// is the brokers' answer.
 fn record_probe(
     findings: &mut Findings,
     mut label: String,
@@ -105,7 +107,8 @@ async fn check_destinations(
         Err(error) => return findings.fail("brokers", format!("{error:#}")),
     };
 
-    // Failures are reported below, for each topic.
+    // Fetch the metadata, whose failures are reported below for each topic. Then warn about topics
+    // in which other producers use another format, key or partitioner.
     if kafka.partitions().await.is_ok()
         && let Ok(store) = database::open(profile, DATABASE, &profile.database)
     {
@@ -116,6 +119,8 @@ async fn check_destinations(
 
     let partitions = kafka.topics();
     let warnings = kafka.topic_warnings();
+
+    // Check that this is the cluster that the database has recorded for the destinations.
     if let Some(routes) = kafka.routes().filter(|_| !bound.is_empty()) {
         super::clusters::check(profile, &routes, findings).await;
     }
@@ -130,16 +135,17 @@ async fn check_destinations(
         let lane = first_lane(&destination.id);
         if !under_cdc && kafka.ready(&lane).is_ok() {
             warn_if_unreadable(profile, &destination.topic, findings).await;
-            // Earlier stages print no warnings.
+            // `countersign prepare` runs the checks at several stages, and only the last one prints
+            // warnings.
             if findings.stage.is_last() {
-                consumer_groups(profile, destination, findings).await;
+                check_consumer_groups(profile, destination, findings).await;
             }
         }
 
+        // Compare the partition count in the database with the topic's.
         let known = bound.iter().find(|bound| {
             bound.name == destination.id.as_str() && bound.topic == destination.topic
         });
-
         let found = partitions.get(&destination.id);
         match (kafka.ready(&lane), known, found) {
             (Err(failure), _, _) => findings.fail(label, with_advice(&failure)),
@@ -173,7 +179,7 @@ async fn warn_if_unreadable(profile: &Profile, topic: &str, findings: &mut Findi
 
 /// Checks that each declared group's offsets are readable.
 /// Only adding partitions needs them, so a failure only warns.
-async fn consumer_groups(
+async fn check_consumer_groups(
     profile: &Profile,
     destination: &config::Destination,
     findings: &mut Findings,
@@ -209,6 +215,8 @@ async fn probe_dead_letter_topic(
     topic: &str,
     findings: &mut Findings,
 ) -> anyhow::Result<Result<(), Failure>> {
+    // The producer checks only the topics of destinations, so this poses as one, with minimal
+    // requirements.
     let id = LogicalDestinationId::parse("dead-letters")?;
     let binding =
         TopicBinding { topic: topic.to_owned(), message_bytes: 4_096, in_sync_replicas: 1 };

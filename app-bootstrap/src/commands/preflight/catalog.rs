@@ -1,4 +1,10 @@
-//! Reports how the published catalog differs from the profile and its contract files.
+//! Reports how the *catalog* differs from the profile and its contract files. The catalog is what
+//! `contracts publish` has stored in the database: the destinations and the event types
+//! (contracts).
+//!
+//! Besides failures and warnings, a finding can be `unpublished`, which the next `contracts
+//! publish` corrects, or `unpublishable`, which that command refuses although a relay can run with
+//! it.
 
 use super::Findings;
 use crate::commands::registry::{add_schemas, registrations};
@@ -18,7 +24,7 @@ pub(super) async fn check(
     findings: &mut Findings,
 ) {
     let contracts = published.contracts();
-    retention(profile, &contracts, findings);
+    check_retention(profile, &contracts, findings);
 
     let (files, desired) = match read_files(profile) {
         Ok(read) => read,
@@ -33,13 +39,16 @@ pub(super) async fn check(
 
     match desired.validate() {
         Ok(()) => {}
+        // The rule would apply to an application's own outbox table that the relay has taken over.
         Err(rule @ Violation::AdoptedRule(..)) => findings.fail("append rules", rule.to_string()),
         Err(violation) => findings.unpublishable("formats", violation.to_string()),
     }
 
     let differences = compare(&desired, published);
     report(&differences, findings);
-    subscriptions(profile, contracts, &files, findings);
+    check_subscriptions(profile, contracts, &files, findings);
+
+    // A subscription cannot move to another topic while it has unread events in its former one.
     for subscription in &profile.subscriptions {
         let name = subscription.consumer.as_str();
         match store.move_obstacle(name, &subscription.topic).await {
@@ -68,6 +77,7 @@ fn read_files(profile: &Profile) -> Result<(Vec<Contract>, Desired), contracts::
     Ok((files, desired))
 }
 
+/// Records each difference with its severity. Differences of the same kind share one finding.
 fn report(differences: &[Difference], findings: &mut Findings) {
     let mut formats = Vec::new();
     let mut rules = Vec::new();
@@ -100,7 +110,9 @@ fn report(differences: &[Difference], findings: &mut Findings) {
     }
 }
 
-fn retention(profile: &Profile, contracts: &[PublishedContract], findings: &mut Findings) {
+/// Warns if events are deleted before their *requeue horizon*: the time for which they may be sent
+/// again.
+fn check_retention(profile: &Profile, contracts: &[PublishedContract], findings: &mut Findings) {
     let longest = contracts.iter().max_by_key(|contract| contract.requeue_horizon);
     if let Some(contract) = longest.filter(|contract| contract.requeue_horizon > profile.keep) {
         findings.warn(
@@ -117,12 +129,13 @@ fn retention(profile: &Profile, contracts: &[PublishedContract], findings: &mut 
 }
 
 /// Checks that each subscription's contracts are published, or are about to be.
-fn subscriptions(
+fn check_subscriptions(
     profile: &Profile,
     mut known: Vec<PublishedContract>,
     local: &[Contract],
     findings: &mut Findings,
 ) {
+    // In the earlier stages of `countersign prepare`, the files are still to be published.
     if !findings.stage.is_last() {
         known.extend(local.iter().map(PublishedContract::from));
     }

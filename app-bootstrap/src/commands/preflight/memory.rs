@@ -38,6 +38,7 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
 /// Reads the limits of the process's control groups and their parents, in both versions of the
 /// interface.
 fn container_warning(budget: u64, root: &Path, groups: &str) -> Option<String> {
+    // A line is `0::/PATH` in version 2, and `N:memory:/PATH` in version 1.
     let own = groups
         .lines()
         .filter_map(|line| line.split_once("::/").or_else(|| line.split_once(":memory:/")));
@@ -51,6 +52,8 @@ fn container_warning(budget: u64, root: &Path, groups: &str) -> Option<String> {
     let limits =
         files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
     let limit = limits.min()?;
+
+    // This is the sizing rule of docs/guides/sizing.md.
     let needed = BASE_BYTES + 2 * budget;
 
     (limit < needed).then(|| {

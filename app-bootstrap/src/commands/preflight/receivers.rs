@@ -8,6 +8,9 @@ use outbound_webhook_http::HandshakeError;
 
 pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
     let stage = findings.stage;
+
+    // The outer error is an unusable secret, and the inner one a failed handshake. `countersign
+    // prepare` runs the checks at several stages, and only the last one connects.
     let try_one = |subscription| async move {
         let webhook = webhook(subscription)?;
         anyhow::Ok(match webhook {

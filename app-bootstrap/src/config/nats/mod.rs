@@ -1,4 +1,5 @@
-//! Loads a profile's `[nats]` table for the NATS executor.
+//! Loads a profile's `[nats]` table for the *executor*, which runs the request and reply operations
+//! of AsyncAPI contracts. `docs/reference/configuration.md` describes each key.
 //! A profile without an outbox needs no database or Kafka.
 
 pub(super) mod connection;
@@ -36,14 +37,21 @@ pub(crate) struct Nats {
     pub(crate) database: Option<Secret>,
     pub(crate) tls_policy: TlsPolicy,
     pub(crate) state_file: PathBuf,
+    /// The directory of the AsyncAPI contracts.
     pub(crate) bundle: Option<PathBuf>,
+    /// The application to run, if the bundle has several.
     pub(crate) application: Option<String>,
+    /// The identity under which operations start.
     pub(crate) principal: Option<String>,
+    /// This application's own id among the *peers*, to which an operation sends its requests.
     pub(crate) peer: Option<String>,
+    /// How long a finished operation and its idempotency key are kept.
     pub(crate) retention: Option<Duration>,
     /// The peers of each group.
     pub(crate) groups: BTreeMap<String, Vec<String>>,
+    /// Peers and principals that are no longer authorized.
     pub(crate) revoked: Vec<String>,
+    /// A signed file that attests who may publish results and replies.
     pub(crate) evidence: Option<Evidence>,
     pub(crate) metrics: Option<SocketAddr>,
     /// Every key with its value and line, for showing and comparing profiles.
@@ -95,15 +103,18 @@ impl Nats {
             return Ok(Contents::NoNats);
         }
 
-        let is_ours = |name: &str| name.starts_with("nats.") || SHARED.contains(&name);
-        let has_outbox =
-            settings.iter().any(|setting| setting.line.is_some() && !is_ours(&setting.name));
+        // A setting has a line only if the file sets it. Any other key in the file means an outbox.
+        let is_executor_key = |name: &str| name.starts_with("nats.") || SHARED.contains(&name);
+        let has_outbox = settings
+            .iter()
+            .any(|setting| setting.line.is_some() && !is_executor_key(&setting.name));
         if has_outbox {
             return Ok(Contents::NatsAndOutbox);
         }
 
-        settings.retain(|setting| is_ours(&setting.name));
-        problems.retain(|problem| problem.line.is_some() || is_ours(&problem.key));
+        // The outbox's required keys may be missing, and a missing key's problem has no line.
+        settings.retain(|setting| is_executor_key(&setting.name));
+        problems.retain(|problem| problem.line.is_some() || is_executor_key(&problem.key));
         let index = super::index::Index::new(&settings);
         let mut validation = Validation::new(Values(&index));
         rules::check(&mut validation);

@@ -34,7 +34,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Descriptor {
-    /// `ACTIVE`; a disabled process serves no page.
+    /// Always `ACTIVE`, because a process that is configured as `DISABLED` serves no descriptor.
     expected_state: &'static str,
     /// The release.
     version: &'static str,
@@ -47,8 +47,9 @@ pub(crate) struct Descriptor {
     qualified: bool,
     tuple_id: String,
     cards: Vec<CardLine>,
-    /// Whether this process serves the operator API. Its card is selected either way.
+    /// Whether this process serves the operator API. Its card is listed either way.
     operator_endpoint: bool,
+    /// What the cards state that they do not guarantee.
     explicit_non_guarantees: BTreeSet<String>,
     /// Equal for processes with the same settings.
     /// It covers the references to secrets, not their values.
@@ -57,6 +58,7 @@ pub(crate) struct Descriptor {
     destinations: BTreeMap<String, String>,
     /// `R2` for a release build whose selected cards are all allowed in production, otherwise `R1`.
     readiness_level: &'static str,
+    /// Whether the build has the versions that CI tested, and whether it is a release.
     #[serde(flatten)]
     evidence: Status,
     runbook_ids: BTreeSet<String>,
@@ -78,7 +80,8 @@ struct Live {
     seconds_since_success: SecondsSinceSuccess,
 }
 
-/// Each is null until this process has seen one.
+/// The seconds since the last metadata fetch, broker acknowledgement and progress of the Debezium
+/// connector. Each is null until this process has seen one.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SecondsSinceSuccess {

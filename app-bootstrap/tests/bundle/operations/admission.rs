@@ -1,6 +1,10 @@
 //! A NATS operation that cannot succeed is rejected before any request is sent, and `status` or
 //! `bundle check` explains why. The interaction `inspect` sends one request (a branch) to each of
 //! three peers, and the pipeline `approveSite` starts with it.
+//!
+//! A `Site` is a copy of the example with its own NATS server, whose stream `CREW` stores the
+//! requests. Its methods that take an exit code run a command and assert that code. To *admit* an
+//! operation is to start it under an idempotency key, without waiting for its result.
 
 use super::{INPUT, REQUEST, Site};
 use crate::server::{Nats, VERSIONS};
@@ -70,6 +74,7 @@ fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
 /// stored but not answered as `INDETERMINATE`.
 #[test]
 fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
+    // `start` waits until every branch has ended, which takes only seconds.
     let mut site = Site::new(&[
         [PLANNER, "deadlineMs: 1800000", "deadlineMs: 3000"],
         [PLANNER, "settlementGraceMs: 60000", "settlementGraceMs: 1000"],
@@ -105,6 +110,7 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
 /// The principal is the identity under which operations start, and is `countersign` by default.
 #[test]
 fn a_revoked_principal_starts_nothing() {
+    // The edits `REQUEST` add the single request `getPlan` to the example.
     let site = Site::new(&REQUEST);
     site.provision();
     site.configure("revoked = ['countersign']");
@@ -188,6 +194,7 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     ];
     assert_eq!(bundle(&site.plant, &provision).code, Some(0));
 
+    // The profile names no evidence.
     let profile = format!(
         "environment = 'production'\n[nats]\nbundle = 'plant'\nservers = ['{url}']\nca-file = 'server.pem'\n\
          groups.day.peers = ['ada']\n"
@@ -196,6 +203,7 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     assert_rejected(&site, EXIT_REJECTED, "RUN_EVIDENCE");
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("set nats.evidence"));
 
+    // It names a file that does not exist yet.
     let arbitrary_seed = [7; 32];
     let key = Ed25519KeyPair::from_seed_unchecked(&arbitrary_seed).unwrap();
     // The prefix is the DER header of an Ed25519 public key.
@@ -204,6 +212,7 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     write("countersign.toml", profile.as_bytes());
     assert!(site.status(EXIT_PROBLEM_FOUND).contains("cannot read nats.evidence"));
 
+    // The file is signed and matches the bundle, but has expired.
     let lock = std::fs::read(site.plant.path("bundle.lock.json")).unwrap();
     let write_evidence_expiring_in_days = |days: i64| {
         let expiry = time::OffsetDateTime::now_utc() + time::Duration::days(days);

@@ -2,12 +2,15 @@
 //! a restart, even after the old ones have stopped working. Its readiness shows whether it is
 //! connected, and it logs rejected credentials once. `operation start` picks up a renewed
 //! credentials file when it reconnects.
+//!
+//! A `Site` is a copy of the example with its own NATS server. Its operation `inspect` asks three
+//! peers, and is decided once two have approved.
 
 use super::{INPUT, Serve, Site, get};
 use crate::bundle;
 use crate::issuer::Issuer;
 use crate::server::{Nats, VERSIONS, until};
-use serde_json::json;
+use serde_json::{Value, json};
 
 // Files of the example bundle, `examples/plant`, of which each test has a copy.
 // An edit `[file, old, new]` replaces the first occurrence of `old` in the file.
@@ -17,6 +20,12 @@ const PLANNER: &str = "planner/asyncapi/asyncapi.yaml";
 const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
 
 const EXIT_SUCCESS: i32 = 0;
+
+/// A peer's approval of an operation. `branch`, `attempt` and `fence` identify the request that it
+/// answers, which is the first to that peer.
+fn approval(operation_id: Value, peer: &str) -> String {
+    json!({"op": operation_id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true}).to_string()
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Readiness {
@@ -76,10 +85,11 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     let password = write("password", "revoked");
     configure(&first, &format!("user = 'ops'\npassword = 'secret://file{password}'"));
     let log = std::fs::File::create(site.plant.folder().with_file_name("log")).unwrap();
+
+    // Only a build with the feature `qualification` lets a test shorten the reload interval.
     testkit::require_qualification();
     let mut serve = site.command(&["serve"]);
     serve.env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "300").env_remove("RUST_LOG");
-
     let _serve = Serve(serve.stderr(log).spawn().unwrap());
     wait_until_serve_is(Readiness::Unready);
     write("password", "current");
@@ -110,8 +120,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     let start = ["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"];
     let id = site.json(EXIT_SUCCESS, &start)["id"].clone();
     for peer in ["ada", "bob"] {
-        let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
-        site.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
+        site.nats.request(&format!("crew.{peer}.answer"), &approval(id.clone(), peer));
     }
     site.wait_for_log("operation decided");
 }
@@ -145,6 +154,7 @@ fn start_reconnects_with_a_renewed_credentials_file() {
     let login = ["--credentials", "lasting.creds"];
     assert_eq!(bundle(&site.plant, &[&provision[..], &login].concat()).code, Some(0));
 
+    // The command starts with credentials that expire while it waits for the peers.
     let file = lasting.with_file_name("planner.creds");
     let lifetime_seconds = 20;
     let expiry = time::OffsetDateTime::now_utc().unix_timestamp() + lifetime_seconds;
@@ -154,13 +164,14 @@ fn start_reconnects_with_a_renewed_credentials_file() {
     let (_, from_id) = log.split_once("waiting for ").unwrap();
     let id = from_id.lines().next().unwrap();
 
+    // The peers answer while it is disconnected, and only then is its file renewed.
     site.wait_for_log("disconnected from NATS");
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let options = async_nats::ConnectOptions::with_credentials_file(&lasting).await.unwrap();
         let client = options.connect(&url).await.unwrap();
         for peer in ["ada", "bob"] {
-            let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
-            client.request(format!("crew.{peer}.answer"), answer.to_string().into()).await.unwrap();
+            let answer = approval(json!(id), peer);
+            client.request(format!("crew.{peer}.answer"), answer.into()).await.unwrap();
         }
     });
     testkit::replace_file(&file, issuer.credentials(None));

@@ -1,6 +1,10 @@
 //! The outcome of a running NATS operation when a service fails or hangs, NATS goes down, or the
 //! caller (its principal) is revoked. `getPlan` is a single request, `inspect` collects results
 //! from several peers, and the pipeline `approveSite` runs `inspect` and then publishes a notice.
+//!
+//! A `Site` is a copy of the example with its own NATS server, and the edits `REQUEST` add
+//! `getPlan` to it. To *admit* an operation is to start it without waiting, which leaves it to
+//! `serve`.
 
 use super::{REQUEST, Site};
 use crate::server::until;
@@ -69,6 +73,8 @@ async fn a_service_error_fails_a_request_but_not_a_result() {
         assert!(failed["reason"].to_string().contains("error 503: no tariff"), "{failed}");
     }
 
+    // The same headers on two peers' approvals are ignored. `branch`, `attempt` and `fence`
+    // identify the request that is answered.
     let id = site.admit("inspect", "interaction");
     for peer in ["ada", "bob"] {
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
@@ -87,6 +93,9 @@ async fn requests_to_a_hung_service_delay_no_other_operation() {
     site.provision();
     let (_client, mut hung) = subscribe(&site, "plans.ada").await;
     site.respond("plans.bob", |_, reply| Some((reply?, json!({"approvals": 1}))));
+
+    // `ada` never replies, and `bob` does. The requests to `ada` are admitted through the library,
+    // in the store that `serve` uses, which is faster than running a command for each.
     let store = Store::Sqlite(site.plant.folder().with_file_name("operations.db"));
     let mut config = Config::new(site.plant.folder(), store);
     config.nats.servers = vec![site.nats.url()];
@@ -111,6 +120,7 @@ async fn requests_to_a_hung_service_delay_no_other_operation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pipeline_sends_nothing_after_its_principal_is_revoked() {
+    // `inspect` completes once every request has ended in any way, instead of needing a quorum.
     let site = Site::new(&[[
         PLANNER,
         "mode: quorum, unit: distinct-peers, quorum: {fraction: {numerator: 2, denominator: 3}}",
@@ -179,7 +189,10 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
     for restarts in [false, true] {
         let connections = if restarts { 1 } else { 2 };
         site.wait_for_log("connected to NATS");
-        serve.take_if(|_| restarts);
+        if restarts {
+            // Dropping the process kills it.
+            serve = None;
+        }
         worker.abort();
         site.nats.interrupt(outage_seconds);
         serve.get_or_insert_with(|| site.spawn(&["serve"]));

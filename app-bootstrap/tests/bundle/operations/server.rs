@@ -1,6 +1,10 @@
 //! A NATS operation is rejected if its request exceeds the server's `max_payload`, or the server is
 //! older than its contract allows. Readiness and `status` fail while the JetStream consumer for its
 //! results is missing.
+//!
+//! A `Site` is a copy of the example with its own NATS server. Its methods that take an exit code
+//! run a command and assert that code. `inspect` sends a request to each of three peers,
+//! `approveSite` starts with `inspect`, and the edits `REQUEST` add the single request `getPlan`.
 
 use super::{INPUT, REQUEST, Site, get};
 use crate::server::{Nats, VERSIONS, until};
@@ -51,6 +55,7 @@ fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
 #[test]
 fn a_server_below_the_minimum_version_is_refused() {
     let site = Site::new(&[[PLANNER, "ServerVersion: 2.11.0", "ServerVersion: 2.999.0"]]);
+    // This must name the version of `NEWEST_SERVER`, which every `Site` runs.
     let refusal = "nats-server 2.15.1 is older than the minimumServerVersion 2.999.0";
     let url = site.nats.url();
     for mode in ["--plan", "--apply"] {
@@ -91,6 +96,8 @@ async fn a_relay_is_not_ready_without_its_result_consumer() {
     );
     std::fs::write(file, profile).unwrap();
 
+    // This process runs both an outbox's relay and the operations. Losing the consumer makes it
+    // unready as a whole, while its relay stays ready.
     let _serve = app.serve_fast();
     until("serve is ready", || get(port, "/readyz"));
     site.nats.answer("CONSUMER.DELETE.CREW.planner", &json!({}));
@@ -126,6 +133,7 @@ fn status_names_a_change_to_the_executors_tables() {
         admin.split_once('@').unwrap().1
     ));
 
+    // `status` must print the statement that undoes each change.
     for (change, undo) in [
         ("ENABLE ROW LEVEL SECURITY", "DISABLE ROW LEVEL SECURITY"),
         ("SET UNLOGGED", "SET LOGGED"),

@@ -21,6 +21,7 @@ const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
 
 const EXIT_SUCCESS: i32 = 0;
 
+/// Makes the example's stream fit a single server.
 const ONE_REPLICA: [[&str; 3]; 2] = [
     [PLANNER, "num_replicas: 3", "num_replicas: 1"],
     [STREAMS, "\"num_replicas\": 3", "\"num_replicas\": 1"],
@@ -44,6 +45,7 @@ impl Drop for Serve {
 }
 
 impl Site {
+    /// Applies the edits, updates the bundle's hashes and lock file, and starts a single server.
     pub(super) fn new(edits: &[[&str; 3]]) -> Self {
         let plant = Plant::new();
         ONE_REPLICA.iter().chain(edits).for_each(|edit| plant.edit(edit));
@@ -85,7 +87,8 @@ impl Site {
         serde_json::from_str(&self.operation(code, &[arguments, &["--json"]].concat()).out).unwrap()
     }
 
-    /// Admits an operation that takes [`INPUT`], and returns its id.
+    /// Starts an operation with [`INPUT`] under the idempotency `key`, without waiting for its
+    /// result. Returns its id.
     pub(super) fn admit(&self, name: &str, key: &str) -> String {
         let started =
             self.json(EXIT_SUCCESS, &["start", name, "--key", key, "--input", INPUT, "--no-wait"]);
@@ -127,6 +130,8 @@ impl Site {
         })
     }
 
+    /// Creates the bundle's stream and consumers, with a worker's consumer only for the peer `ada`.
+    /// The exit code is not checked.
     pub(super) fn provision(&self) {
         let url = self.nats.url();
         let arguments = ["provision", "plant", "--apply", "--server", &url, "--value", "peer=ada"];

@@ -60,7 +60,8 @@ impl Event {
         Self { envelope, fields }
     }
 
-    /// A field of the envelope as a SQL literal.
+    /// A field of the envelope as a SQL literal. An event without a tenant is stored under
+    /// `system`.
     fn literal(&self, pointer: &str) -> String {
         match self.fields.pointer(pointer) {
             Some(Value::String(text)) => format!("'{}'", text.replace('\'', "''")),
@@ -85,7 +86,8 @@ impl Event {
         )
     }
 
-    /// Tenant, correlation, causation, trace context and content type.
+    /// Further arguments of the append statement: tenant, correlation, causation, the two fields of
+    /// the trace context, and content type.
     fn context(&self) -> String {
         let [tenant, correlation, causation] =
             ["/tenantId", "/correlationId", "/causationId"].map(|one| self.literal(one));

@@ -73,6 +73,7 @@ fn unnameable_types(
         }
 
         // `SendHandler` is a bound that every suitable closure meets.
+        // Any other type of the workspace must be exported by some crate.
         let is_private = |other: &&String| {
             crates.iter().any(|one| other.contains(&format!(" {}::", one.name)))
                 && !exported.contains_key(*other)
@@ -105,10 +106,13 @@ fn unnameable_types(
 /// Collects the types in an item, its fields and variants, and its inherent or required methods.
 fn signatures((home, item): Definition<'_>, keys: &mut BTreeSet<String>) {
     let (kind, inner) = variant(&item["inner"]);
+    // Only the implementation of a trait has the field `trait`.
     if kind == "module" || !inner["trait"].is_null() {
         return;
     }
     mentions(home, inner, keys);
+
+    // `shape` has the fields of a struct or a variant: as a list for a tuple, or else in `fields`.
     let (_, shape) = variant(&inner["kind"]);
     for ids in [&inner["items"], &inner["impls"], &inner["variants"], shape, &shape["fields"]] {
         home.items(ids).for_each(|child| signatures((home, child), keys));

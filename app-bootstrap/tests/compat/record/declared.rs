@@ -17,6 +17,7 @@ const DOCUMENTED_CRATES: [&str; 5] = [
     "adapters/outbound/messaging-nats/Cargo.toml",
 ];
 
+/// Adds every fact that needs no database.
 pub(super) fn record(interface: &mut Interface) {
     let mut cli = app_bootstrap::commands::Cli::command().disable_help_subcommand(true);
     cli.build();
@@ -80,6 +81,7 @@ fn registries(interface: &mut Interface) {
         if let [key, _, default, ..] = &row[..] {
             interface.add(&format!("key {key}"), "exists");
             if !["required", "none"].contains(&default.as_str()) {
+                // The manual puts these words before the default of `relay.poll-interval`.
                 let default = default.trim_start_matches("adaptive; in a backlog ");
                 interface.add(&format!("key {key}"), format!("default {default}"));
             }
@@ -93,6 +95,7 @@ fn registries(interface: &mut Interface) {
         }
     }
 
+    // For these codes, the second column must not change either.
     for row in manual_table_rows("operator-codes") {
         interface.add("operator-codes", row[..2].join(" "));
     }
@@ -103,6 +106,7 @@ fn registries(interface: &mut Interface) {
         }
     }
 
+    // Each log code has a runbook that is named after it, in upper case.
     for runbook in current_files("runbooks/[A-Z]*.md") {
         interface.add("log codes", runbook);
     }
@@ -130,6 +134,7 @@ fn packages(interface: &mut Interface) {
         }
     }
 
+    // In each of these files, the first line with this start names the package or its program.
     for (file, start) in [
         ("shared-contract/clients/go/go.mod", "module "),
         ("shared-contract/clients/java/pom.xml", "<groupId>"),

@@ -2,7 +2,7 @@
 //! events in every state, and captures the output fields of the commands and routes on the way.
 //!
 //! An event's ID is its aggregate, named after the intended state, and a sequence number:
-//! `failed-2` is parked behind `failed-1`.
+//! `failed-2` is parked behind `failed-1`. The webhook rejects `rejected-1`.
 
 use crate::app::{PARTITIONS, Serving, TestApp, consumer, eventually};
 use crate::interface::Interface;
@@ -33,6 +33,8 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     let receiver = Receiver::start(Some("rejected-1"));
     app.edit(WEBHOOK_URL, &receiver.url);
     interface.add_json("preflight", &query(&app, "preflight"));
+
+    // Runs an operator's action, and captures the fields of its output.
     let mut action = |command: &str, arguments: &str| {
         interface.add_json(command, &run_action(&app, format!("{command} {arguments}").trim_end()));
     };
@@ -60,6 +62,8 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
                FROM countersign.outbox_contract WHERE event_id = 'failed-1'";
     let mut database = app.connect().await;
     sqlx::query(age).execute(&mut database).await.unwrap();
+
+    // An operator holds one event, exempts one from retention, and pauses an aggregate.
     action("events hold", "held-1");
     action("events place-legal-hold", "delivered-1");
     action(
@@ -96,6 +100,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
         append(&app, id).await;
     }
 
+    // Capture the SQL objects, add two session commands, and save the audit log and the topic.
     let catalog = sqlx::query_as::<_, (String, String)>(include_str!("catalog.sql"));
     for (subject, fact) in catalog.fetch_all(&mut database).await.unwrap() {
         interface.add(&subject, fact);

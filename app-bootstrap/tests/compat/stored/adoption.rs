@@ -2,6 +2,9 @@
 //! keep their plans and queued rows. `routed` has the columns of Debezium's event router, and
 //! `polled` is mapped by a view. A row for an unplanned topic is quarantined, and blocks the next
 //! row of its key until the plan has that topic.
+//!
+//! The first function runs on a release, and saves its state as a fixture. The second restores and
+//! migrates that fixture. The app's database and its main topic have the same name.
 
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
@@ -26,6 +29,7 @@ pub(super) const QUEUE: &str =
     "SELECT string_agg(state, ' ' ORDER BY number) FROM countersign.outbox_adopted_row";
 pub(super) const DELIVERED: &str =
     "SELECT count(*)::text FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 2] = ["adopt status", "cutover status"];
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,12 +16,14 @@ use outbound_kafka_connect::ConnectClient;
 use serde_json::Value;
 use std::path::Path;
 
+/// Kafka Connect's address in the saved profile, which each run replaces.
 const CONNECT_URL: &str = "http://localhost:8083";
 const STATES: &str = "SELECT string_agg(event_id || ' ' || state, ', ' ORDER BY position) FROM countersign.outbox_status \
                       WHERE contract_id = 'shop.order.placed'";
 /// The states that the release leaves. Under CDC, an event is `CLAIMED` until it is confirmed.
 const RELEASED_STATES: &str =
     "confirmed-1 DELIVERY_RECORDED, published-1 CLAIMED, missed-1 CLAIMED, missed-2 CLAIMED";
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 2] = ["cutover status", "outbox status"];
 const EXIT_PROBLEM_FOUND: i32 = 7;
 /// The suffix of the topic for sentinels: events that a cutover appends to test a publisher.
@@ -51,6 +53,8 @@ async fn record_on_release(output: &Path) {
     cut_over(&app, "--to cdc").await;
     append(&app, "confirmed-1").await;
     wait_for_sql_value(&app, STATES, "confirmed-1 DELIVERY_RECORDED").await;
+
+    // A confirmed event is also proved once the connector's offset and its slot have passed it.
     wait_for_sql_value(
         &app,
         "SELECT bool_and(proved_at IS NOT NULL)::text FROM countersign.outbox_cdc_proof",
@@ -62,6 +66,8 @@ async fn record_on_release(output: &Path) {
     // The connector publishes this event, but no relay is running to confirm it.
     append(&app, "published-1").await;
     app.records(2).await;
+
+    // Without the connector and its slot, the next two events are not published.
     let connector =
         column(&app, "SELECT name FROM countersign.outbox_cdc_connector").await.remove(0);
     let client = ConnectClient::new(&connect).unwrap();
@@ -82,6 +88,7 @@ async fn record_on_release(output: &Path) {
 
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
+    // The recovery must not need Kafka Connect.
     let unavailable = Receiver::answering(|_| 503);
     app.edit(CONNECT_URL, &unavailable.url);
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
@@ -101,7 +108,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     wait_for_sql_value(&app, pending, "0").await;
     assert_eq!(relay.stop().await, Some(0));
 
-    let envelopes = records(&app, "").await.into_iter();
+    let main_topic_suffix = "";
+    let envelopes = records(&app, main_topic_suffix).await.into_iter();
     let envelopes =
         envelopes.map(|record| serde_json::from_slice::<Value>(&record.value.unwrap()).unwrap());
     let mut ids: Vec<_> =

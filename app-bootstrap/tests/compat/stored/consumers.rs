@@ -18,10 +18,12 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
 
-/// Lists each stored record as `CONSUMER EVENT ATTEMPTS`, followed by `held` if it has failed.
+/// Lists each stored record as `CONSUMER EVENT ATTEMPTS`, followed by `held` once its attempts are
+/// used up, which sets `trouble`.
 const STORED: &str = "
     SELECT string_agg(concat_ws(' ', consumer_id, event_id, attempts, CASE WHEN trouble IS NOT NULL THEN 'held' END), ', '
                       ORDER BY consumer_id, event_id) FROM countersign.inbox_hold";
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 1] = ["subscriptions list"];
 
 #[derive(Serialize, Deserialize)]
@@ -69,9 +71,11 @@ async fn record_on_release(output: &Path) {
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
-    let (commits, topic) = (commits(&app).await, identity(&app, "").await);
-    assert!(!commits.is_empty());
 
+    // Each committed offset carries the ids of its cluster and topic, which must still be readable.
+    let main_topic_suffix = "";
+    let (commits, topic) = (commits(&app).await, identity(&app, main_topic_suffix).await);
+    assert!(!commits.is_empty());
     for commit in commits {
         assert_eq!(OffsetStamp::parse(&commit.metadata).unwrap().identity, topic);
     }
@@ -110,6 +114,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     }
 }
 
+/// Waits until each of the two consumers has committed this many records.
 async fn wait_until_both_commit(app: &TestApp, records: i64) {
     eventually("both consumers commit every record", async || {
         (committed(app).await == 2 * records).then_some(())

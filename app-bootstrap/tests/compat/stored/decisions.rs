@@ -22,13 +22,15 @@ async fn a_dead_letter_is_not_posted_again() {
 }
 
 async fn record_on_release(output: &Path) {
-    let (app, receiver) = (TestApp::ready().await, Receiver::start(Some("order-1")));
+    let rejected_id = Some("order-1");
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(rejected_id));
     let dead_letters = format!("{}.dead", app.topic);
     app.create_topic(&dead_letters, PARTITIONS).await;
     app.edit("[kafka]", &format!("{SUBSCRIPTION}dead-letter-topic = '{dead_letters}'\n\n[kafka]"));
     app.edit(WEBHOOK_URL, &receiver.url);
 
-    // The commit is lost only afterwards, so keep the subscription from acting on it.
+    // The offsets are really committed, and moved back only afterwards. This rule keeps the
+    // subscription from deleting its decision in between.
     execute(&app, "CREATE RULE keep AS ON DELETE TO countersign.inbox_decision DO INSTEAD NOTHING")
         .await;
     append(&app, "order-1").await;
@@ -50,8 +52,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     app.edit(WEBHOOK_URL, &receiver.url);
     append(&app, "order-3").await;
 
+    // The subscription reads all three records, and this receiver would accept `order-1`.
     let serving = app.serve();
-
     assert_eq!(receiver.wait_for(&["order-3"]).await, ["order-3"]);
     assert_eq!(serving.stop().await, Some(0));
 }

@@ -2,6 +2,8 @@
 //! Avro, by which an erasure finds it.
 //!
 //! The receiver rejected one record of `retried` and one of `erased`. Those are the decoded keys.
+//! A record whose attempts are used up is *held* in `inbox_hold`, with its failure in `trouble`. An
+//! *erasure* deletes everything that is stored for a key.
 
 use super::erasure::{apply, approve};
 use super::snapshot::{restore, save};
@@ -16,6 +18,7 @@ use std::path::Path;
 use testkit::http::{read_request, respond};
 
 const HELD: &str = "SELECT concat(string_agg(event_id, ' ' ORDER BY event_id)) FROM countersign.inbox_hold WHERE trouble IS NOT NULL";
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 1] = ["inbox list"];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,6 +55,7 @@ retry-schedule = ["10ms"]
     );
 
     fs::write(app.path().join("countersign.toml"), profile).unwrap();
+    // A profile that only consumes has no contract files.
     fs::remove_dir_all(app.path().join("messaging")).unwrap();
 
     let records = [message("retried", 1), message("erased", 1)];
@@ -73,6 +77,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     app.edit(WEBHOOK_URL, &receiver.url);
     app.edit(REGISTRY_URL, &start_registry());
 
+    // The receiver's responses have survived.
     let held = query(&app, "inbox list");
     let retried = held.iter().find(|row| row["eventId"] == "retried-1");
     let retried = retried.unwrap()["record"].as_str().unwrap();
@@ -82,6 +87,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let response = (&json!(503), &json!("cannot process retried-1"));
     assert_eq!(Vec::from_iter(responses), [response; 2]);
 
+    // An erasure finds the other record by its decoded key.
     produce(&app, &app.topic, &[message("retried", 2)]).await;
     let serving = app.serve();
     run_action(&app, "events erase --aggregate erased");
@@ -89,6 +95,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     apply(&app, "erased");
     assert_eq!(column(&app, HELD).await, ["retried-1"]);
 
+    // The new record has waited behind the held one, so both have the same key.
     run_action(&app, &format!("inbox retry {retried}"));
     let accepted = receiver.wait_for(&["retried-2"]).await;
     assert_eq!(accepted, ["retried-1", "retried-2"]);

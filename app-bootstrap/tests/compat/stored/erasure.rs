@@ -11,6 +11,7 @@ use crate::service::{operator_api, query, run_action};
 use std::fs;
 use std::path::Path;
 
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 1] = ["erasures list"];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,6 +28,8 @@ async fn record_on_release(output: &Path) {
 
     let relay = app.serve();
     wait_for_sql_value(&app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await;
+
+    // All events are delivered. Three erasures are previewed, two approved and one applied.
     for aggregate in ["done", "approved", "previewed"] {
         run_action(&app, &format!("events erase --aggregate {aggregate}"));
     }
@@ -63,6 +66,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let done = erasure_id(&app, "done");
     assert_eq!(offsets(query(&app, &format!("erasures offsets {done}"))), released);
 
+    // The two unfinished erasures continue, which leaves only the aggregate that had none.
     let relay = app.serve();
     apply(&app, "approved");
     approve(&app, &relay, "previewed").await;

@@ -19,6 +19,7 @@ use std::path::Path;
 const RELEASED_RECORDS: i64 = 7;
 /// The failure class of each stored record, or `waiting` if it is behind a failed one.
 const HELD: &str = "SELECT concat(string_agg(coalesce(trouble, 'waiting'), ' ' ORDER BY trouble)) FROM countersign.inbox_hold";
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 2] = ["subscriptions list", "inbox list"];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -49,6 +50,7 @@ retry-schedule = ["10ms"]
     );
     fs::write(app.path().join("countersign.toml"), profile).unwrap();
 
+    // A profile that only consumes has no contract files.
     fs::remove_dir_all(app.path().join("messaging")).unwrap();
     produce(&app, &app.topic, &[message("early", "early-1")]).await;
 
@@ -79,8 +81,9 @@ retry-schedule = ["10ms"]
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
-    // Everything is read again from the stored start, so each record must get the id that the
-    // release gave it.
+
+    // Delete the group's offsets, and rewind those in the database. Everything is then read again
+    // from the stored start, so each record must get the id that the release gave it.
     let group = "SELECT group_id FROM countersign.inbox_subscription";
     let group = column(&app, group).await.remove(0);
     let (admin, options) = (app.admin(), AdminOptions::new());
@@ -100,6 +103,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     await_commits(&app, RELEASED_RECORDS + records.len() as i64).await;
     assert_eq!(receiver.wait_for(&["applied-2"]).await, ["applied-2"]);
 
+    // A retry of `rejected-1` frees the records behind it. The one without an id stays held.
     let held = query(&app, "inbox list");
     let rejected = held.iter().find(|record| record["eventId"] == "rejected-1");
     let rejected = rejected.unwrap()["record"].as_str().unwrap();

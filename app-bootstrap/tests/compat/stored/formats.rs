@@ -91,6 +91,7 @@ async fn record_on_release(output: &Path) {
         add(&app, format).await;
     }
 
+    // The Avro destination declares a constant header and one from the payload.
     app.edit(
         "format = 'avro'",
         "format = 'avro'\nkey = 'aggregate-id'\npartitioner = 'crc32'\n\
@@ -113,6 +114,9 @@ async fn record_on_release(output: &Path) {
 
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
+
+    // The registry is unreachable, and the current commands must leave the released files
+    // unchanged.
     let [closed_port] = testkit::ports::reserve();
     app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed_port}"));
     let lock = app.path().join("messaging/contracts/contracts.lock");
@@ -127,6 +131,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     // Each of the three formats now has a delivered, a pending and a new event.
     wait_for_sql_value(&app, DELIVERED, "9").await;
 
+    // The first record is the release's, and the two that the current relay sent must equal it.
     for Format { name, .. } in FORMATS {
         let sent = records(&app, &format!(".{name}")).await;
         assert_eq!(sent.len(), 3, "{name}");

@@ -8,10 +8,14 @@ use crate::postgres::{append, field, wait_for_sql_value};
 use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL, run_action};
 use std::path::Path;
 
+/// `inbox_hold` stores each failed record, with its failure in `trouble`, and those behind it.
 const HELD: &str =
     "SELECT count(trouble) || ' held of ' || count(*) || ' stored' FROM countersign.inbox_hold";
+/// The number of records that the subscription has read.
 const CHECKPOINT: &str = "SELECT concat(sum(next_offset)) FROM countersign.inbox_partition";
+/// The subscriptions that a process is serving.
 const LEASES: &str = "SELECT count(*)::text FROM countersign.inbox_lease WHERE lease_until > now()";
+/// The events that the relay has added to the log.
 const LOGGED: &str = "SELECT count(*)::text FROM countersign.outbox_log";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,7 +24,9 @@ async fn a_subscription_resumes_at_its_position_in_the_log() {
 }
 
 async fn record_on_release(output: &Path) {
-    let (app, receiver) = (TestApp::migrated().await, Receiver::start(Some("held-1")));
+    // The receiver rejects `held-1`, and `held-2` of the same aggregate waits behind it.
+    let rejected_id = Some("held-1");
+    let (app, receiver) = (TestApp::migrated().await, Receiver::start(rejected_id));
     app.use_log();
     app.edit("[kafka]", &format!("{SUBSCRIPTION}\n[kafka]"));
     app.edit(WEBHOOK_URL, &receiver.url);
@@ -40,8 +46,10 @@ async fn record_on_release(output: &Path) {
     let serving = app.serve();
     wait_for_sql_value(&app, LOGGED, "4").await;
     assert_eq!(serving.stop().await, Some(0));
-    assert_eq!(receiver.wait_for(&[]).await, ["order-1"]);
+    let accepted_so_far = receiver.wait_for(&[]).await;
+    assert_eq!(accepted_so_far, ["order-1"]);
 
+    // This event stays pending in the outbox.
     append(&app, "order-3").await;
     app.edit(&receiver.url, WEBHOOK_URL);
     // A saved profile names a Kafka broker and a topic.

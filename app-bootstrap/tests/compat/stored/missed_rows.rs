@@ -1,6 +1,10 @@
 //! A trigger queues the rows of an adopted table (an application's own outbox table) for the relay.
 //! If it was disabled for a while, `adopt status` must still report the missed rows after an
 //! upgrade (exit code 7), until they are acknowledged. Queued rows are still published.
+//!
+//! `row(ROWS, key, value)` is an insert into the table `routed`, for the topic with the suffix
+//! `ROWS`. `DELIVERED` counts the delivered events, `QUEUE` lists the states of the queued rows,
+//! and `by_key` returns `KEY VALUE` for each record.
 
 use super::adoption::{DELIVERED, QUEUE, ROWS, TABLES, by_key, row};
 use super::scenario;

@@ -24,6 +24,7 @@ use testkit::nats::{Nats, VERSIONS};
 /// The version and the checksums of the newest tested NATS server.
 const NEWEST_SERVER: (&str, &str) = VERSIONS[1];
 
+/// The SQLite store.
 const FILE: &str = "operations.db";
 
 /// The executor, which runs the operations, of one store, on its own NATS server.
@@ -66,6 +67,8 @@ async fn record_on_release(output: &Path) {
 
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
+
+    // Move the stored times forward in both stores. `sqlite::column` also runs plain statements.
     let now = "SELECT (extract(epoch FROM now()) * 1000)::bigint::text";
     let now = postgres::column(&app, now).await[0].parse().unwrap();
     let entries = postgres::column(&app, "SELECT entry FROM countersign.interaction_entry").await;
@@ -79,7 +82,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     let mut interface = Interface::default();
     for store in stores(&app) {
         let executor = Executor::open(&app, store).await;
-        // New operations would be running, so the released keys have returned the released ones.
+
+        // Starting with a used key returns the release's operation. A new one would be running.
         let [succeeded, cancelled, pipeline] = executor.start_all().await;
         for (id, state) in
             [(&succeeded, "SUCCEEDED"), (&cancelled, "CANCELLED"), (&pipeline, "RUNNING")]
@@ -125,6 +129,7 @@ impl Executor {
         Self { operations, nats }
     }
 
+    /// Runs the executor until `work` is done.
     async fn run_during(&self, work: impl Future<Output = ()>) {
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let running = self.operations.run_until(async { stopped.await.unwrap() });
@@ -177,11 +182,14 @@ impl Executor {
             branches.any(|branch| branch["id"] == peer && branch["state"] == state)
         };
         self.until(id, |operation| is(operation, "DISPATCHED")).await;
+
+        // `branch`, `attempt` and `fence` identify the request that is answered.
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
         self.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
         self.until(id, |operation| is(operation, "SUCCEEDED")).await;
     }
 
+    /// Adds the JSON fields of these operations to `interface`.
     async fn report(&self, ids: [&str; 3], interface: &mut Interface) {
         for id in ids {
             interface.add_json("operation show", &[self.show(id).await]);

@@ -9,7 +9,9 @@ use crate::service::{Receiver, WEBHOOK_URL, run_action};
 use serde_json::{Value, json};
 use std::path::Path;
 
+/// The ids of the records that have failed, which sets `trouble`, and wait for an operator.
 const HELD: &str = "SELECT concat(string_agg(event_id, ' ')) FROM countersign.inbox_hold WHERE trouble IS NOT NULL";
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 2] = ["inbox list", "subscriptions list"];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,7 +20,8 @@ async fn a_subscription_stays_paused_and_its_stored_record_keeps_its_metadata() 
 }
 
 async fn record_on_release(output: &Path) {
-    let (app, receiver) = (TestApp::ready().await, Receiver::start(Some("held")));
+    let rejected_id = Some("held");
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(rejected_id));
     let subscription = format!(
         r#"[subscriptions.billing]
 topic = "{}"
@@ -52,6 +55,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     app.edit(WEBHOOK_URL, &receiver.url);
 
+    // Only the new process can report after this time.
     let started = column(
         &app,
         "SELECT greatest(now(), max(reported_at))::text FROM countersign.inbox_partition",

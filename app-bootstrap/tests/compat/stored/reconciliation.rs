@@ -12,12 +12,14 @@ use rdkafka::admin::AdminOptions;
 use std::path::Path;
 
 const DISCREPANCIES: &str = "SELECT coalesce(string_agg(kind || ' ' || event_id, ', '), '') FROM countersign.outbox_discrepancy";
-/// Counts the accounts in which reconciliation has checked both events.
-/// The outbox and the subscription have one each.
+/// Counts the *accounts* in which reconciliation has checked both events. It keeps one for the
+/// outbox and one for the subscription, each with the position that it has reached, and the
+/// positions before that which are still `in_transit`.
 const CHECKED_ACCOUNTS: &str = "
     SELECT count(*)::text FROM countersign.outbox_account
      WHERE checked_below > (SELECT max(position) FROM countersign.outbox_event)
        AND (SELECT position FROM countersign.outbox_event WHERE event_id = 'applied-1') <> ALL (in_transit)";
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 2] = ["reconciliation status", "reconciliation list"];
 
 #[tokio::test(flavor = "multi_thread")]

@@ -22,7 +22,9 @@ async fn record_on_release(output: &Path) {
         schedule(&app, key, "1 day", total).await;
     }
     schedule(&app, "pending", "1 year", 4).await;
-    // The fixture's age is that of its latest event.
+
+    // A restore moves all times forward by the age of the latest appended event, so there must be
+    // one.
     crate::postgres::append(&app, "appended-1").await;
     save(&app, &[], output).await;
 }

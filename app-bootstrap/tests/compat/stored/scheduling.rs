@@ -16,6 +16,7 @@ use std::path::Path;
 
 const APPEND_RETIRED: &str =
     r#"SELECT countersign.append('shop.order.noted', 'a', '{"note": "x"}')"#;
+/// Commands whose JSON fields must survive the upgrade.
 const REPORTS: [&str; 2] = ["scheduled count", "scheduled list"];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,13 +59,18 @@ async fn record_on_release(output: &Path) {
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
+
+    // Publishing again does not reopen the retired version.
     run_command(&app, "contracts publish");
     let refusal = app.connect().await.execute(APPEND_RETIRED).await;
     let refusal = format!("{:?}", refusal.unwrap_err());
     assert!(refusal.contains("retired by an operator"), "{refusal}");
 
+    // Only an event that has not been sent can be cancelled.
     let cancel = "SELECT countersign.cancel_scheduled(id)::text FROM unnest('{cancelled-1, fired-1}'::text[]) id";
     assert_eq!(column(&app, cancel).await, ["true", "false"]);
+
+    // The two events that become due are sent after `fired-1`, with their stored bytes.
     let stored = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_scheduled
                    WHERE event_id LIKE 'due-%' ORDER BY event_id";
     let stored = column(&app, stored).await;
@@ -76,7 +82,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
 
-    let sent = records(&app, "").await.into_iter();
+    let main_topic_suffix = "";
+    let sent = records(&app, main_topic_suffix).await.into_iter();
     let sent: Vec<_> =
         sent.map(|record| String::from_utf8(record.value.unwrap()).unwrap()).collect();
     assert_eq!(sent[0].parse::<Value>().unwrap()["eventId"], "fired-1");

@@ -19,7 +19,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+/// The brokers' address in a saved profile, which a restore replaces.
 const BROKERS: &str = "localhost:9092";
+/// The suffix of the app's first topic. Each further topic has that name followed by its own
+/// suffix.
+const MAIN_TOPIC: &str = "";
 /// A release's only whole dump. Each scenario stores its differences from it in `dump.patch`.
 const BASE_DUMP: &str = "postgres/dump.sql";
 
@@ -68,6 +72,7 @@ impl Commit {
 
 /// Saves the app's topic and those with these suffixes. Each has [`PARTITIONS`] partitions.
 pub(super) async fn save(app: &TestApp, suffixes: &[&str], output: &Path) {
+    // The contract files, and the plans of `countersign adopt`.
     for directory in ["messaging", "adoptions"] {
         if app.path().join(directory).exists() {
             copy_directory(&app.path().join(directory), &output.join(directory));
@@ -79,7 +84,7 @@ pub(super) async fn save(app: &TestApp, suffixes: &[&str], output: &Path) {
     fs::write(output.join("dump.sql"), crate::record::dump(app)).unwrap();
 
     let mut topics = Vec::new();
-    for suffix in [""].iter().chain(suffixes) {
+    for suffix in [MAIN_TOPIC].iter().chain(suffixes) {
         topics.push(Topic {
             suffix: (*suffix).to_owned(),
             id: identity(app, suffix).await.topic_id.unwrap(),
@@ -89,7 +94,7 @@ pub(super) async fn save(app: &TestApp, suffixes: &[&str], output: &Path) {
 
     let kafka = Kafka {
         app_name: app.topic.clone(),
-        cluster_id: identity(app, "").await.cluster_id.unwrap(),
+        cluster_id: identity(app, MAIN_TOPIC).await.cluster_id.unwrap(),
         topics,
         commits: commits(app).await,
     };
@@ -142,7 +147,7 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
     // Pairs of a name or an id in the fixture, and its replacement in this run.
     let mut names = vec![
         (kafka.app_name, app.topic.clone()),
-        (kafka.cluster_id, identity(&app, "").await.cluster_id.unwrap()),
+        (kafka.cluster_id, identity(&app, MAIN_TOPIC).await.cluster_id.unwrap()),
     ];
     for topic in kafka.topics {
         let name = format!("{}{}", app.topic, topic.suffix);
@@ -151,6 +156,7 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
         names.push((topic.id, identity(&app, &topic.suffix).await.topic_id.unwrap()));
     }
 
+    // Put this run's names and ids into the files, and into the committed offsets.
     let rename = |text: String| names.iter().fold(text, |text, (old, new)| text.replace(old, new));
     let plans = fs::read_dir(app.path().join("adoptions")).into_iter().flatten();
     let files = ["countersign.toml", "dump.sql"].map(|name| app.path().join(name));
@@ -165,6 +171,7 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
         Commit { group, metadata, ..commit }.send(&app).await;
     }
 
+    // Load the dump, and migrate it. That also asserts that no row is lost or changed.
     load(&app).await;
     migrate_whole(&app).await;
     app

@@ -22,6 +22,8 @@ async fn union_contracts_keep_their_branches() {
 
 async fn record_on_release(output: &Path) {
     let app = TestApp::migrated().await;
+
+    // The mock registry answers every request with the union of the two records.
     let schema = json!({ "id": 1, "schema": bank_union().to_string() });
     let registry = use_mock_with(&app, move |_, _| Some(schema.clone())).await;
     let topic = format!("{}.bank", app.topic);
@@ -56,7 +58,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     // Three events of each contract.
     wait_for_sql_value(&app, DELIVERED, "6").await;
 
-    // Three rounds of `append_each`: the delivered, the pending and the new one.
+    // Three rounds of `append_each`: the delivered, the pending and the new one. `bank_value`
+    // gives the expected bytes for a branch of the union, with the payload's `id` and `n`.
     let sent = records(&app, ".bank").await.into_iter();
     assert_eq!(
         Vec::from_iter(sent.filter_map(|record| record.value)),

@@ -13,6 +13,7 @@ use testkit::kafka::topic::Topic;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn distrusts_another_cluster_that_gets_no_metadata_request() {
+    // Both clusters get a topic of the same name, with three partitions.
     let other = Server::other_kafka();
     let (brokers, _lock) = Brokers::exclusive().await;
     let brokers = brokers.addresses(Listener::Plain);
@@ -32,9 +33,12 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
         ask_leader(&client, 0).unwrap();
         client
     });
+
+    // A plain client, to which a `ClientWatch` is applied only during the fault.
     let unchecked: BaseConsumer = library_kafka::client_config(&connection).create().unwrap();
     unchecked.fetch_watermarks(&topic, 0, LIMIT).unwrap();
 
+    // `verify` checks which cluster the leaders of these partitions belong to.
     let assert_distrusted = |client: &WatchedConsumer| {
         let reason = client.verify(&topic, &[1]).unwrap_err().reason;
         assert!(reason.contains("another Kafka cluster"), "{reason}");
@@ -55,7 +59,8 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     disconnect_after_an_answer(&mut network, &checked_before).await;
     checked_before.verify(&topic, &[0, 1, 2]).unwrap();
 
-    // Metadata requests go to the brokers that were used last.
+    // Metadata requests go to the brokers that were used last. Asking the leader of partition 0
+    // therefore keeps them away from the other cluster.
     network.begin(Fault::OtherCluster, leader).await;
     ask_leader(&checked_during, 0).unwrap();
     assert_distrusted(&checked_during);
@@ -68,7 +73,8 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     assert!(watch.is_foreign(unchecked.client()));
     network.end(Fault::OtherCluster, leader).await;
 
-    // The same answer may now have come from the other cluster, just before it left.
+    // This client repeats the steps of `checked_before`. But now the answer on the lost connection
+    // may have come from the other cluster, just before that left the address.
     disconnect_after_an_answer(&mut network, &checked_after).await;
     assert_distrusted(&checked_after);
 }

@@ -6,7 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use testkit::kafka::gateway::Gateway;
 
-/// The index of the address in the profile. A broker's advertised address has the broker's id.
+/// The index of the *listed* address: the bootstrap address in the client's configuration. The
+/// index of a broker's advertised address is that broker's id.
 pub(super) const LISTED: usize = 0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +72,7 @@ impl Network {
         self.addresses.iter().map(|(proxy, _)| proxy.connections()).sum()
     }
 
+    /// Starts a fault at one address: [`LISTED`], or a broker's id.
     pub(super) async fn begin(&mut self, fault: Fault, index: usize) {
         let (proxy, gateway) = &mut self.addresses[index];
         match fault {
@@ -92,6 +94,7 @@ impl Network {
         }
     }
 
+    /// Ends the fault that [`Self::begin`] started at that address.
     pub(super) async fn end(&mut self, fault: Fault, index: usize) {
         let (proxy, gateway) = &mut self.addresses[index];
         match fault {

@@ -29,7 +29,8 @@ pub(super) const TABLES: &str = "
     CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY, event_id text);
     GRANT INSERT ON effect TO PUBLIC";
 
-/// Few enough for each to have several events in flight, and enough to open a circuit breaker.
+/// Few enough for each to have several events in flight, and enough for a failing receiver to open
+/// its subscription's circuit breaker.
 const AGGREGATES: usize = 8;
 
 /// Each transaction that no action waits for lengthens the writers' pauses by one step.
@@ -124,6 +125,7 @@ impl Writer {
         while !*stop.borrow() {
             let unawaited = self.unawaited.fetch_add(1, Ordering::Relaxed);
             let delay = SLOWDOWN_STEP_MS * unawaited.min(MAX_SLOWDOWN_STEPS);
+            // A random pause between these numbers of milliseconds.
             self.random.pause(100 + delay, 200 + delay).await;
             // Restores and freezes fail transactions.
             // A lasting failure ends the test in `Writers::commit`.

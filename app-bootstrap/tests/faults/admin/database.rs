@@ -44,15 +44,12 @@ impl RestorableServer {
     pub(super) async fn start() -> Self {
         let folder = new_folder("postgres");
         std::fs::create_dir(&folder).unwrap();
-        let mut server = start_server(folder, 0).await;
-        Self {
-            server_url: server.url().await,
-            port: server.address().port(),
-            server,
-            clock_offset: 0,
-        }
+        let clock_offset = 0;
+        let mut server = start_server(folder, clock_offset).await;
+        Self { server_url: server.url().await, port: server.address().port(), server, clock_offset }
     }
 
+    /// Takes a physical backup, with further `options` for `pg_basebackup`.
     pub(super) async fn base_backup(&mut self, options: &[&str]) -> Backup {
         let backup = Backup::empty(BackupKind::Physical);
         let (original, data) = (self.server.folder().to_owned(), backup.folder.join("data"));
@@ -66,6 +63,7 @@ impl RestorableServer {
                 .arg(&data),
         );
 
+        // PostgreSQL requires its own user to own the data directory.
         succeed(
             Command::new("chown").args(["-R", "--reference"]).args([original.join("data"), data]),
         );
@@ -88,6 +86,7 @@ impl RestorableServer {
         start_server(std::mem::take(&mut backup.folder), self.clock_offset).await
     }
 
+    /// Replaces the whole server by a physical backup, or only `database` by a dump.
     pub(super) async fn restore(&mut self, mut backup: Backup, database: &str) {
         if backup.kind == BackupKind::Physical {
             return self.replace_primary(std::mem::take(&mut backup.folder)).await;
@@ -125,6 +124,7 @@ impl RestorableServer {
         self.server.end().await;
         let port = format!("--port={}", self.port);
         self.server = Server::start_on(folder, "postgres", &[SETTINGS, &[port.as_str()]].concat());
+        // This waits until the server is ready.
         self.server.url().await;
     }
 

@@ -16,6 +16,9 @@ use testkit::service::jetstream::JetStreamApp;
 const AGGREGATES: u32 = 7;
 /// The number of events that one call of `append` commits.
 const BURST: u32 = 40;
+/// The bursts that follow a restore of the stream. Two make it longer than it was before.
+const NO_LATER_BURSTS: u32 = 0;
+const BURSTS_UNDER_LOAD: u32 = 2;
 
 #[derive(Debug, Clone, Copy)]
 enum Action {
@@ -42,7 +45,10 @@ async fn accounts_for_every_event_on_jetstream() {
         KillRelay, PurgeStream, RecreateStream, Republish, RestoreDatabase, RestoreStream,
         RestoreStreamUnderLoad,
     };
-    let shop = JetStreamApp::ready(1).await;
+    let nodes = 1;
+    let shop = JetStreamApp::ready(nodes).await;
+
+    // A short lease lets a new relay take over soon after one is killed.
     shop.app.edit("[nats]", "relay.lease = '2s'\n[nats]");
 
     let mut system = JetStreamSystem {
@@ -70,8 +76,8 @@ async fn accounts_for_every_event_on_jetstream() {
             PurgeStream => system.purge_stream().await,
             RecreateStream => system.recreate_stream().await,
             RestoreDatabase => system.restore_database().await,
-            RestoreStream => system.restore_stream(0).await,
-            RestoreStreamUnderLoad => system.restore_stream(2).await,
+            RestoreStream => system.restore_stream(NO_LATER_BURSTS).await,
+            RestoreStreamUnderLoad => system.restore_stream(BURSTS_UNDER_LOAD).await,
             Republish => system.republish().await,
         }
 
@@ -81,6 +87,7 @@ async fn accounts_for_every_event_on_jetstream() {
 }
 
 impl JetStreamSystem {
+    /// Commits the next [`BURST`] events, whose ids are `e-1`, `e-2` and so on.
     async fn append(&mut self) {
         let numbers = self.appended + 1..=self.appended + BURST;
         self.committed.extend(numbers.clone().map(|n| format!("e-{n}")));
@@ -144,6 +151,7 @@ impl JetStreamSystem {
         ])
         .await;
 
+        // The restored database looks like a copy, which no relay serves until it is claimed.
         self.shop.run_audited("outbox claim --approval CHG-1");
         self.committed = committed;
         self.wait_for_account("unexplained", BURST as usize).await;
@@ -161,6 +169,7 @@ impl JetStreamSystem {
             .await;
     }
 
+    /// Stops the relay, runs the statements outside its database, and starts a new relay.
     async fn while_stopped(&mut self, statements: &[String]) {
         assert_eq!(self.relay.take().unwrap().stop().await, Some(0));
         for statement in statements {
@@ -185,6 +194,7 @@ impl JetStreamSystem {
     /// Waits until the product reports no problem, and checks the stream itself.
     async fn settle(&self) {
         self.shop.wait_until_delivered().await;
+        // The relay must have recorded the stream's identity, to notice when it is recreated.
         (self.shop).wait_for("EXISTS (SELECT FROM countersign.outbox_topic)").await;
         eventually("every event is accounted for", async || {
             let account = self.account();

@@ -15,6 +15,7 @@ pub struct ConsumerMetrics {
 }
 
 impl ConsumerMetrics {
+    /// Counts one record. `class` is the failure's class, and empty for a success.
     fn count(&self, outcome: &str, class: &str) {
         let labels = [(CONSUMER, &*self.consumer), (OUTCOME, outcome), (ERROR, class)];
         self.metrics.consumed.get_or_create(&owned_labels(labels)).inc();
@@ -40,14 +41,14 @@ impl Observer for ConsumerMetrics {
                 let labels = owned_labels([(CONSUMER, &*self.consumer)]);
                 self.metrics.retries.get_or_create(&labels).inc();
             }
-            // These reach the metrics through the health report.
+            // Progress and stalls reach the metrics through the health report.
             Observation::Passed(_) | Observation::Waits(..) => {}
         }
     }
 }
 
 impl Metrics {
-    /// Records a subscription's lag and held records.
+    /// Records a subscription's lag, and how many of its records are held for an operator.
     /// `held` is `None` while the database is unavailable.
     pub fn set_consumer(&self, consumer: &str, lag: u64, held: Option<u64>) {
         let _registry = lock(&self.registry);

@@ -1,7 +1,10 @@
 //! The metrics of one process, in Prometheus's text format.
 //!
-//! Invariant: label values come from the profile or from this program, never from an event. A value
-//! that the database did not provide is omitted rather than left stale.
+//! A *destination* is the logical name of a topic, and a *lane* is the part of the outbox that goes
+//! to one of its partitions. The relay's observations identify a lane by its number.
+//!
+//! Invariant: label values come from the configuration or from this program, never from an event. A
+//! value that the database did not provide is omitted rather than left stale.
 
 mod cdc;
 mod certificates;
@@ -59,6 +62,7 @@ pub struct Metrics {
     gauges: BTreeMap<&'static str, Gauges>,
     /// Locked while several gauges change, so that a scrape sees all changes or none.
     registry: Mutex<Registry>,
+    /// Set only in a process that also executes NATS operations.
     nats_ready: std::sync::OnceLock<Gauge>,
 }
 
@@ -76,7 +80,6 @@ impl Metrics {
         let lease_expiries = Counter::default();
         let [consumed, retries, rebalances] = <[Counters; 3]>::default();
         registry.register(SENT.name, SENT.help, sent.clone());
-
         registry.register(DURATION.name, DURATION.help, durations.clone());
         registry.register(FAILURES.name, FAILURES.help, failures.clone());
         registry.register(LEASE_EXPIRIES.name, LEASE_EXPIRIES.help, lease_expiries.clone());
@@ -123,6 +126,8 @@ impl Metrics {
         page
     }
 
+    /// Replaces the database's gauges. `depth` has the outbox's event counts, and `blocked` is the
+    /// number of blocked aggregates. The gauges of an argument that is `None` are omitted.
     fn set_backlog(&self, depth: Option<&Depth>, blocked: Option<u64>) {
         let _registry = lock(&self.registry);
         self.clear(&STORE_GAUGES);
@@ -150,6 +155,7 @@ impl Metrics {
         }
     }
 
+    /// Replaces the gauges that come from the current health report.
     fn set_health(&self) {
         self.clear(&[LANES, STALLED_LANES, READY, REASON]);
         let report = self.health.report();
@@ -166,7 +172,9 @@ impl Metrics {
         for lane in report.lanes {
             let to = [(DESTINATION, lane.destination.as_str())];
             self.gauge(LANES, to).inc();
-            self.gauge(STALLED_LANES, to).inc_by(f64::from(u8::from(lane.waits_for.is_some())));
+            // Adding zero creates the series of a destination that has no stalled lane.
+            let is_stalled = lane.waits_for.is_some();
+            self.gauge(STALLED_LANES, to).inc_by(f64::from(u8::from(is_stalled)));
         }
     }
 
@@ -192,6 +200,7 @@ impl Metrics {
         lock(&self.destinations).get(&lane).cloned().unwrap_or_default()
     }
 
+    /// Counts events that were sent. `class` is the failure's class, and empty for a success.
     fn count(&self, lane: i32, outcome: Certainty, class: &str, events: usize) {
         let destination = self.destination(lane);
         let labels = [(DESTINATION, &*destination), (OUTCOME, outcome.as_str()), (ERROR, class)];
@@ -227,6 +236,7 @@ impl RelayObserver for Metrics {
             Observation::Unacknowledged { lane, events, failure } => {
                 self.count(lane, failure.certainty, failure.code(), events);
             }
+            // An event has failed, and needs an operator.
             Observation::Trouble { lane, state, failure, .. } => {
                 let labels = [
                     (DESTINATION, lane.destination.as_str()),

@@ -12,12 +12,15 @@ use opentelemetry::trace::{Span, SpanKind, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Wraps a consumer's inbox, which applies each event once. The two methods that apply events get
+/// spans, and the others only delegate.
 pub(crate) struct TracedInbox {
     pub(crate) inbox: Arc<dyn Inbox>,
     pub(crate) spans: Spans,
 }
 
 impl TracedInbox {
+    /// Starts a span that ends when it is dropped. `None` unless the event's trace is sampled.
     fn span(&self, event: &Received) -> Option<impl Span + use<>> {
         let record = &event.record;
         let parent = record.headers.traceparent.as_deref();
@@ -51,6 +54,7 @@ impl Inbox for TracedInbox {
         for (index, mut span) in spans {
             match &applied {
                 Err(error) => span.set_status(Status::error(error.to_string())),
+                // The inbox may apply only the first events, and answers only for those.
                 Ok(answers) if index >= answers.len() => {
                     span.set_status(Status::error("not applied yet; will be retried"))
                 }

@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+/// Wraps the relay's broker. `publish` gets spans, and the other methods only delegate.
+/// A batch belongs to one *lane*: a partition of a destination's topic.
 pub(crate) struct TracedBroker {
     pub(crate) broker: Arc<dyn RelayBroker>,
     pub(crate) topics: BTreeMap<LogicalDestinationId, String>,
@@ -31,8 +33,11 @@ impl RelayBroker for TracedBroker {
             Some(_) => "messaging.nats.stream.sequence",
             None => "messaging.kafka.offset",
         };
-        let is_log = self.publishes_on_settle();
+        // When PostgreSQL is the broker, an event gets its offset only once the batch's result is
+        // stored, which is after its span has ended.
+        let assigns_offsets_later = self.publishes_on_settle();
 
+        // Only sampled events have a span, so each span is kept with its event's index.
         let mut spans = Vec::new();
         for (index, event) in batch.events.iter().enumerate() {
             let span = self.spans.begin(
@@ -62,14 +67,15 @@ impl RelayBroker for TracedBroker {
         Box::pin(async move {
             let published = publishing.await;
             for (index, mut span) in spans {
+                // The acknowledged events are the first of the batch, and each has an offset.
+                // `end` says why any others have none.
                 match (published.offsets.get(index), &published.end) {
-                    // A log assigns its offsets later.
-                    (Some(_), _) if is_log => {}
+                    (Some(_), _) if assigns_offsets_later => {}
                     (Some(offset), _) => {
                         span.set_attribute(KeyValue::new(offset_attribute, *offset))
                     }
-                    (None, BatchOutcome::Refused(failure)) => fail(&mut span, failure),
-                    (None, BatchOutcome::Failed(fault)) => fail(&mut span, &fault.failure),
+                    (None, BatchOutcome::Refused(failure)) => mark_failed(&mut span, failure),
+                    (None, BatchOutcome::Failed(fault)) => mark_failed(&mut span, &fault.failure),
                     (None, BatchOutcome::Complete | BatchOutcome::Short) => {
                         span.set_status(Status::error("not sent yet; will be retried"))
                     }
@@ -103,7 +109,7 @@ impl RelayBroker for TracedBroker {
     }
 }
 
-fn fail(span: &mut impl opentelemetry::trace::Span, failure: &Failure) {
+fn mark_failed(span: &mut impl opentelemetry::trace::Span, failure: &Failure) {
     span.set_attribute(KeyValue::new("error.type", failure.code()));
     span.set_status(Status::error(failure.reason.clone()));
 }

@@ -35,6 +35,9 @@ impl Spans {
         attributes: impl FnOnce() -> [KeyValue; 2],
     ) -> Option<Span> {
         let parent = Context::new().with_remote_span_context(sampled(traceparent?)?);
+
+        // The form of the topic's name tells the broker: `STREAM/SUBJECT` for JetStream, and
+        // `@NAME` for a log in PostgreSQL.
         let (system, topic) = match StreamSubject::parse(topic) {
             Some(target) => ("nats", target.subject),
             None if LogTopic::parse(topic).is_some() => ("postgresql", topic),
@@ -67,7 +70,8 @@ fn sampled(traceparent: &str) -> Option<SpanContext> {
 
     let trace = TraceId::from_hex(trace).ok()?;
     let span = SpanId::from_hex(span).ok()?;
-    Some(SpanContext::new(trace, span, flags, true, TraceState::NONE))
+    let is_remote = true;
+    Some(SpanContext::new(trace, span, flags, is_remote, TraceState::NONE))
 }
 
 #[cfg(test)]

@@ -6,6 +6,10 @@
 //! The randomized administration test runs these actions under load, and then checks that every
 //! event is accounted for. The `usize` argument is a random number with which an action picks its
 //! target.
+//!
+//! `await_delivery` waits until every consumer has received a new event. `while_stopped` stops all
+//! processes, makes a change, and starts them again with the current `webhooks`. `retire` removes a
+//! subscription from the database. The table `written` lists every committed event.
 
 use crate::admin::application::{Ids, PAID, PLACED, aggregate};
 use crate::admin::operator::retire;
@@ -27,6 +31,8 @@ pub(super) async fn add_subscription(system: &mut SystemUnderTest, pick: usize) 
     let webhook = Webhook::new(&system.unique_name("added"), contracts);
     system.while_stopped(async |system| system.webhooks.push(webhook)).await;
     system.await_delivery().await;
+
+    // After a change of the topic, a new reader may not find the earlier events there.
     if system.oracle_state.topic_has_changed {
         system.webhooks[ADDED].excused = system.writers.submitted();
     }
@@ -37,6 +43,8 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
     system.await_delivery().await;
     let name = system.unique_name("billing");
     let old = std::mem::replace(&mut system.webhooks[HOLDING].name, name.clone());
+
+    // `former_names` maps each old name to the current one, or to `None` after a removal.
     for successor in system.former_names.values_mut().flatten() {
         successor.clone_from(&name);
     }
@@ -79,7 +87,7 @@ pub(super) fn can_redeploy(system: &SystemUnderTest, contracts: usize) -> bool {
 }
 
 /// Adds a contract in a rolling deploy.
-/// Its events are owed from the start of the first new process.
+/// The subscription must receive its events from the start of the first new process on.
 pub(super) async fn add_contract(system: &mut SystemUnderTest, _: usize) {
     start_replica(system, &[PLACED, PAID]).await;
     let paid = format!("SELECT event_id FROM written WHERE contract = '{PAID}'");
@@ -99,6 +107,8 @@ pub(super) async fn remove_contract(system: &mut SystemUnderTest, _: usize) {
     system.sql.wait_until(&is_drained).await;
     start_replica(system, &[PAID]).await;
     stop_old_replicas(system).await;
+
+    // Only the events so far may still arrive under the removed contract.
     system.webhooks[ADDED].before_removal = system.writers.submitted();
 
     let former_contracts = [PLACED, PAID].len();
@@ -118,6 +128,7 @@ async fn start_replica(system: &mut SystemUnderTest, contracts: &'static [&'stat
 }
 
 async fn stop_old_replicas(system: &mut SystemUnderTest) {
+    // The old and the new processes run side by side for this many transactions.
     system.writers.commit(20).await;
     while system.processes.len() > 1 {
         assert_eq!(system.processes.remove(0).stop().await, Some(0));
@@ -181,8 +192,8 @@ pub(super) async fn heal_receivers(system: &mut SystemUnderTest, _: usize) {
     }
 }
 
-/// Waits until the first subscription holds a record.
-/// Returns the ids of the record and of its event.
+/// Waits until the first subscription holds a record: it has failed (`trouble`), and no operator
+/// has asked for a retry (`released`). Returns the ids of the record and of its event.
 pub(super) async fn held_record(system: &SystemUnderTest) -> (String, String) {
     let query = format!(
         "SELECT concat_ws(':', consumer_id, topic, partition, record_offset), event_id FROM countersign.inbox_hold

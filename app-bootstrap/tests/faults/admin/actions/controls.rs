@@ -53,12 +53,12 @@ async fn wait_until_paused(system: &SystemUnderTest, name: &str, least: u64) -> 
     .await
 }
 
-/// The record stays held until the operator next responds to the status.
+/// Holds a record that is retrying. It stays held until the test next repairs what is reported.
 pub(super) async fn hold_retrying(system: &mut SystemUnderTest, pick: usize) {
     resolve_retrying(system, pick, &["inbox", "hold"]).await;
 }
 
-/// The subscription then need not receive the skipped event.
+/// Skips a record that is retrying. The subscription then need not receive its event.
 pub(super) async fn skip_retrying(system: &mut SystemUnderTest, pick: usize) {
     let event = resolve_retrying(system, pick, &["inbox", "skip", "--approval", "CHG-1"]).await;
     system.webhooks[HOLDING].excused.insert(event);
@@ -69,11 +69,14 @@ pub(super) async fn skip_retrying(system: &mut SystemUnderTest, pick: usize) {
 async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[&str]) -> String {
     system.webhooks[HOLDING].behave(Behaviour::FailOn(aggregate(pick)));
     let name = &system.webhooks[HOLDING].name;
+
+    // The receiver answers 500 for that aggregate. `failures` lists the attempts, the latest last.
     let retrying = format!(
         "SELECT concat_ws(':', consumer_id, topic, partition, record_offset), event_id FROM countersign.inbox_hold
           WHERE consumer_id = '{name}' AND retry_at IS NOT NULL AND failures -> -1 ->> 'status' = '500'"
     );
 
+    // A record is held once it has failed for good (`trouble`), until a retry is requested.
     let holds = format!(
         "EXISTS (SELECT FROM countersign.inbox_hold WHERE consumer_id = '{name}' AND trouble IS NOT NULL AND NOT released)"
     );

@@ -3,6 +3,10 @@
 //! The randomized administration test runs these actions under load, and then checks that every
 //! event is accounted for. The `usize` argument is a random number with which an action picks its
 //! target.
+//!
+//! `settle` ends all faults, and checks every event so far. `assert_no_page` checks that the
+//! product reports nothing that would page an operator. `expect_loss` allows it to report missing
+//! events, and `losses` counts the losses that were caused and repaired.
 
 use crate::admin::database::Sql;
 use crate::admin::oracle::{assert_no_page, settle};
@@ -24,8 +28,8 @@ pub(super) async fn back_up(system: &mut SystemUnderTest, pick: usize) {
     system.backup = Some((backup, system.losses.repaired));
 }
 
-/// Takes parallel dumps of a healthy deployment whose relays are trying to truncate a partition
-/// that a long reader pins.
+/// Takes parallel dumps while the relays are trying to truncate a used-up partition of the queue
+/// table, which a long reader has locked. That must raise no alert.
 pub(super) async fn dump_in_parallel(system: &mut SystemUnderTest, _: usize) {
     settle(system).await;
     let mut reader = system.sql.0.begin().await.unwrap();
@@ -83,6 +87,8 @@ pub(super) async fn promote_standby(system: &mut SystemUnderTest, _: usize) {
     let backup = system.database.base_backup(&["--write-recovery-conf"]).await;
     let mut standby = system.database.start_copy(backup).await;
     let sql = Sql::to(&standby.url().await);
+
+    // Let the standby stream, and then cut it off, so that it falls behind.
     let is_streaming = "EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')";
     sql.wait_until(is_streaming).await;
     sql.execute("ALTER SYSTEM SET primary_conninfo = ''").await;

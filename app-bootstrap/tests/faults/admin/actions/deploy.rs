@@ -14,12 +14,14 @@ use testkit::service::second_operator::approve_bulk;
 /// No consumer subscribes to it, but its failed events block the others of their aggregate.
 const NOTED: &str = "shop.order.noted";
 
-/// Appends twelve invalid events, each followed by a valid one that the consumers are owed.
+/// Appends twelve invalid events, each followed by a valid one that the consumers must receive.
+/// Then compensates the invalid ones, and asserts that the aggregate is published in order.
 pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
     let name = system.unique_name("deploy");
 
-    // The payload lacks `note`, so it violates version 1 of the contract and fits version 2. They
-    // are published each time, because a restore may have removed them.
+    // The payload lacks `note`, so it violates version 1 of the contract and fits version 2. Both
+    // versions are published each time, because a restore may have removed them. Odd sequences get
+    // that contract, and even ones the valid `PLACED`.
     let deploy = format!(
         r#"SELECT countersign.publish_contract('{NOTED}', version, 'shop-events', 'order', true, '7 days', 'INTERNAL', schema)
              FROM (VALUES (1, '{{"required":["note"]}}'), (2, '{{}}')) AS versions (version, schema);
@@ -38,7 +40,7 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
     system.run_audited(&format!("bulk apply {name}"));
 
     // From now on the test expects each compensating event instead of the invalid one that it
-    // replaced.
+    // replaced, which its envelope (`head`) names as its cause.
     let replace = format!(
         "UPDATE written SET event_id = s.event_id FROM countersign.outbox_status s
           WHERE written.aggregate = '{name}' AND s.head::json ->> 'causationId' = written.event_id"

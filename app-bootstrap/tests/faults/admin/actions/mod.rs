@@ -33,7 +33,8 @@ const INITIAL_WEBHOOKS: usize = 2;
 
 pub(super) struct Action {
     pub(super) name: &'static str,
-    /// Its relative frequency. An action with 0 runs only from a list.
+    /// Its relative frequency. An action with 0 is never picked at random, and runs only when a
+    /// test names it.
     pub(super) weight: usize,
     pub(super) is_allowed: fn(&SystemUnderTest) -> bool,
     pub(super) run: fn(&mut SystemUnderTest, usize) -> LocalBoxFuture<'_, ()>,
@@ -51,7 +52,9 @@ macro_rules! actions {
 }
 
 /// Each action with its weight and precondition.
-/// Those that end a fault weigh more, so that faults do not last.
+/// Those that end a fault weigh more, so that faults do not last. `is_publishing` holds while new
+/// events must reach the topic without an operator, and `is_delivering` while they must also reach
+/// every receiver.
 pub(super) const ACTIONS: &[Action] = actions! {
     database::back_up, 12, |system| system.backup.is_none();
     database::restore, 6, |system| system.backup.is_some();

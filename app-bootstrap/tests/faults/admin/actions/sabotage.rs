@@ -4,6 +4,10 @@
 //! The randomized administration test runs these actions under load, and then checks that every
 //! event is accounted for. The `usize` argument is a random number with which an action picks its
 //! target.
+//!
+//! Reconciliation is the product's background check that every event has arrived. `expect_loss`
+//! allows it to report the events so far as missing. The application lists its events in the table
+//! `written`, and its Rust consumer, `LEDGER`, adds a row to `effect` for each.
 
 use super::neighbours::{Staging, start_stray_relay};
 use super::{database, processes, topics};
@@ -16,6 +20,8 @@ use crate::app::eventually;
 const DEFAULT_PICK: usize = 0;
 /// Makes `restore` stop the processes first.
 const WHILE_STOPPED: usize = 1;
+/// Makes [`append`] commit only its event.
+const NO_STATEMENTS: &str = "";
 
 /// Takes a backup with unread events, lets the consumers apply them, and restores it. Normally the
 /// checkpoints, which are offsets saved in the database, make consumers read those events again.
@@ -55,6 +61,7 @@ pub(super) async fn split_without_cluster_check(system: &mut SystemUnderTest, _:
 
 /// Moves the destination while consumers leave the old topic unread.
 pub(super) async fn move_without_following(system: &mut SystemUnderTest, _: usize) {
+    // This function lists the topics that a consumer must finish first.
     disable(system, "previous_topics", "SELECT '', false WHERE false").await;
     processes::stop_consumers(system, DEFAULT_PICK).await;
     topics::move_topic(system, DEFAULT_PICK).await;
@@ -76,11 +83,11 @@ pub(super) async fn delete_inbox_row(system: &mut SystemUnderTest, _: usize) {
              FOR EACH ROW WHEN (new.event_id = '{event}') EXECUTE FUNCTION forget()"
     );
     system.sql.execute(&trigger).await;
-    append(system, &event, "").await;
+    append(system, &event, NO_STATEMENTS).await;
 
-    // An aggregate's events are applied in order.
+    // An aggregate's events are applied in order, so the next one shows that the trigger has fired.
     let next = system.unique_name("unlucky");
-    append(system, &next, "").await;
+    append(system, &next, NO_STATEMENTS).await;
     let is_applied = format!("EXISTS (SELECT FROM effect WHERE event_id = '{next}')");
     system.sql.wait_until(&is_applied).await;
     system.sql.execute("DROP FUNCTION forget CASCADE").await;
@@ -110,7 +117,7 @@ pub(super) async fn enable_rules(system: &mut SystemUnderTest, _: usize) {
     }
 }
 
-/// Replaces the body of the function that holds a rule.
+/// Replaces the body of a safeguard's SQL function, and saves its definition for [`enable_rules`].
 async fn disable(system: &mut SystemUnderTest, function: &str, body: &str) {
     let original = format!("SELECT pg_get_functiondef('countersign.{function}'::regproc)");
     system.disabled_rules.push(system.sql.texts(&original).await);

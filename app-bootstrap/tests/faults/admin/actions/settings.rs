@@ -32,12 +32,15 @@ pub(super) async fn make_read_only(system: &mut SystemUnderTest, _: usize) {
 /// has been delivered.
 pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
     settle(system).await;
+
+    // Note each partition's offsets, and wait until every consumer has passed them.
     let logs = system.kafka.offsets(&system.app.topic).await;
     settle(system).await;
     await_checkpoints(system, &logs).await;
     let consumed = positions(&system.app.topic, logs.iter().map(|log| log.end));
 
-    // After the database's clock was set back, earlier events look too young to have expired.
+    // After the database's clock was set back, earlier batches (`outbox_window`) look too young to
+    // have expired.
     let can_expire = "(SELECT max(written_at) FROM countersign.outbox_window) <= clock_timestamp()";
     let can_expire = system.sql.is_true(can_expire).await;
     let short = if can_expire { ONE_MINUTE } else { TWO_HOURS };
@@ -62,6 +65,7 @@ pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
         assert_no_page(system);
     }
 
+    // Verification must count the deleted records as expired, not as missing.
     let report = system.query("outbox verify --destination shop-events").pop().unwrap();
     assert!(report["missing"] == 0 && (report["expired"] != 0 || !can_expire), "{report}");
     assert_no_page(system);

@@ -20,8 +20,8 @@ pub(super) async fn recreate_topic(system: &mut SystemUnderTest, _: usize) {
     system.expect_loss().await;
 }
 
-/// Purges the topic. The oracle still expects every event in it, so the product must report them
-/// for repair.
+/// Purges the topic. The test's final check still expects every event in it, so the product must
+/// report them for repair.
 pub(super) async fn truncate_topic(system: &mut SystemUnderTest, _: usize) {
     let topic = &system.app.topic;
     let before = system.kafka.offsets(topic).await;
@@ -33,6 +33,7 @@ pub(super) async fn truncate_topic(system: &mut SystemUnderTest, _: usize) {
 /// Adds a partition, which must get a lane: its own part of the outbox.
 pub(super) async fn grow_topic(system: &mut SystemUnderTest, _: usize) {
     system.partitions += 1;
+    // This adds the partition in Kafka, and makes the outbox use it.
     grow(&system.app, system.partitions.into()).await;
     let partition = system.partitions - 1;
     let has_lane =
@@ -93,6 +94,7 @@ pub(super) async fn delete_group(system: &mut SystemUnderTest, pick: usize) {
     system.while_stopped(async |_| eventually("the group is deleted", delete).await).await;
 }
 
+/// Commits `target` of each partition's offset range for a group, while all consumers are stopped.
 async fn reset_group(system: &mut SystemUnderTest, pick: usize, target: fn(&Range<i64>) -> i64) {
     let group = group(system, pick).await;
     system

@@ -43,10 +43,11 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     app.prepare();
 
     let (relay_address, prometheus_address) = (free_address(), free_address());
-    let listen = format!(
+    // The short limits let the backlog, the lease and a send expire within seconds.
+    let settings = format!(
         "[metrics]\nlisten = \"{relay_address}\"\n\n[backlog]\nmaximum-age = \"1s\"\n\n[relay]\nlease = \"1s\"\n\n[kafka]\ntimeout = \"4s\""
     );
-    app.edit("[kafka]", &listen);
+    app.edit("[kafka]", &settings);
     let prometheus = Prometheus::start(&app, &relay_address, &prometheus_address);
     prometheus.wait_for_alert("CountersignDown", "DOWN").await;
 
@@ -55,13 +56,14 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     app.records(10).await;
     prometheus.wait_for_no_alerts().await;
 
-    // A payload that violates its contract's schema becomes a failed event.
+    // A payload that violates its contract's schema becomes a failed event (code `TROUBLE`).
     let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}', event_id => 'bad')";
     sqlx::query(append).execute(&mut app.connect().await).await.unwrap();
     prometheus.wait_for_alert("CountersignTrouble", "TROUBLE").await;
     run_operator_command(&app, &["events", "skip", "bad", "--approval", "CHG-1"]);
     prometheus.wait_for_no_alerts().await;
 
+    // A pause has the code `FENCED`. An event that is appended during it ages into a backlog.
     run_operator_command(&app, &["outbox", "pause", "--all"]);
     prometheus.wait_for_alert("CountersignHeldBack", "FENCED").await;
     app.append(0..1).await;
@@ -75,8 +77,8 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     drop(other);
     prometheus.wait_for_no_alerts().await;
 
-    // A broker that stops responding makes deliveries indeterminate.
-    // One occurrence does not fire the alert.
+    // A broker that stops responding makes deliveries indeterminate: Kafka may or may not have
+    // stored them. One occurrence does not fire the alert.
     for _ in 0..2 {
         let before = indeterminate_count(&relay_address).unwrap();
         let mut session = send_to_hung_broker(&app, &kafka).await;
@@ -87,14 +89,16 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
         resume(kafka.id());
         await_drained(&mut session).await;
     }
-
     prometheus.wait_for_alert("CountersignIndeterminate", "INDETERMINATE").await;
+
+    // A dead broker stalls delivery.
     kafka.kill().await;
     app.append(0..10).await;
     prometheus.wait_for_alert("CountersignStandsStill", "BROKER_UNAVAILABLE").await;
     kafka.start_again().await;
     prometheus.wait_for_no_alerts().await;
 
+    // Dropping the relay kills its process.
     drop(relay);
     prometheus.wait_for_alert("CountersignDown", "DOWN").await;
     prometheus.assert_dashboard_has_data();
@@ -133,7 +137,8 @@ async fn suspend_past_the_lease(app: &TestApp, relay: &Serving, kafka: &Server) 
     other
 }
 
-/// Suspends the broker, appends events, and waits until a batch is in flight.
+/// Suspends the broker, appends events, and waits until a batch is in flight. Returns a database
+/// connection for further checks.
 async fn send_to_hung_broker(app: &TestApp, kafka: &Server) -> PgConnection {
     stop(kafka.id()).await;
     app.append(0..10).await;

@@ -28,18 +28,22 @@ const SHORTEST_RUN_WITH_OUTAGE: Duration = Duration::from_mins(4);
 /// The deadline for draining after the last fault, and for replacing a suspended relay.
 const TIMEOUT: Duration = Duration::from_mins(10);
 
+/// Counts the events in the relay's queue, and those that are set aside (parked) behind a failure
+/// or a pause.
 pub(crate) const UNSENT: &str = "SELECT (SELECT count(*) FROM countersign.outbox_waiting)
                            + (SELECT count(*) FROM countersign.outbox_parked)";
 /// Counts the lanes that the relay with process id `$1` owns. A lane is the part of the outbox that
 /// goes to one partition.
 const LANES_OF: &str = "SELECT count(*) FROM countersign.outbox_lane l
                           JOIN countersign.outbox_worker w ON w.token = l.owner WHERE w.worker LIKE '%:' || $1";
-/// `serve` audits its own settings, which is not an operator's action.
+/// Counts the audited operator actions. `use_profile` is `serve` recording its own settings.
 const AUDIT_ROWS: &str = "SELECT count(*) FROM countersign.outbox_audit WHERE act <> 'use_profile'";
+/// `outbox_delivery` has a row only for an event that has needed an operator.
 pub(crate) const FAILED_EVENTS: &str = "SELECT count(*) FROM countersign.outbox_delivery";
 /// Counts the events that retention has deleted. The test's table `appended` still has them.
 const DELETED: &str =
     "SELECT (SELECT count(*) FROM appended) - (SELECT count(*) FROM countersign.outbox_event)";
+/// Counts the events for which Kafka's acknowledgement is not stored.
 const NOT_RECORDED: &str =
     "SELECT count(*) FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
 
@@ -56,6 +60,7 @@ enum RelayFault {
 enum ServerFault {
     DatabaseRestarted,
     DatabaseKilled,
+    /// Suspended for a few seconds, with its connections open.
     BrokerStopped,
     BrokerKilled,
 }
@@ -67,6 +72,7 @@ const KEEP_HISTORY: &str = "
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_event_is_accounted_for_whatever_fails() {
+    // The consumer processes are copies of this test binary, and branch off here.
     if run_if_child().await {
         return;
     }
@@ -82,6 +88,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
     app.connect().await.execute(KEEP_DISCREPANCIES).await.unwrap();
     let audit_rows = query_number(&app, AUDIT_ROWS).await;
 
+    // Inject all three classes of fault at once, under load.
     let mut relays = [(); 3].map(|()| app.serve());
     let mut consumers = Consumers::start(&app, TEST).await;
     let writers = Writers::start(&app, &mut random, BUSY);
@@ -102,6 +109,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
         assert_eq!(relay.stop().await, Some(0));
     }
 
+    // Compare the topic with the committed events.
     let (events, records) = (committed_events(&app).await, topic_records(&app).await);
     let violations = find_violations(&events, &records);
     println!(
@@ -117,7 +125,8 @@ async fn every_event_is_accounted_for_whatever_fails() {
     assert_eq!(query_number(&app, NOT_RECORDED).await, 0, "events in another state");
     assert_eq!(query_number(&app, AUDIT_ROWS).await, audit_rows, "unexpected operator actions");
 
-    // The events that retention deleted are among those that were found in the topic above.
+    // Retention must have deleted events. It may have deleted more than the test counted, as when
+    // a fault cut off the call's result. They are among those found in the topic above.
     let deleted = query_number(&app, DELETED).await;
     assert!(
         (1..=deleted).contains(&server_faults.removed),
@@ -141,15 +150,16 @@ struct RelayFaultCounts {
     connections_cut: i64,
 }
 
+/// Kills, suspends and disconnects random relays until the deadline. Pauses are in milliseconds.
 async fn fail_relays(
     app: &TestApp,
     relays: &mut [Serving; 3],
     mut random: Random,
     until: Instant,
 ) -> RelayFaultCounts {
-    let mut done = RelayFaultCounts::default();
+    let mut counts = RelayFaultCounts::default();
     // Each kind once, however short the run is.
-    while done.killed == 0 || Instant::now() < until {
+    while counts.killed == 0 || Instant::now() < until {
         for fault in random.shuffled([RelayFault::Killed, RelayFault::Stopped, RelayFault::Cut]) {
             random.pause(200, 3_000).await;
             let relay = &mut relays[random.below(3)];
@@ -158,17 +168,17 @@ async fn fail_relays(
                     relay.kill();
                     random.pause(0, 2_000).await;
                     *relay = app.serve();
-                    done.killed += 1;
+                    counts.killed += 1;
                 }
                 RelayFault::Stopped => {
                     stop_past_the_lease(app, relay).await;
-                    done.stopped_past_the_lease += 1;
+                    counts.stopped_past_the_lease += 1;
                 }
-                RelayFault::Cut => done.connections_cut += cut_connections(app).await,
+                RelayFault::Cut => counts.connections_cut += cut_connections(app).await,
             }
         }
     }
-    done
+    counts
 }
 
 /// Suspends a relay until others have taken over its lanes, and then resumes it.
@@ -227,7 +237,8 @@ async fn fail_servers(
     mut random: Random,
     time: Duration,
 ) -> ServerFaultCounts {
-    const REMOVE: &str = "SELECT countersign.remove_old('5 seconds', 100000)";
+    // Deletes up to 100,000 events with a retention period of five seconds.
+    const RUN_RETENTION: &str = "SELECT countersign.remove_old('5 seconds', 100000)";
     const ALL: [ServerFault; 4] = [
         ServerFault::DatabaseRestarted,
         ServerFault::DatabaseKilled,
@@ -236,24 +247,24 @@ async fn fail_servers(
     ];
 
     let until = Instant::now() + time;
-    let mut done = ServerFaultCounts::default();
+    let mut counts = ServerFaultCounts::default();
 
     let mut snapshot = OldSnapshot::hold(app).await;
-    while done.broker_killed == 0 || Instant::now() < until {
+    while counts.broker_killed == 0 || Instant::now() < until {
         for fault in random.shuffled(ALL) {
             random.pause(500, 6_000).await;
-            done.removed += query_number(app, REMOVE).await;
+            counts.removed += query_number(app, RUN_RETENTION).await;
 
             match fault {
                 ServerFault::DatabaseRestarted | ServerFault::DatabaseKilled => {
                     snapshot.assert_held(app).await;
-                    done.old_snapshots += 1;
+                    counts.old_snapshots += 1;
                     if matches!(fault, ServerFault::DatabaseKilled) {
                         database.kill().await;
-                        done.database_killed += 1;
+                        counts.database_killed += 1;
                     } else {
                         database.stop().await;
-                        done.database_restarted += 1;
+                        counts.database_restarted += 1;
                     }
 
                     database.start_again().await;
@@ -262,21 +273,22 @@ async fn fail_servers(
                 ServerFault::BrokerStopped => {
                     let hang_millis = 1_000 + random.below(7_000);
                     broker.hang(Duration::from_millis(u64::try_from(hang_millis).unwrap())).await;
-                    done.broker_stopped += 1;
+                    counts.broker_stopped += 1;
                 }
                 ServerFault::BrokerKilled => {
                     broker.kill().await;
-                    if time >= SHORTEST_RUN_WITH_OUTAGE && done.outages_beyond_every_deadline == 0 {
+                    if time >= SHORTEST_RUN_WITH_OUTAGE && counts.outages_beyond_every_deadline == 0
+                    {
                         pass(OUTAGE).await;
                         assert!(
                             query_number(app, UNSENT).await > 0,
                             "no event is pending after the outage"
                         );
-                        done.outages_beyond_every_deadline += 1;
+                        counts.outages_beyond_every_deadline += 1;
                     }
 
                     broker.start_again().await;
-                    done.broker_killed += 1;
+                    counts.broker_killed += 1;
                 }
             }
         }
@@ -285,14 +297,14 @@ async fn fail_servers(
     // In a short run, no event may have been old enough so far.
     // Writers and relays are still running.
     within(TIMEOUT, "retention deletes events", async || {
-        done.removed += query_number(app, REMOVE).await;
-        (done.removed > 0).then_some(())
+        counts.removed += query_number(app, RUN_RETENTION).await;
+        (counts.removed > 0).then_some(())
     })
     .await;
 
     snapshot.assert_held(app).await;
-    done.old_snapshots += 1;
-    done
+    counts.old_snapshots += 1;
+    counts
 }
 
 /// A transaction that stays open, whose snapshot keeps every dead row that comes after it.
@@ -302,6 +314,7 @@ struct OldSnapshot {
 }
 
 impl OldSnapshot {
+    /// The writers list each committed event in `written`.
     const EVENTS: &str = "SELECT count(*) FROM written";
 
     async fn hold(app: &TestApp) -> Self {

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_mins(10);
 /// If set, the test process runs as a consumer.
 /// The value holds the database URL, the brokers and the topic.
-const MEMBER: &str = "COUNTERSIGN_FAULT_CONSUMER";
+const CONSUMER_VARIABLE: &str = "COUNTERSIGN_FAULT_CONSUMER";
 
 /// These three queries count effects that are missing, have no committed event, or are out of
 /// order.
@@ -29,6 +29,7 @@ const MISSING: &str = "SELECT count(*) FROM written w WHERE NOT EXISTS (SELECT F
 const INVENTED: &str = "SELECT count(*) FROM effect e WHERE NOT EXISTS (SELECT FROM written w WHERE w.event_id = e.event_id)";
 const OUT_OF_ORDER: &str = "SELECT count(*) FROM (SELECT sequence, lag(sequence) OVER (PARTITION BY aggregate ORDER BY number)
     AS before FROM effect) AS pairs WHERE sequence <= before";
+/// Counts the records that the consumers have stored: a failed one, and the later ones of its key.
 const HELD: &str = "SELECT count(*) FROM countersign.inbox_hold";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,6 +46,7 @@ impl Event for OrderPlaced {
     }
 }
 
+/// The handler. It inserts the event's `effect` row, or fails if `refused` names the event.
 async fn record_effect(
     mut tx: Transaction,
     order: Received<OrderPlaced>,
@@ -66,7 +68,7 @@ const GROUP: &str = "notes";
 /// If this process was spawned as a consumer, consumes until it is killed.
 /// Otherwise returns `false`.
 pub(crate) async fn run_if_child() -> bool {
-    let Ok(member) = std::env::var(MEMBER) else {
+    let Ok(member) = std::env::var(CONSUMER_VARIABLE) else {
         return false;
     };
     let [database, brokers, topic] = member.split(' ').collect::<Vec<_>>()[..] else {
@@ -99,7 +101,7 @@ impl<'s> Consumers<'s> {
             CREATE TABLE refused (aggregate text, sequence bigint);
             INSERT INTO refused VALUES ('order-0007', 2)";
         app.connect().await.execute(tables).await.unwrap();
-        let members = [(); 3].map(|()| member(app, test));
+        let members = [(); 3].map(|()| spawn_consumer(app, test));
         Self { app, test, members }
     }
 
@@ -112,7 +114,7 @@ impl<'s> Consumers<'s> {
             victim.kill().unwrap();
             victim.wait().unwrap();
             random.pause(0, 2_000).await;
-            *victim = member(self.app, self.test);
+            *victim = spawn_consumer(self.app, self.test);
             killed += 1;
         }
         killed
@@ -128,12 +130,16 @@ impl<'s> Consumers<'s> {
             })
             .await;
         };
+
+        // The rejected event blocks the later events of its aggregate, and no others.
         let blocked = "SELECT count(*) FROM written w JOIN refused r USING (aggregate) WHERE w.sequence >= r.sequence";
         let blocked = query_number(app, blocked).await;
         assert!(blocked > 0, "nothing was refused");
 
         wait_for_count("only the rejected event and its successors are missing", MISSING, blocked)
             .await;
+
+        // Let the handler accept it, and retry it. The list starts with the failed record's name.
         app.connect().await.execute("TRUNCATE refused").await.unwrap();
         let held = app.run(&["inbox", "list"]);
         let record = held.split_whitespace().next().unwrap();
@@ -163,10 +169,10 @@ impl<'s> Consumers<'s> {
 }
 
 /// Starts this test binary again, as a consumer.
-fn member(app: &TestApp, test: &str) -> Child {
+fn spawn_consumer(app: &TestApp, test: &str) -> Child {
     Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
-        .env(MEMBER, format!("{} {} {}", app.url, app.brokers, app.topic))
+        .env(CONSUMER_VARIABLE, format!("{} {} {}", app.url, app.brokers, app.topic))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()

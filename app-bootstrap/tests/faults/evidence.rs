@@ -16,8 +16,8 @@ use testkit::service::billing::query_column;
 
 const TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Copies each discrepancy that reconciliation finds to the table `discrepancy`, where even a brief
-/// false alarm stays.
+/// Copies each discrepancy that reconciliation (the job that looks for lost events) finds to the
+/// table `discrepancy`, where even a brief false alarm stays.
 pub(crate) const KEEP_DISCREPANCIES: &str = "
     CREATE TABLE discrepancy (kind text, consumer_id text, event_id text);
     CREATE FUNCTION keep_discrepancy() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$
@@ -30,7 +30,8 @@ pub(crate) const KEEP_DISCREPANCIES: &str = "
 /// Lets reconciliation examine every remaining event, and asserts that it has found nothing since
 /// [`KEEP_DISCREPANCIES`].
 pub(crate) async fn assert_no_discrepancy(app: &TestApp) {
-    // Runs one step of reconciliation. The loop ends when a step returns false, as 0.
+    // Runs one step of up to 10,000 events, for a topic that is not compacted (`false`). The loop
+    // ends when a step returns false, as 0, and the status shows nothing behind or unchecked.
     const STEP: &str = "SELECT countersign.reconcile('shop-events', false, 10000)::int::bigint";
     const UNFINISHED: &str = "SELECT count(*) FROM countersign.reconciliation_status()
                                WHERE behind IS NOT NULL OR not_checked IS NOT NULL";
@@ -69,8 +70,9 @@ pub(crate) async fn query_number_with(app: &TestApp, query: &'static str, name: 
 /// Every committed event, with its recorded partition and offset. If a business row or its event is
 /// missing, the missing side has placeholder values.
 pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
-    // A settled batch (`outbox_window`) has its events' positions and Kafka offsets, and its lane
-    // has the partition.
+    // A batch whose result is stored has a `SETTLED` row in `outbox_window`, with its events'
+    // positions (their numbers in the outbox) and Kafka offsets, which `numbers` unpacks into
+    // arrays. Its lane, the relay's queue for one partition, has the partition.
     let all = "
         WITH recorded AS MATERIALIZED (
             SELECT t.position, l.partition, t.place
@@ -101,10 +103,10 @@ pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
 /// All records of the topic.
 pub(crate) async fn topic_records(app: &TestApp) -> Vec<Record> {
     let (brokers, topic) = (app.brokers.clone(), app.topic.clone());
-    tokio::task::spawn_blocking(move || read(&brokers, &topic)).await.unwrap()
+    tokio::task::spawn_blocking(move || read_topic(&brokers, &topic)).await.unwrap()
 }
 
-fn read(brokers: &str, topic: &str) -> Vec<Record> {
+fn read_topic(brokers: &str, topic: &str) -> Vec<Record> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Envelope {
@@ -115,27 +117,27 @@ fn read(brokers: &str, topic: &str) -> Vec<Record> {
     config.set("bootstrap.servers", brokers).set("group.id", "accountant");
     let consumer: BaseConsumer = config.create().unwrap();
     let mut all = TopicPartitionList::new();
-    let mut left = Vec::new();
+    let mut unread = Vec::new();
     for partition in 0..PARTITIONS {
         all.add_partition_offset(topic, partition, Offset::Beginning).unwrap();
         let (first, end) = consumer.fetch_watermarks(topic, partition, TIMEOUT).unwrap();
         assert_eq!(first, 0, "the topic's first records were deleted");
-        left.push(end);
+        unread.push(end);
     }
 
     consumer.assign(&all).unwrap();
     let deadline = Instant::now() + TIMEOUT;
 
     let mut records = Vec::new();
-    while left.iter().any(|left| *left > 0) {
-        assert!(Instant::now() < deadline, "{left:?} records are missing");
+    while unread.iter().any(|unread| *unread > 0) {
+        assert!(Instant::now() < deadline, "{unread:?} records are missing");
         let Some(Ok(record)) = consumer.poll(Duration::from_millis(100)) else {
             continue;
         };
 
         let value = record.payload().unwrap().to_vec();
         let envelope: Envelope = serde_json::from_slice(&value).unwrap();
-        left[usize::try_from(record.partition()).unwrap()] -= 1;
+        unread[usize::try_from(record.partition()).unwrap()] -= 1;
         records.push(Record {
             id: envelope.event_id,
             location: (record.partition(), record.offset()),

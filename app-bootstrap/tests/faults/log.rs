@@ -5,6 +5,9 @@
 //! Invariant: the oracle is the application's table of orders and the receiver's own record. Each
 //! committed order is accepted, first in its key's order, and no other event is, not even one that
 //! was erased unread.
+//!
+//! The profile is the configuration file, and the *log* is the table that replaces Kafka. A
+//! subscription is a consumer that `serve` runs. It *stores* a record that fails, for a retry.
 
 use crate::app::{Serving, TestApp, environment, eventually, within};
 use crate::server::{self, Server};
@@ -28,11 +31,14 @@ const RECOVERY_LIMIT: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
+    /// Kills a `serve` process, and starts another.
     Kill,
+    /// Suspends a `serve` process with SIGSTOP for a few seconds.
     Freeze,
     RestartDatabase,
     CrashDatabase,
     StallReceiver,
+    /// Pauses the subscription, and runs retention while it lags.
     Pause,
     Retention,
     Erase,
@@ -40,6 +46,7 @@ enum Fault {
     Rename,
 }
 
+/// How the subscription passes events to the receiver: by HTTP POST, or to a connected worker.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
     Webhook,
@@ -58,6 +65,7 @@ struct Run {
     name: String,
 }
 
+/// The slow tests, which run only before a release.
 mod release_tier {
     use crate::RunSettings;
 
@@ -83,7 +91,12 @@ async fn run(settings: RunSettings, delivery: Delivery) {
     let mut run = Run::start(Random(settings.seed), delivery).await;
     let is_writing = Arc::new(AtomicBool::new(true));
     let writers = Vec::from_iter((0..WRITERS).map(|number| {
-        tokio::spawn(write(run.app.url.clone(), number, run.random.branch(), is_writing.clone()))
+        tokio::spawn(write_orders(
+            run.app.url.clone(),
+            number,
+            run.random.branch(),
+            is_writing.clone(),
+        ))
     }));
 
     let (begun, mut faults) = (Instant::now(), 0);
@@ -135,6 +148,7 @@ impl Run {
         }
 
         let processes = vec![app.serve_fast(), app.serve_fast()];
+        // A subscription records the event types that it accepts in `inbox_filter` when it starts.
         let started = "SELECT consumer_id FROM countersign.inbox_filter";
         eventually("the subscription starts", async || query_column(&app, started).await.pop())
             .await;
@@ -170,10 +184,10 @@ impl Run {
             Fault::Pause => {
                 run_audited(&self.app, &format!("subscriptions pause {}", self.name));
                 self.random.pause(1_000, 4_000).await;
-                self.remove_old().await;
+                self.run_retention().await;
                 run_audited(&self.app, &format!("subscriptions unpause {}", self.name));
             }
-            Fault::Retention => self.remove_old().await,
+            Fault::Retention => self.run_retention().await,
             Fault::Erase => self.erase().await,
             Fault::Replay => self.replay().await,
             Fault::Rename => self.rename().await,
@@ -185,8 +199,9 @@ impl Run {
         run_audited(&self.app, &format!("subscriptions pause {}", self.name));
         await_subscription(&self.app, json!({"state": "PAUSED"})).await;
         let id = format!("erasure{}", self.random.below(UNIQUE_NUMBERS));
-        // Five events of one aggregate, whose name is `ID-0`.
-        append(&self.app, &id, 5, 1).await;
+        // The aggregate's name is `ID-0`.
+        let (events, aggregates) = (5, 1);
+        append(&self.app, &id, events, aggregates).await;
 
         run_audited(&self.app, &format!("events erase --aggregate {id}-0 --key {id}"));
         approve_erasure(&self.app, &id).await;
@@ -203,7 +218,7 @@ impl Run {
         );
         let counted = format!("inbox_replay WHERE replay_id = '{id}' AND matched IS NOT NULL");
         await_row_count(&self.app, &counted, 1).await;
-        self.remove_old().await;
+        self.run_retention().await;
         run_audited(&self.app, &format!("replay begin {id}"));
     }
 
@@ -221,6 +236,7 @@ impl Run {
             &mut self.name,
             format!("billing{}", self.random.below(UNIQUE_NUMBERS)),
         );
+        // Drop the `start` setting of an earlier rename, and start at the former name's offsets.
         let profile = self.app.path().join("countersign.toml");
         let text = std::fs::read_to_string(&profile).unwrap();
         let lines = text.lines().filter(|line| !line.starts_with("start = "));
@@ -245,7 +261,7 @@ impl Run {
     }
 
     /// Runs retention with a period of zero.
-    async fn remove_old(&self) {
+    async fn run_retention(&self) {
         query_column(&self.app, "SELECT countersign.remove_old('0 s', 100000)::text").await;
     }
 
@@ -276,7 +292,8 @@ fn fail_at_random(billing: &Billing, mut random: Random) {
     billing.respond(move |_| if random.one_in(20) { 503 } else { 200 });
 }
 
-/// Gives the profile a user for each role, and references to its secrets.
+/// Switches the profile to production, with a user for each role and references to its secrets.
+/// Also creates the writers' table `orders`.
 async fn use_production(app: &TestApp) {
     let users =
         "CREATE ROLE relay LOGIN PASSWORD 'test' IN ROLE countersign_relay, countersign_consumer;
@@ -294,6 +311,7 @@ async fn use_production(app: &TestApp) {
     let url =
         |user: &str| secret(user, &format!("postgres://{user}:test@{server}?sslmode=disable"));
 
+    // The signing secret that `Billing::subscribe` wrote into the profile.
     let signing = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
     app.edit(signing, &secret("signing", signing));
     app.edit("secret://env/DATABASE_URL", &url("relay"));
@@ -302,7 +320,7 @@ async fn use_production(app: &TestApp) {
 }
 
 /// Commits orders of this writer's own keys, and rolls one in ten back.
-async fn write(url: String, writer: usize, mut random: Random, is_writing: Arc<AtomicBool>) {
+async fn write_orders(url: String, writer: usize, mut random: Random, is_writing: Arc<AtomicBool>) {
     while is_writing.load(Ordering::Relaxed) {
         let Ok(mut connection) = PgConnection::connect(&url).await else {
             pass(Duration::from_millis(200)).await;

@@ -21,6 +21,7 @@ const TIMEOUT: Duration = Duration::from_mins(5);
 /// The number of events between two steps of a test.
 const STEP_EVENTS: i64 = 300;
 
+/// The writers list each committed event in their table `written`.
 const WRITTEN: &str = "SELECT count(*) FROM written";
 /// Counts the events in batches whose result is stored.
 const RECORDED: &str =
@@ -46,6 +47,7 @@ async fn a_standby_that_lacks_the_last_commits_takes_over() {
     let url = replacement.url().await;
     deployment.await_events(STEP_EVENTS).await;
 
+    // Disconnect the standby, so that it misses the primary's later commits.
     let mut standby = PgConnection::connect(&url).await.unwrap();
     for stop in ["ALTER SYSTEM SET primary_conninfo = ''", "SELECT pg_reload_conf()"] {
         standby.execute(stop).await.unwrap();
@@ -107,6 +109,7 @@ async fn a_dump_is_restored_into_a_new_server() {
 
     let create = AssertSqlSafe(format!("CREATE DATABASE {name}"));
     session.execute(create).await.unwrap();
+    // The script dumps the first database, and restores it into the second.
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/restore.sh");
     let (server, _) = url.rsplit_once('/').unwrap();
     let to = format!("{server}/{name}");
@@ -190,6 +193,7 @@ impl Deployment {
 
     /// Switches the clients to `replacement`, drains the outbox and checks the topic.
     async fn fail_over_and_verify(mut self, mut replacement: Server) {
+        // `url` waits until the server accepts connections.
         replacement.url().await;
         self.proxy.cut().await;
         self.proxy.restore_to(replacement.address()).await;

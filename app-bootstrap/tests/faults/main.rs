@@ -33,6 +33,7 @@ use testkit::{server, tcp_proxy};
 /// The duration and random seed of a fault run.
 #[derive(Debug, Clone, Copy)]
 struct RunSettings {
+    /// How long the run keeps injecting faults.
     faults: Duration,
     seed: u64,
 }

@@ -61,6 +61,7 @@ mod release_tier {
     }
 }
 
+/// Runs this many transactions, kills a relay in the middle third, and checks the result.
 async fn run(seed: u64, transactions: usize) {
     println!("COUNTERSIGN_FAULT_SEED={seed}");
     let app = TestApp::ready().await;
@@ -134,7 +135,7 @@ async fn write(app: &TestApp, level: &str, mut random: Random, progress: &Progre
 
     while let Some(number) = progress.next() {
         let id = format!("id-{}", number / TRANSACTIONS_PER_ID);
-        let calls = generate(&mut random, number, &id);
+        let calls = generate_calls(&mut random, number, &id);
         match transact(&mut connection, level, &calls, &mut random).await {
             Ok(()) => commits += 1,
             Err(error) => {
@@ -152,6 +153,8 @@ async fn write(app: &TestApp, level: &str, mut random: Random, progress: &Progre
     duplicates
 }
 
+/// Runs the calls in one transaction, and rolls one in eight back. `SELECT 1` takes the snapshot
+/// early, and the pauses of a few milliseconds let other writers interleave.
 async fn transact(
     connection: &mut PgConnection,
     level: &str,
@@ -169,12 +172,13 @@ async fn transact(
 
 /// The statements of one transaction.
 /// It takes its keys in order, so that a deadlock is the product's fault.
-fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
+fn generate_calls(random: &mut Random, number: usize, id: &str) -> Vec<String> {
     let mut calls = Vec::new();
 
     // A statement that schedules an event, and logs the call in `call` under `name`. `function` is
     // the SQL call up to its argument for the due time, and `options` are its last arguments.
     let schedule = |random: &mut Random, name: &str, function: &str, options: &str| {
+        // A unique `customer`, by which the check recognizes this call's payload.
         let content = format!("{number}-{}", random.next());
         let delay = [0, 10, 40, 500][random.below(4)];
         format!(
@@ -194,7 +198,8 @@ fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
         return calls;
     }
 
-    // The others schedule or cancel by one or two keys, each of which has a tenant in SQL.
+    // The others schedule or cancel by one or two schedule keys. Scheduling under a key replaces
+    // its pending event. Each pair is a key and its tenant as a SQL literal.
     let keys = [("k1", "NULL"), ("k1", "'acme'"), ("k2", "NULL"), ("k3", "NULL")];
     let mut chosen: Vec<_> =
         (0..=random.below(2)).map(|_| keys[random.below(keys.len())]).collect();
@@ -238,6 +243,7 @@ struct Model {
 }
 
 impl Model {
+    /// Applies the recorded calls and moves in commit order, and asserts that each was possible.
     async fn replay(app: &TestApp) -> Self {
         let history = "SELECT *, (extract(epoch FROM at) * 1000000)::bigint AS micros, history::text AS step FROM history ORDER BY number";
         let (mut model, mut keyed_ids) = (Self::default(), BTreeSet::new());
@@ -253,6 +259,8 @@ impl Model {
                         due: row.get("micros"),
                     };
                     assert!(!model.sent.contains_key(&event.id), "a sent id was scheduled: {step}");
+                    // A call by key must generate a new id each time. A call by id has it as
+                    // `name`.
                     assert!(
                         name == event.id || keyed_ids.insert(event.id.clone()),
                         "an id has two contents: {step}"
@@ -290,6 +298,8 @@ impl Model {
 /// The topic has each sent event with its content.
 /// Only a batch that the kill interrupted may have left a second record.
 async fn check_topic(app: &TestApp, sent: &BTreeMap<String, String>) {
+    // A batch gets an `OPENED` row in `outbox_window` before it is sent. These events were in more
+    // than one.
     let interrupted = "SELECT event_id FROM countersign.outbox_event WHERE position IN (
                            SELECT unnest(countersign.numbers(positions)) FROM countersign.outbox_window
                             WHERE phase = 'OPENED' GROUP BY 1 HAVING count(*) > 1)";

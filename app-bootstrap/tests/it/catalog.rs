@@ -15,10 +15,12 @@ const TERMS: &str = "messaging/contracts/shop.order.placed.v1.toml";
 
 type Edit = fn(&str) -> String;
 
+const COMPACT: Edit = |text| serde_json::from_str::<Value>(text).unwrap().to_string();
+
 /// Each edit but the last writes the same JSON value differently: compactly, with tabs, with CRLF,
 /// with an escape, with an exponent, and with a byte order mark.
 const SCHEMA_EDITS: [Edit; 7] = [
-    |text| serde_json::from_str::<Value>(text).unwrap().to_string(),
+    COMPACT,
     |text| text.replace("  ", "\t"),
     |text| text.replace('\n', "\r\n"),
     |text| text.replace("customer", "\\u0063ustomer"),
@@ -39,6 +41,7 @@ const TERM_EDITS: [(Edit, bool); 5] = [
 
 /// Whether the database regards two schemas as the same.
 async fn is_same_json(app: &TestApp, left: &str, right: &str) -> bool {
+    // A byte order mark is not JSON, so it is stripped for the comparison.
     let compare = "SELECT countersign.schema_identity($1) = countersign.schema_identity($2)";
     let compare = sqlx::query_scalar(compare).bind(left).bind(right.trim_start_matches('\u{feff}'));
     compare.fetch_one(&mut app.connect().await).await.unwrap()
@@ -91,7 +94,7 @@ async fn preflight_passes_after_every_successful_publish() {
 async fn prepare_accepts_a_reformatted_schema() {
     let app = TestApp::ready().await;
     let file = app.path().join(SCHEMA);
-    fs::write(&file, SCHEMA_EDITS[0](&fs::read_to_string(&file).unwrap())).unwrap();
+    fs::write(&file, COMPACT(&fs::read_to_string(&file).unwrap())).unwrap();
 
     assert!(app.run(&["prepare"]).contains("contracts: ok"));
 }

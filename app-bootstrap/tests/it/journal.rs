@@ -65,6 +65,7 @@ fn append(path: &Path, count: i64) -> Vec<u64> {
         .collect()
 }
 
+/// Returns the new journal's path, and each record's end offset.
 fn create_journal(folder: &Path, count: i64) -> (PathBuf, Vec<u64>) {
     let path = folder.join("events.journal");
     let ends = append(&path, count);
@@ -96,6 +97,7 @@ fn exit_codes_distinguish_valid_locked_missing_and_mismatched_journals() {
     assert_eq!(locked.code, Some(EXIT_LOCKED));
     drop(open_writer);
 
+    // The refused export created no file, so `new` is a missing journal.
     assert_eq!(journal("verify", &new, &[]).code, Some(EXIT_FAILURE));
     assert!(!new.exists(), "verify creates no file");
     assert_eq!(journal("verify", &path, &["--unknown"]).code, Some(EXIT_USAGE));

@@ -69,6 +69,7 @@ impl Client {
         fs::write(self.app.path().join(name), content).unwrap();
     }
 
+    /// Tries each of [`FORMS`], UTF-16 files, and each of the CA [`bundles`].
     async fn assert_reads_every_form(&self) {
         let (certificate, key) = self.ca.issue("client", ClientAuth);
         let spare = Authority::create("spare").pem;
@@ -84,6 +85,7 @@ impl Client {
             }
         }
 
+        // Write all three as UTF-16 with a byte order mark.
         for (name, pem) in [("ca", &self.ca.pem), ("certificate", &certificate), ("key", &key)] {
             let marked = format!("\u{feff}{pem}");
             self.write(name, &Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes)));
@@ -96,7 +98,9 @@ impl Client {
         self.write("certificate", &certificate);
         self.write("key", &key);
 
-        // A client that fell back to the system's CAs would connect where it must not.
+        // The system's file has the right CA exactly where the bundle must not be trusted, so a
+        // client that fell back to it would connect where it must not. The bundles are skipped if
+        // the profile names no CA file, as with `sslmode=require`.
         let has_ca = self.profile.contains("ca'") || self.profile.contains("sslrootcert");
         for (name, text, is_trusted) in bundles(&self.ca.pem, &spare).into_iter().filter(|_| has_ca)
         {

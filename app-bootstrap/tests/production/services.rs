@@ -71,6 +71,8 @@ impl Broker {
         shared.write("kafka/keys.pem", &ca.broker());
         shared.write("kafka/ca.pem", &ca.pem);
 
+        // `open` and `without_describe_configs` rely on this order. The listener on `proxied`
+        // advertises `proxy`, and the one on `login` has SASL without TLS.
         let [controller, admin, sasl, mutual, proxied, proxy, tls, login] = shared.ports();
         let folder = shared.path("kafka");
         let path = folder.display();

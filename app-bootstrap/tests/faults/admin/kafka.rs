@@ -8,6 +8,9 @@ use serde_json::Value;
 use std::ops::Range;
 use std::time::Duration;
 
+/// The consumer group of the clients that only read. They never join it or commit offsets.
+const READER_GROUP: &str = "oracle";
+
 pub(super) struct Kafka {
     brokers: String,
     client: BaseConsumer,
@@ -15,7 +18,7 @@ pub(super) struct Kafka {
 
 impl Kafka {
     pub(super) fn at(brokers: &str) -> Self {
-        Self { brokers: brokers.to_owned(), client: client(brokers, "oracle") }
+        Self { brokers: brokers.to_owned(), client: client(brokers, READER_GROUP) }
     }
 
     /// The offsets that each partition retains.
@@ -43,7 +46,7 @@ impl Kafka {
     pub(super) async fn event_ids(&self, topic: &str) -> Vec<String> {
         let mut unread = self.offsets(topic).await;
         // A new client, because librdkafka caches the id of a topic that was recreated since.
-        let reader = client(&self.brokers, "oracle");
+        let reader = client(&self.brokers, READER_GROUP);
         let starts = unread.iter().map(|range| range.start);
         reader.assign(&positions(topic, starts)).unwrap();
 
@@ -80,7 +83,7 @@ pub(super) fn positions(topic: &str, offsets: impl Iterator<Item = i64>) -> Topi
     list
 }
 
-/// Deletes topics, so that many seeds do not slow the shared broker down.
+/// Deletes topics, so that many randomized runs do not slow the shared broker down.
 pub(super) async fn delete_topics(app: &TestApp, topics: &[String]) {
     for topic in topics {
         app.topic_named(topic).delete().await;

@@ -2,6 +2,9 @@
 //!
 //! Invariant: the operator acts only on what the product reports. A loss that the product does not
 //! report is never repaired, and so fails the run.
+//!
+//! Reconciliation is the product's job that looks for lost events. A subscription is a webhook
+//! consumer, and a *held* record is one that it could not deliver and stored for an operator.
 
 use super::application::Ids;
 use super::system::SystemUnderTest;
@@ -35,6 +38,7 @@ pub(super) struct Status {
 }
 
 impl Status {
+    /// Collects the status of the processes, the subscriptions and the destination `shop-events`.
     pub(super) fn read(system: &SystemUnderTest) -> Self {
         // Read first, so that the lists below include the results of a finished verification.
         let deployment = system.query("status").pop().expect("`status` answers");
@@ -69,7 +73,8 @@ impl Status {
         }
     }
 
-    /// Every reported problem. With `is_idle`, that includes lag and unchecked events.
+    /// Every reported problem. `is_idle` means that the writers have stopped. Lag and events that
+    /// reconciliation has yet to check or still expects (`inTransit`) then count as problems too.
     pub(super) fn alarms(&self, is_idle: bool) -> Vec<String> {
         let mut alarms = Vec::new();
         if self.is_verifying {
@@ -85,8 +90,10 @@ impl Status {
             alarms.extend(reasons.map(Value::to_string));
         }
 
-        let subscriptions = self.subscriptions.iter().filter(|line| {
-            line["state"] != "ACTIVE" || line["held"] != 0 || (is_idle && line["lag"] != 0)
+        let subscriptions = self.subscriptions.iter().filter(|subscription| {
+            subscription["state"] != "ACTIVE"
+                || subscription["held"] != 0
+                || (is_idle && subscription["lag"] != 0)
         });
 
         let accounts = self.accounts.iter().filter(|account| {
@@ -119,24 +126,39 @@ impl Status {
 
 /// Runs the commands that this status calls for.
 pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
-    for line in &status.subscriptions {
-        let name = text(&line["name"]);
+    recover_subscriptions(system, status).await;
+    resolve_discrepancies(system, status);
+
+    let dead_letters = system.kafka.written(&dead_letter_topic(system)).await;
+    if dead_letters > system.oracle_state.replayed_dead_letters {
+        replay_dead_letters(system).await;
+    }
+}
+
+/// Retires removed subscriptions, resets those whose unread records Kafka has deleted, and retries
+/// held records.
+async fn recover_subscriptions(system: &SystemUnderTest, status: &Status) {
+    for subscription in &status.subscriptions {
+        let name = text(&subscription["name"]);
         // A restore brings a retired subscription back.
         if system.former_names.contains_key(name) {
             retire(system, name).await;
             continue;
         }
 
-        if line["state"] == "LOG_TRUNCATED" {
-            assert!(system.losses.caused > 0, "false alarm: {line}");
+        if subscription["state"] == "LOG_TRUNCATED" {
+            assert!(system.losses.caused > 0, "false alarm: {subscription}");
             attempt(system, &format!("subscriptions reset {name}"));
         }
-        if line["held"] != 0 {
+        if subscription["held"] != 0 {
             let retry = "inbox retry --all --no-input --failure HANDLER_FAILED --subscription";
             attempt(system, &format!("{retry} {name}"));
         }
     }
+}
 
+/// Acknowledges the records that have no event, and resends the missing events.
+fn resolve_discrepancies(system: &mut SystemUnderTest, status: &Status) {
     let (unexplained, missing): (Vec<_>, Vec<_>) =
         status.discrepancies.iter().partition(|discrepancy| is_unexplained(discrepancy));
     if !unexplained.is_empty() {
@@ -149,17 +171,12 @@ pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
         attempt(system, "reconciliation repair");
         system.oracle_state.repaired_at = Some(Instant::now());
     }
-
-    let dead_letters = system.kafka.written(&dead_letter_topic(system)).await;
-    if dead_letters > system.oracle_state.replayed_dead_letters {
-        replay_dead_letters(system).await;
-    }
 }
 
 /// Retires a former subscription, and transfers its records if it was renamed.
 /// Returns whether that was accepted.
 pub(super) async fn retire(system: &SystemUnderTest, name: &str) -> bool {
-    // Stands in for the minute that has to pass since its last report.
+    // A subscription can be retired only a minute after its last report, so backdate that report.
     let age = format!(
         "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '1 hour' WHERE consumer_id = '{name}'"
     );
@@ -176,6 +193,7 @@ pub(super) fn dead_letter_topic(system: &SystemUnderTest) -> String {
     system.webhooks[DEAD_LETTERING].dead_letter_topic.clone().unwrap()
 }
 
+/// Replays the dead-letter topic, and remembers its size so that only growth causes another replay.
 pub(super) async fn replay_dead_letters(system: &mut SystemUnderTest) {
     let topic = dead_letter_topic(system);
     system.oracle_state.replayed_dead_letters = system.kafka.written(&topic).await;
@@ -183,7 +201,8 @@ pub(super) async fn replay_dead_letters(system: &mut SystemUnderTest) {
     replay(system, &selection).await;
 }
 
-/// Counts, begins and awaits a replay. Returns its id.
+/// Counts, begins and awaits a replay, which reads a topic again and delivers the events that the
+/// subscription has not applied. `selection` has the arguments of `replay count`. Returns its id.
 pub(super) async fn replay(system: &mut SystemUnderTest, selection: &str) -> String {
     let id = system.unique_name("replay");
     let column =
@@ -199,6 +218,7 @@ pub(super) async fn replay(system: &mut SystemUnderTest, selection: &str) -> Str
 }
 
 /// Runs a command that the product may refuse, because the status has changed since it was read.
+/// Returns whether it succeeded.
 fn attempt(system: &SystemUnderTest, command: &str) -> bool {
     let arguments: Vec<_> = command.split(' ').chain(REASON).collect();
     let output = system.app.output(&arguments);

@@ -4,6 +4,10 @@
 //! order, unless it was skipped or erased. After a loss it may arrive late, but only through
 //! commands that the product's status calls for. Records of lost commits are listed, and once
 //! everything has arrived no alarm remains.
+//!
+//! A *lost commit* is a transaction that the database no longer has, as after a restore, although
+//! its event is in the topic. Reconciliation is the product's job that lists such records and
+//! missing events. The consumers are the webhook receivers and the Rust consumer `LEDGER`.
 
 use super::application::{Ids, LEDGER, PAID, PLACED};
 use super::operator::{Status, dead_letter_topic, respond};
@@ -29,7 +33,7 @@ struct Event {
 }
 
 /// The events that a consumer must receive, and those that it has received.
-struct Account {
+struct ConsumerAccount {
     name: String,
     contracts: &'static [&'static str],
     received: Vec<String>,
@@ -57,28 +61,30 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
         system.app.await_topic_check("shop-events").await;
     }
 
-    // In this order, a record without an event can only belong to a lost commit.
+    // The topic is read before the events, so a record without an event can only belong to a lost
+    // commit, and not to a new one.
     let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
-    let due = events(system).await;
+    let due = committed_events(system).await;
     let lost_commits = &records - &due.iter().map(|event| event.id.clone()).collect();
 
-    poll(system, async |system, status| {
+    poll_status(system, async |system, status| {
         let is_idle = system.writers.are_stopped();
         let mut problems = status.alarms(is_idle);
+        // If the product reports nothing while no writer runs, every event must have arrived.
         let claims_completion = is_idle && problems.is_empty();
         for (name, ids) in missing(system, &due).await {
             let problem = format!("{name} lacks {}", sample(&ids));
-            // A dead letter counts as reported.
+            // This subscription's missing events may be in its dead-letter topic, which counts as
+            // having reported them.
             let is_excusable = name == system.webhooks[DEAD_LETTERING].name;
             assert!(!claims_completion || is_excusable, "healthy, but {problem}");
             problems.push(problem);
         }
 
         if problems.is_empty() && !system.oracle_state.topic_has_changed {
-            // A purge is noticed at the next reading of the offsets.
-            let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
-            let ids: Ids = due.iter().map(|event| event.id.clone()).collect();
-            let absent = &(&ids - &records) - &system.oracle_state.erased;
+            // The product notices purged records only when it next fetches the topic's offsets, so
+            // keep polling until they have been reported and resent.
+            let absent = absent_from_topic(system, &due).await;
             if !absent.is_empty() {
                 problems.push(format!("the topic lacks {}", sample(&absent)));
             }
@@ -99,11 +105,18 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
     check_receptions(system, &due).await;
 }
 
+/// The ids of the events that the topic does not have, apart from erased ones.
+async fn absent_from_topic(system: &SystemUnderTest, due: &[Event]) -> Ids {
+    let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
+    let ids: Ids = due.iter().map(|event| event.id.clone()).collect();
+    &(&ids - &records) - &system.oracle_state.erased
+}
+
 /// Waits until reconciliation lists every event that is missing, with no operator's help.
 /// There must be one.
 pub(super) async fn await_report(system: &mut SystemUnderTest) {
-    let due = events(system).await;
-    poll(system, async |system, status| {
+    let due = committed_events(system).await;
+    poll_status(system, async |system, status| {
         let missing = missing(system, &due).await;
         assert!(!missing.is_empty(), "no event was lost");
         let unlisted = missing.into_iter().filter_map(|(name, ids)| {
@@ -131,7 +144,7 @@ pub(super) fn assert_no_page(system: &SystemUnderTest) {
 }
 
 /// Reads the status until `judge` finds no problem. A false report fails at once.
-async fn poll(
+async fn poll_status(
     system: &mut SystemUnderTest,
     mut judge: impl AsyncFnMut(&mut SystemUnderTest, &Status) -> Vec<String>,
 ) {
@@ -155,12 +168,14 @@ async fn poll(
             next_notice *= 2;
             println!("        waiting: {}", problems.join("; "));
         }
+        // Poll less often as the wait goes on. Each poll starts several processes.
         pass(Duration::from_secs(2).max(start.elapsed() / 10)).await;
     }
 }
 
 /// Fails if reconciliation has ever called an existing event unexplained (a record without an
-/// event), or reported an event that no action has exposed to loss.
+/// event), or reported as missing an event that was committed after the test's latest deliberate
+/// loss. The test's table `discrepancy` keeps a copy of everything that was ever reported.
 async fn check_for_false_alarms(system: &SystemUnderTest) {
     let found = "SELECT event_id, kind, consumer_id, event_id IN (SELECT event_id FROM written) FROM discrepancy";
     for (id, kind, consumer, exists) in
@@ -181,15 +196,15 @@ async fn check_receptions(system: &SystemUnderTest, due: &[Event]) {
     let dead_letters = system.kafka.event_ids(&dead_letter_topic(system)).await;
     let mut accounts = accounts(system).await;
     let submitted = system.writers.submitted();
-    let foreign = &records - &submitted;
-    assert!(foreign.is_empty(), "never committed here: {foreign:?}");
+    let never_submitted = &records - &submitted;
+    assert!(never_submitted.is_empty(), "never committed here: {never_submitted:?}");
 
     // A dead letter is delivered by a later replay.
     accounts[DEAD_LETTERING].late.extend(dead_letters);
     for account in &accounts {
         let (name, received) = (&account.name, Ids::from_iter(account.received.clone()));
-        let foreign = &received - &submitted;
-        assert!(foreign.is_empty(), "{name} received {foreign:?}");
+        let never_submitted = &received - &submitted;
+        assert!(never_submitted.is_empty(), "{name} received {never_submitted:?}");
         if name == LEDGER {
             assert_eq!(received.len(), account.received.len(), "repeated effects");
         }
@@ -197,7 +212,8 @@ async fn check_receptions(system: &SystemUnderTest, due: &[Event]) {
     }
 }
 
-async fn events(system: &SystemUnderTest) -> Vec<Event> {
+/// The events that are *due* to the consumers: those whose commit the database still has.
+async fn committed_events(system: &SystemUnderTest) -> Vec<Event> {
     let query = "SELECT event_id, contract, aggregate, sequence FROM written";
     let rows = system.sql.rows(query).await.into_iter();
     let events =
@@ -213,8 +229,8 @@ async fn missing(system: &SystemUnderTest, due: &[Event]) -> BTreeMap<String, Id
 }
 
 /// The webhooks' accounts in their order, then the Rust consumer's.
-async fn accounts(system: &SystemUnderTest) -> Vec<Account> {
-    let webhooks = system.webhooks.iter().map(|webhook| Account {
+async fn accounts(system: &SystemUnderTest) -> Vec<ConsumerAccount> {
+    let webhooks = system.webhooks.iter().map(|webhook| ConsumerAccount {
         name: webhook.name.clone(),
         contracts: webhook.contracts,
         received: webhook.received(),
@@ -223,7 +239,7 @@ async fn accounts(system: &SystemUnderTest) -> Vec<Account> {
         before_removal: webhook.before_removal.clone(),
     });
 
-    let ledger = Account {
+    let ledger = ConsumerAccount {
         name: LEDGER.to_owned(),
         contracts: &[PLACED, PAID],
         received: system.effects().await,
@@ -234,7 +250,7 @@ async fn accounts(system: &SystemUnderTest) -> Vec<Account> {
     webhooks.chain([ledger]).collect()
 }
 
-impl Account {
+impl ConsumerAccount {
     fn missing(&self, due: &[Event]) -> Ids {
         let subscribed = due.iter().filter(|event| self.subscribes_to(event));
         let owed: Ids = subscribed.map(|event| event.id.clone()).collect();
@@ -266,6 +282,7 @@ impl Account {
     }
 }
 
+/// Describes a set by its size and its first three ids.
 fn sample(ids: &Ids) -> String {
     let first: Vec<_> = ids.iter().take(3).collect();
     format!("{} events, such as {first:?}", ids.len())
@@ -281,7 +298,7 @@ fn finds_missing_reordered_and_unsubscribed_events() {
     };
 
     let due = [(1, PLACED), (2, PLACED), (3, PLACED), (4, PAID)].map(event);
-    let account = |received: &str| Account {
+    let account = |received: &str| ConsumerAccount {
         name: "billing".to_owned(),
         contracts: &[PLACED],
         received: received.split(' ').map(str::to_owned).collect(),

@@ -16,6 +16,8 @@ async fn runs_the_requested_actions() {
     }
 }
 
+/// Defines one test for each `name: "steps";`, with seed 1 for the writers. The step `settle` waits
+/// until every consumer has every event, and `await_report` until the lost events are listed.
 macro_rules! scenarios {
     ($($name:ident: $list:literal;)*) => {$(
         #[tokio::test(flavor = "multi_thread")]
@@ -25,6 +27,7 @@ macro_rules! scenarios {
     )*};
 }
 
+/// A step's function in `actions/` says what its number means. Without a number, the pick is 0.
 mod survives {
     scenarios! {
         a_restore_of_unread_events: "stop_consumers, back_up, start_consumers, settle, restore:1";
@@ -49,8 +52,8 @@ mod survives {
     }
 }
 
-/// With one safeguard disabled, reconciliation alone must list the lost events, and its repair must
-/// deliver them.
+/// With one safeguard disabled, reconciliation (the job that looks for lost events) alone must list
+/// the lost events, and its repair must deliver them.
 mod reports_loss {
     scenarios! {
         in_a_restore: "restore_without_checkpoints, await_report";

@@ -15,6 +15,7 @@ pub(super) const SECRET_FILE: &str = "headers";
 pub(super) enum Behaviour {
     Accept,
     Fail,
+    /// Answers every twelfth request with 429.
     Throttle,
     /// Rejects the events of one aggregate.
     Reject(String),
@@ -24,6 +25,7 @@ pub(super) enum Behaviour {
 
 pub(super) struct Webhook {
     pub(super) name: String,
+    /// The event types that it subscribes to.
     pub(super) contracts: &'static [&'static str],
     pub(super) dead_letter_topic: Option<String>,
     pub(super) receiver: Arc<Receiver>,
@@ -56,9 +58,9 @@ impl Webhook {
 
     pub(super) fn behave(&mut self, behaviour: Behaviour) {
         self.behaviour = behaviour.clone();
-        self.receiver.answer(move |aggregate, earlier| match &behaviour {
+        self.receiver.answer(move |aggregate, earlier_requests| match &behaviour {
             Behaviour::Fail => "503 Service Unavailable",
-            Behaviour::Throttle if earlier.is_multiple_of(12) => "429 Too Many Requests",
+            Behaviour::Throttle if earlier_requests.is_multiple_of(12) => "429 Too Many Requests",
             Behaviour::Reject(poison) if poison == aggregate => "422 Unprocessable Content",
             Behaviour::FailOn(broken) if broken == aggregate => "500 Internal Server Error",
             _ => "200 OK",
@@ -77,7 +79,8 @@ impl Webhook {
         requests.iter().filter(|request| !request.accepted).count()
     }
 
-    /// Its table in a profile. Requests go to `receiver`.
+    /// Its table in a profile (the TOML configuration), with [`SECRET_FILE`] in `folder`. Requests
+    /// go to `receiver`, which need not be its own. A failed one is retried eight times.
     pub(super) fn table(&self, folder: &Path, receiver: &Receiver) -> String {
         let dead_letters = self.dead_letter_topic.as_ref();
         format!(

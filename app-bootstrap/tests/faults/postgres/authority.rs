@@ -1,7 +1,8 @@
 //! Events that are appended while the authority is CDC (Debezium), but no connector exists, are
 //! never published. Retention must keep them, and an operator can requeue them once the relay
 //! (`POLLING_V2`) is the authority again. The *authority* is the system that publishes the outbox,
-//! and `outbox epoch` changes it.
+//! and `outbox epoch` changes it. That command needs appends to be frozen, and the number of the
+//! current epoch, which each change increases.
 
 use super::{
     NOTHING_PENDING, append_numbered, assert_fails, assert_numbered_in_order, execute, value,
@@ -20,8 +21,9 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
         app.run(&with_audit_flags(command));
     }
 
-    // The first ten are stored as an earlier release left them: without delivery rows. Without
-    // its history row, migration 11 runs again and adds them.
+    // Append the events numbered 1 to 20. Such an event normally has a row in `outbox_delivery`,
+    // which marks it as unverified. The first ten lack it, as an earlier release left them. Without
+    // its history row, migration 11 runs again and adds those rows.
     append_numbered(&app.url, 1, 10).await;
     let downgrade = "DELETE FROM countersign.outbox_delivery; DELETE FROM countersign.migration WHERE version = 11";
     execute(&app.url, downgrade).await;
@@ -32,6 +34,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     assert_eq!(value(&app.url, retention).await, "0");
     app.run(&["migrate"]);
 
+    // All 20 are reported as unverified, and cannot be requeued while CDC is the authority.
     let relay = app.serve();
     relay.logged("UNVERIFIED_EVENTS").await;
     let status = app.run(&["outbox", "status"]);
@@ -57,6 +60,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     }
     assert_numbered_in_order(&app, 20).await;
 
+    // Once they are delivered, retention deletes them.
     wait_until(&app.url, NOTHING_PENDING).await;
     assert_eq!(value(&app.url, row_versions).await, before);
     assert_eq!(value(&app.url, retention).await, "20");

@@ -8,6 +8,7 @@ use crate::server::Server;
 use sqlx::{AssertSqlSafe, Executor as _};
 
 const APPEND: &str = r#"SELECT countersign.append('shop.order.placed', 'o', '{"customer": "Ada", "total": "1", "lines": []}')"#;
+/// Stores a receipt, with which the webhook receiver `billing` discards duplicates of `e-1`.
 const RECEIVE: &str = "SELECT countersign.receive('billing', 'e-1', 'body')";
 
 struct Cluster {
@@ -31,6 +32,8 @@ impl Cluster {
         Self { app, worker_url, nodes }
     }
 
+    /// Installs Citus on both nodes. `orders` is distributed to the worker, and `skew`, which
+    /// provokes serialization failures, stays on the coordinator.
     async fn add_citus(&self) {
         execute(&self.worker_url, "CREATE EXTENSION citus").await;
         let [coordinator, worker] = self.nodes.each_ref().map(|node| node.address().port());
@@ -73,14 +76,20 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
     app.prepare();
     assert_eq!(value(&app.url, "to_regclass('countersign.citus_guard') IS NULL").await, "true");
 
+    // Add Citus after the migration, so that the guard is missing. The guard must also work under
+    // a publication.
     cluster.add_citus().await;
     execute(&app.url, "CREATE PUBLICATION everything FOR ALL TABLES").await;
+
+    // Schedules the event of `APPEND` for tomorrow. The one under `pending` is there to cancel.
     let schedule = |key: &str| {
         APPEND.replace("append(", &format!("schedule_by_key('{key}', now() + interval '1 day', "))
     };
     execute(&app.url, &schedule("pending")).await;
 
-    // Each kind of write that can share a transaction with the application's own.
+    // Each kind of write that can share a transaction with the application's own. The three
+    // inserts stand for a consumer's inbox entry, a session command's result and a captured row of
+    // an application's own outbox table. Their values only have to be valid.
     let writes = [
         APPEND,
         RECEIVE,
@@ -99,6 +108,7 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
     let relay = app.serve_fast();
     relay.logged("CITUS_UNGUARDED").await;
 
+    // `migrate` installs the guard, which makes each of them atomic.
     assert!(app.run(&["migrate"]).contains("guard for Citus"));
     for write in writes {
         assert!(cluster.is_atomic(write).await, "{write}");
@@ -131,6 +141,8 @@ async fn refuses_unsupported_setups_by_name_and_guards_the_receipts_and_the_scri
     let mut cluster = Cluster::start().await;
     cluster.add_citus().await;
     let app = &cluster.app;
+
+    // `migrate` refuses two settings and a distributed schema, and prints the remedy for each.
     for setting in ["citus.enable_schema_based_sharding", "citus.use_citus_managed_tables"] {
         execute(&app.url, &format!("ALTER ROLE postgres SET {setting} = on")).await;
         let remedy = format!("ALTER ROLE postgres SET {setting} = off");
@@ -144,15 +156,19 @@ async fn refuses_unsupported_setups_by_name_and_guards_the_receipts_and_the_scri
     assert_fails(app, &["migrate"], remedy);
     execute(&app.url, remedy).await;
 
+    // An installation of only the receipt tables has the guard too.
     app.run(&["migrate", "--only", "receipts"]);
     assert!(cluster.is_atomic(RECEIVE).await);
-    // The tool's next statement must still reach the workers.
+
+    // So does one by the SQL script. If a migration tool runs a statement of its own in the same
+    // transaction, that must still reach the workers.
     let script = app.run(&["migrate", "--sql"]);
     execute(&app.url, &format!("BEGIN; {script}; ALTER TABLE orders ADD note text; COMMIT")).await;
     execute(&app.url, "INSERT INTO orders VALUES (1, 'note')").await;
     app.run(&["contracts", "publish"]);
     assert!(cluster.is_atomic(APPEND).await);
 
+    // `migrate` refuses to run on a worker.
     cluster.app.url = cluster.worker_url.clone();
     assert_fails(&cluster.app, &["migrate"], "connect to the coordinator");
 }

@@ -1,4 +1,7 @@
 //! Roles are server-wide, so production must keep one outbox's users out of another on its server.
+//! `preflight` checks that, and prints the SQL statements that close the gap.
+//!
+//! Each app's database has the name of its topic, so `app.topic` also names the database.
 
 use super::{app_on, create_user, execute};
 use crate::app::{TestApp, eventually};
@@ -6,7 +9,7 @@ use crate::server::Server;
 use sqlx::{Connection as _, PgConnection};
 
 /// A production outbox whose broker is PostgreSQL.
-async fn service(server: &mut Server) -> TestApp {
+async fn production_app(server: &mut Server) -> TestApp {
     let mut app = app_on(server).await;
     app.url += "?sslmode=disable";
     app.use_log();
@@ -40,16 +43,18 @@ fn report(app: &TestApp, command: &str) -> Report {
 async fn the_printed_statements_keep_two_services_apart() {
     let mut server = Server::start("postgres", &[]);
     let admin = server.url().await;
-    let mut shop = service(&mut server).await;
+    let mut shop = production_app(&mut server).await;
     let owner = shop.url.clone();
     let shop_app = install(&mut shop, "shop").await;
     shop.run(&["preflight"]);
 
-    let mut bank = service(&mut server).await;
+    let mut bank = production_app(&mut server).await;
     install(&mut bank, "bank").await;
     create_user(&admin, "reporting", "").await;
+    // The shop's application and the bank's relay each keep a session in their own database.
     let _running = (PgConnection::connect(&shop_app).await, PgConnection::connect(&bank.url).await);
 
+    // With a second outbox, both checks fail, and name the users that the fix would lock out.
     let prepared = shop.output(&["prepare", "--database", &owner]);
     let Report { passes, text } = report(&shop, "preflight");
     assert!(!passes && !prepared.status.success(), "{text}");
@@ -70,6 +75,7 @@ async fn the_printed_statements_keep_two_services_apart() {
     assert!(!report(&shop, "preflight").passes);
     execute(&admin, &statements[2..].concat()).await;
 
+    // The shop's users now reach their own database and not the bank's.
     for app in [&shop, &bank] {
         app.run(&["preflight"]);
     }
@@ -83,7 +89,7 @@ async fn the_printed_statements_keep_two_services_apart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_owner_and_declared_shards_pass() {
     let mut server = Server::start("postgres", &[]);
-    let mut apps = [service(&mut server).await, service(&mut server).await];
+    let mut apps = [production_app(&mut server).await, production_app(&mut server).await];
     let admin = server.url().await;
     create_user(&admin, "shop", "CREATEROLE").await;
     for app in &mut apps {

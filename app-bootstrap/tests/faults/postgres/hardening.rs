@@ -10,7 +10,8 @@ use crate::app::{TestApp, eventually};
 use crate::server::Server;
 use serde_json::Value;
 
-const RESTORE_EVENTS: &str = "ALTER TABLE countersign.outbox_event DISABLE ROW LEVEL SECURITY";
+const DISABLE_ROW_SECURITY: &str =
+    "ALTER TABLE countersign.outbox_event DISABLE ROW LEVEL SECURITY";
 
 /// Applies an action of `ALTER TABLE` to every table of the schema.
 async fn alter_tables(url: &str, action: &str) {
@@ -33,12 +34,16 @@ async fn await_health(app: &TestApp) {
     eventually("a healthy status", async || (status(app)["healthy"] == true).then_some(())).await;
 }
 
-/// Checks each command that must name the hidden events.
+/// Checks each command that must name the hidden events. `owner` is the database URL of the
+/// schema's owner. `preflight` marks a failed check with `!`.
 fn assert_hidden_events_are_reported(app: &TestApp, owner: &str) {
     let report = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(report.contains("! schema: table countersign.outbox_event has row-level"), "{report}");
-    assert!(report.contains(RESTORE_EVENTS) && !report.contains("countersign migrate"), "{report}");
-    assert_fails(app, &["prepare", "--database", owner], RESTORE_EVENTS);
+    assert!(
+        report.contains(DISABLE_ROW_SECURITY) && !report.contains("countersign migrate"),
+        "{report}"
+    );
+    assert_fails(app, &["prepare", "--database", owner], DISABLE_ROW_SECURITY);
     assert_fails(app, &["outbox", "status"], "DISABLE ROW LEVEL SECURITY");
     assert_fails(app, &["status"], "SCHEMA_CHANGED");
 
@@ -55,6 +60,9 @@ fn assert_hidden_events_are_reported(app: &TestApp, owner: &str) {
 async fn reports_row_security_until_the_relay_sees_every_row() {
     let mut server = Server::start("postgres", &[]);
     let mut app = app_on(&mut server).await;
+
+    // The owner, the relay and the application each get a user, because row-level security does
+    // not apply to a superuser or the owner. The database has the name of the app's topic.
     let admin = app.url.clone();
     let owner = create_user(&admin, "shop", "CREATEROLE").await;
     execute(&admin, &format!("ALTER DATABASE {} OWNER TO shop", app.topic)).await;
@@ -79,6 +87,7 @@ async fn reports_row_security_until_the_relay_sees_every_row() {
     let relay = app.serve_fast();
     relay.logged("SCHEMA_CHANGED").await;
 
+    // Once the relay's user bypasses it, the three events are delivered.
     execute(&admin, "ALTER ROLE relay BYPASSRLS").await;
     assert_numbered_in_order(&app, 3).await;
     await_health(&app).await;

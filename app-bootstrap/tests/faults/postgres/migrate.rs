@@ -1,5 +1,8 @@
 //! `migrate` converges from restored and partial states, under different database users and however
 //! often it runs.
+//!
+//! `append_numbered(url, first, last)` appends those numbered events of one aggregate, and
+//! `assert_numbered_in_order(app, n)` waits until the topic has the events 1 to `n` in order.
 
 use super::{
     app_on, append_numbered, assert_fails, assert_numbered_in_order, create_database, create_user,
@@ -55,10 +58,13 @@ async fn restores_roles_and_privileges_after_a_restore_without_acls() {
     let (original, target) = (grants(&app.url), server.url().await);
     dump_and_restore(&app.url, &target, &["--no-acl", "--no-owner"]);
     app.url.clone_from(&target);
+
+    // `preflight` names the likely cause, and `migrate` restores the grants.
     assert_fails(&app, &["preflight"], "--no-acl");
     assert!(app.run(&["migrate"]).contains("installed functions and privileges"));
     assert_eq!(grants(&target), original);
 
+    // Users with only the restored roles can append and relay.
     append_numbered(&create_user(&target, "shop", "IN ROLE countersign_business").await, 6, 10)
         .await;
     app.url = create_user(&target, "relay", "IN ROLE countersign_relay").await;
@@ -88,8 +94,8 @@ async fn completes_a_schema_only_restore() {
     assert_numbered_in_order(&app, 5).await;
 }
 
-/// Each database has the first `count` migration files applied (99 means all), but no record of
-/// them in `countersign.migration`. `migrate` must bring each to the same schema as a new
+/// Each database has the first `count` migration files applied, or all if there are fewer, but no
+/// record of them in `countersign.migration`. `migrate` must bring each to the same schema as a new
 /// installation.
 #[tokio::test(flavor = "multi_thread")]
 async fn converges_from_partial_schemas_without_history() {
@@ -141,10 +147,13 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
         crate::app::PARTITIONS
     );
     execute(&owner, &publish).await;
+
+    // An open transaction holds a lock on the relay's queue, which the upgrade needs.
     let mut reader = app.connect().await;
     reader.execute("BEGIN; SELECT FROM countersign.outbox_waiting").await.unwrap();
 
     // `migrate` queues for the lock only briefly, and then polls until the transaction ends.
+    // This condition recognizes its polling query. The first run is killed while it polls.
     let blocked = "EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() \
                    AND query LIKE 'SELECT DISTINCT virtualtransaction%')";
     let start = || app.command(&["migrate"]).stdout(Stdio::null()).spawn().unwrap();

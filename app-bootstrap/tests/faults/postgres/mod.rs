@@ -21,8 +21,10 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
+/// A SQL condition: the relay's queue is empty.
 const NOTHING_PENDING: &str = "NOT EXISTS (SELECT FROM countersign.outbox_waiting)";
 
+/// A new app with its database on this server, and its topic on the shared Kafka cluster.
 async fn app_on(server: &mut Server) -> TestApp {
     TestApp::on(server.url().await, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await
 }
@@ -72,6 +74,7 @@ fn assert_fails(app: &TestApp, arguments: &[&str], expected: &str) {
 
 /// A client program of the PostgreSQL version under test.
 pub(crate) fn tool(name: &str) -> Command {
+    // This script defines `postgres_home`, which prints that version's folder.
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
     let mut command = Command::new("bash");
     command.args(["-ec", r#"source "$0"; exec "$(postgres_home)/bin/$1" "${@:2}""#, fetch, name]);

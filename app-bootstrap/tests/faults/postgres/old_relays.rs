@@ -9,18 +9,21 @@ use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// The schemas of 0.1.2 and 0.1.9.
-const OLDEST: &str =
+/// The schema of 0.1.2, which ends with migration 35.
+const SCHEMA_0_1_2: &str =
     include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0035.sql");
-const PREVIOUS: &str =
+/// The schema of 0.1.9.
+const SCHEMA_0_1_9: &str =
     include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0068.sql");
 
 const LATEST_MIGRATION: &str = "SELECT max(version) FROM countersign.migration";
 const REMEDY: &str = "Stop all relays, consumers and session hosts of those versions first, \
                       or upgrade them to 0.1.9";
 
-/// Renews the lease of the relay `web-1`, for the longest time that a profile allows.
-const RENEW: &str = "SELECT countersign.renew_worker('token', 'web-1', 1::smallint, '10 minutes', \
+/// Renews the lease of the relay `web-1`, for the longest time that a profile allows. The tests
+/// run no old binary: they simulate it by its statements. The arguments are the process's token,
+/// name, worker count and lease duration, whether it is leaving, its destinations and its cluster.
+const RENEW_LEASE: &str = "SELECT countersign.renew_worker('token', 'web-1', 1::smallint, '10 minutes', \
                      false, '{}', NULL)";
 
 #[derive(PartialEq, Eq)]
@@ -58,7 +61,8 @@ async fn run_relay(app: &TestApp, statements: String) -> JoinHandle<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_to_migrate_beside_a_running_relay() {
-    let app = app_with(OLDEST).await;
+    let app = app_with(SCHEMA_0_1_2).await;
+    // The columns are the token, the name, the worker count, the lease's end and a leaving flag.
     let without_report = "INSERT INTO countersign.outbox_worker \
                           VALUES ('token', 'web-1', 1, now() + '5 s', false) \
                           ON CONFLICT (token) DO UPDATE SET lease_until = excluded.lease_until";
@@ -67,7 +71,7 @@ async fn refuses_to_migrate_beside_a_running_relay() {
     for (statements, name) in [
         // A relay that holds a lease and reports no version.
         (without_report.to_owned(), "web-1"),
-        (format!("{RENEW}; {}", report("0.1.8", Health::Working)), "web-1 (0.1.8)"),
+        (format!("{RENEW_LEASE}; {}", report("0.1.8", Health::Working)), "web-1 (0.1.8)"),
         // A relay that cannot reach its broker has no lease.
         (
             format!("DELETE FROM countersign.outbox_worker; {}", report("0.1.8", Health::Blocked)),
@@ -85,7 +89,7 @@ async fn refuses_to_migrate_beside_a_running_relay() {
             assert!(error.to_string().contains(&expected), "{error}");
         }
 
-        // The schema is still that of `OLDEST`.
+        // The schema is still that of `SCHEMA_0_1_2`.
         assert_eq!(value(&app.url, LATEST_MIGRATION).await, "35");
         relay.abort();
         assert!(relay.await.unwrap_err().is_cancelled());
@@ -94,8 +98,8 @@ async fn refuses_to_migrate_beside_a_running_relay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn migrates_despite_the_lease_of_a_killed_relay() {
-    let app = app_with(PREVIOUS).await;
-    execute(&app.url, &format!("{RENEW}; {}", report("0.1.8", Health::Working))).await;
+    let app = app_with(SCHEMA_0_1_9).await;
+    execute(&app.url, &format!("{RENEW_LEASE}; {}", report("0.1.8", Health::Working))).await;
 
     assert!(app.run(&["migrate"]).contains("installed functions"));
 }
@@ -103,8 +107,9 @@ async fn migrates_despite_the_lease_of_a_killed_relay() {
 /// The relay's functions must work after each step, also before the last one replaces them.
 #[tokio::test(flavor = "multi_thread")]
 async fn migrates_beside_a_relay_of_0_1_9() {
-    let app = app_with(PREVIOUS).await;
-    let relay = run_relay(&app, format!("{RENEW}; {}", report("0.1.9", Health::Working))).await;
+    let app = app_with(SCHEMA_0_1_9).await;
+    let relay =
+        run_relay(&app, format!("{RENEW_LEASE}; {}", report("0.1.9", Health::Working))).await;
 
     assert!(app.run(&["migrate"]).contains("installed functions"));
 

@@ -9,12 +9,12 @@ use crate::server::Server;
 use sqlx::Executor as _;
 use sqlx::{Connection as _, PgConnection};
 
-const INSTALL: [&str; 3] = ["migrate", "--only", "receipts"];
+const INSTALL_RECEIPTS: [&str; 3] = ["migrate", "--only", "receipts"];
 const RECEIVE: &str = "SELECT countersign.receive('billing', 'e-1', 'body')::text";
 const TABLES: &str = "SELECT string_agg(tablename, ' ' ORDER BY tablename) FROM pg_tables WHERE schemaname = 'countersign'";
 
-/// Migration 10 sets a TOAST option on all tables that exist by then, and so on receipts that were
-/// installed first.
+/// The sorted lines of a schema dump, without one TOAST option. Migration 10 sets it on all tables
+/// that exist by then, and so on the receipt tables only if they were installed first.
 fn schema(url: &str) -> Vec<String> {
     let mut lines = super::migrate::schema(url);
     for line in &mut lines {
@@ -39,6 +39,8 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
         let service =
             create_user(&app.url, &format!("{}_{tool}", app.topic), "IN ROLE countersign_consumer")
                 .await;
+
+        // A consumer's user can receive and purge, but cannot empty the database.
         assert_eq!(receive(&service).await, "true");
         assert_eq!(value(&service, "countersign.purge_receipts('billing')").await, "0");
 
@@ -46,14 +48,15 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
             "has_function_privilege('countersign.prepare_test_database(json)', 'EXECUTE')";
         assert_eq!(value(&service, may_reset).await, "false");
 
-        app.run(&INSTALL);
+        app.run(&INSTALL_RECEIPTS);
         assert_eq!(value(&app.url, TABLES).await, "inbox_receipt inbox_receipt_horizon migration");
         match tool {
             "command" => drop(app.run(&["migrate"])),
             _ => execute(&app.url, &app.run(&["migrate", "--sql"])).await,
         }
 
-        app.run(&INSTALL);
+        // Installing the receipts again changes nothing, and the first receipt is still there.
+        app.run(&INSTALL_RECEIPTS);
         assert!(schema(&app.url) == expected, "{tool}");
         assert!(app.run(&["migrate"]).starts_with("Schema `countersign` is up to date"));
         assert_eq!(receive(&service).await, "false");
@@ -66,7 +69,8 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_with_it() {
     let mut app = TestApp::new().await;
-    app.run(&INSTALL);
+    app.run(&INSTALL_RECEIPTS);
+    // An earlier release's complete migration script.
     let released =
         include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0057.sql");
     let error = app.connect().await.execute(released).await.unwrap_err().to_string();
@@ -74,12 +78,13 @@ async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_wi
 
     // As if a later release had installed the receipts.
     execute(&app.url, "UPDATE countersign.migration SET checksum = 'receipts 999'").await;
-    app.run(&INSTALL);
+    app.run(&INSTALL_RECEIPTS);
     assert_fails(&app, &["migrate"], "different content");
 
     app.url = create_database(&app.url, "old", "").await;
-    apply_files(&app.url, 2).await;
-    assert_fails(&app, &INSTALL, "without --only");
+    let migration_files = 2;
+    apply_files(&app.url, migration_files).await;
+    assert_fails(&app, &INSTALL_RECEIPTS, "without --only");
     assert_fails(
         &app,
         &["migrate", "--only", "receipts", "--sql", "flyway-java"],
@@ -97,12 +102,12 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     let administrator = app.url.clone();
     app.url = create_user(&administrator, "billing", "").await;
     execute(&administrator, "CREATE SCHEMA countersign AUTHORIZATION billing").await;
-    assert!(app.run(&INSTALL).contains("must connect as this user"));
+    assert!(app.run(&INSTALL_RECEIPTS).contains("must connect as this user"));
     assert_eq!(receive(&app.url).await, "true");
 
     app.url = create_database(&administrator, "copy", "").await;
     dump_and_restore(&administrator, &app.url, &["--schema-only", "--no-acl"]);
-    assert!(app.run(&INSTALL).contains("GRANT countersign_consumer"));
+    assert!(app.run(&INSTALL_RECEIPTS).contains("GRANT countersign_consumer"));
 
     let roles = "SELECT rolname FROM pg_roles WHERE rolname LIKE 'countersign%'";
     assert_eq!(value(&app.url, roles).await, "countersign_consumer");
@@ -119,7 +124,7 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purge_warns_of_a_retention_below_31_days() {
     let app = TestApp::new().await;
-    app.run(&INSTALL);
+    app.run(&INSTALL_RECEIPTS);
     for (days, warns) in [(30, true), (31, false)] {
         let purge = format!("SELECT countersign.purge_receipts('billing', '{days} days')");
         let output =
@@ -138,7 +143,7 @@ async fn the_test_helper_empties_only_a_database_that_it_has_marked() {
     let mut app = TestApp::migrated().await;
     let server = app.url.clone();
 
-    for (kind, install) in [("full", &["migrate"][..]), ("receipts", &INSTALL)] {
+    for (kind, install) in [("full", &["migrate"][..]), ("receipts", &INSTALL_RECEIPTS)] {
         app.url = create_database(&server, &format!("{kind}_in_use"), "").await;
         app.run(install);
         assert_eq!(receive(&app.url).await, "true");
@@ -147,6 +152,7 @@ async fn the_test_helper_empties_only_a_database_that_it_has_marked() {
         let message = error.as_database_error().unwrap().message();
         assert_eq!(receive(&app.url).await, "false", "{kind}: the receipt is kept");
 
+        // The error has the statement that marks the database. The helper then empties it.
         let (_, mark) = message.split_once("mark it with: ").expect(message);
         execute(&app.url, mark).await;
         execute(&app.url, PREPARE).await;
@@ -161,7 +167,7 @@ async fn the_test_helper_empties_only_a_database_that_it_has_marked() {
     }
 }
 
-/// Receives the event in a transaction, and returns whether it was new.
+/// Receives the event in a transaction, and returns whether it was new, as `true` or `false`.
 async fn receive(url: &str) -> String {
     let mut connection = PgConnection::connect(url).await.unwrap();
     let mut tx = connection.begin().await.unwrap();
@@ -173,7 +179,7 @@ async fn receive(url: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receipt_does_not_commit_alone_without_an_outbox_either() {
     let app = TestApp::new().await;
-    app.run(&INSTALL);
+    app.run(&INSTALL_RECEIPTS);
 
     let error = sqlx::query(RECEIVE).execute(&mut app.connect().await).await.unwrap_err();
     assert!(error.to_string().contains("outside a transaction"), "{error}");

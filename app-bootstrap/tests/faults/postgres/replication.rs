@@ -32,15 +32,27 @@ async fn sends_everything_under_a_publication_for_all_tables() {
 
     // If the server does reject a statement, the log gives its reason and delivery resumes once it
     // is fixed.
+    // `outbox_waiting_0` is a partition of the relay's queue.
     execute(&app.url, "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY NOTHING").await;
     append_numbered(&app.url, 51, 51).await;
     relay.logged("does not have a replica identity").await;
     let log = relay.log();
+    // Database errors have codes that start with `STORE_`. None may blame the connection.
     let mut about_the_database = log.lines().filter(|line| line.contains("STORE_"));
     assert!(about_the_database.all(|line| !line.contains("reach")), "{log}");
 
     execute(&app.url, "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY FULL").await;
     assert_numbered_in_order(&app, 51).await;
+}
+
+/// Copies the schema, subscribes to all tables, and waits until their initial copy is complete.
+async fn start_logical_replication(source: &str, target: &str) {
+    dump_and_restore(source, target, &["--schema-only", "--no-acl"]);
+    execute(source, "CREATE PUBLICATION upgrade FOR ALL TABLES").await;
+    let subscribe =
+        format!("CREATE SUBSCRIPTION upgrade CONNECTION '{source}' PUBLICATION upgrade");
+    execute(target, &subscribe).await;
+    wait_until(target, "SELECT bool_and(srsubstate IN ('s', 'r')) FROM pg_subscription_rel").await;
 }
 
 /// On the new server, three events get the positions 1 to 3, below five older pending events. The
@@ -61,16 +73,11 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     )
     .await;
 
-    dump_and_restore(&source, &target, &["--schema-only", "--no-acl"]);
-    execute(&source, "CREATE PUBLICATION upgrade FOR ALL TABLES").await;
-    execute(
-        &target,
-        &format!("CREATE SUBSCRIPTION upgrade CONNECTION '{source}' PUBLICATION upgrade"),
-    )
-    .await;
-    wait_until(&target, "SELECT bool_and(srsubstate IN ('s', 'r')) FROM pg_subscription_rel").await;
+    // A logical subscriber does not count as a standby.
+    start_logical_replication(&source, &target).await;
     assert_eq!(value(&source, "countersign.has_standby()").await, "false");
 
+    // The old server delivers events 1 to 5, and leaves 6 to 10 pending.
     let relay = app.serve();
     append_numbered(&source, 1, 5).await;
     wait_until(&source, NOTHING_PENDING).await;
@@ -116,7 +123,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     })
     .await;
 
-    // Reconciliation has checked all 15 events.
+    // Reconciliation, the job that looks for lost events, has checked all 15 and awaits none.
     wait_until(
         &target,
         "SELECT checked_below > 70015 AND in_transit = '{}' FROM countersign.outbox_account",
@@ -150,17 +157,13 @@ async fn upgrade_by_logical_replication(broker: Broker) {
     append_numbered(&source, 1, 5).await;
     billing.receives(5).await;
 
-    dump_and_restore(&source, &target, &["--schema-only", "--no-acl"]);
-    execute(&source, "CREATE PUBLICATION upgrade FOR ALL TABLES").await;
-    let subscribe =
-        format!("CREATE SUBSCRIPTION upgrade CONNECTION '{source}' PUBLICATION upgrade");
-    execute(&target, &subscribe).await;
-    wait_until(&target, "SELECT bool_and(srsubstate IN ('s', 'r')) FROM pg_subscription_rel").await;
+    start_logical_replication(&source, &target).await;
     assert_eq!(relay.stop().await, Some(0));
     append_numbered(&source, 6, 10).await;
     wait_until(&target, "SELECT count(*) = 10 FROM countersign.outbox_event").await;
     execute(&target, "DROP SUBSCRIPTION upgrade").await;
 
+    // The new database may be a copy, so an operator must claim it before it publishes.
     app.url.clone_from(&target);
     app.run(&["migrate"]);
     assert_fails(&app, &["preflight"], "countersign outbox claim");
@@ -257,6 +260,7 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     wait_until(&admin, NOTHING_PENDING).await;
     assert_eq!(relay.stop().await, Some(0));
 
+    // Run queue maintenance repeatedly. A later event must still reach the standby.
     execute(&admin, "SELECT countersign.maintain(NULL) FROM generate_series(1, 3)").await;
     append_numbered(&admin, 7_001, 7_001).await;
     wait_until(&replica, "SELECT count(*) = 7001 FROM countersign.outbox_event").await;

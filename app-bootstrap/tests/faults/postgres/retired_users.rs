@@ -22,7 +22,8 @@ fn url_of(user: &str, admin: &str) -> String {
     testkit::postgres::with_login(admin, user, "test")
 }
 
-/// Runs the three commands, which must succeed, and returns whether each warned.
+/// Runs `migrate` and `prepare` with the deployer's database URL, and then `preflight`. All must
+/// succeed. Returns whether each printed [`WARNING`].
 fn warnings(app: &TestApp, deployer: &str) -> [bool; 3] {
     let as_deployer = |command| vec![command, "--database", deployer];
     [as_deployer("migrate"), as_deployer("prepare"), vec!["preflight"]].map(|arguments| {
@@ -79,7 +80,8 @@ async fn warns_about_a_personal_grantor_until_the_guides_repair() {
         execute(&admin, undo).await;
     }
 
-    // The ability to grant is not enough while her own grants remain.
+    // The guide's repair has two blocks. The first lets `shop_owner` grant the roles, which is not
+    // enough while alice's own grants remain. The second, a `DO` block, replaces those.
     execute(&admin, "CREATE ROLE shop_owner NOLOGIN CREATEROLE").await;
     follow_guide(&app, &admin, "GRANT countersign_business, countersign_relay").await;
     assert!(is_warned());

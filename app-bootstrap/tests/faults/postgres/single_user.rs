@@ -22,12 +22,13 @@ const DEFINITIONS: &str = "
 /// The number of migration files in the first release.
 const FIRST_RELEASE_FILES: usize = 9;
 
-/// The privileges of the roles and of PUBLIC.
+/// A digest that covers the privileges of the roles and of PUBLIC.
 const PRIVILEGES: &str = "SELECT catalog_digest FROM countersign.installation";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let mut server = Server::start("postgres", &[]);
+    // The reference is an ordinary installation on the shared server, which has the roles.
     let usual = TestApp::migrated().await;
     let definitions = value(&usual.url, DEFINITIONS).await;
     let mut app = app_on(&mut server).await;
@@ -63,7 +64,8 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     receiver.subscribe(&app, "billing", "");
     app.run(&["contracts", "publish"]);
 
-    // The test's server may lack durable commits, so the exit code says nothing.
+    // The test's server may lack durable commits, so the exit code says nothing. `preflight` marks
+    // a warning with `?`.
     let preflight = |app: &TestApp| String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     let report = preflight(&app);
     assert!(
@@ -73,6 +75,8 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     );
     assert!(!report.contains("lacks a role"), "{report}");
 
+    // The one user can deliver five events of the aggregate `numbered` to a webhook, and erase
+    // them.
     let relay = app.serve_fast();
     append_numbered(&owner, 1, 5).await;
     receiver.accepts(5).await;

@@ -9,7 +9,8 @@ use crate::app::eventually;
 use crate::server::Server;
 use testkit::tcp_proxy::TcpProxy;
 
-/// `scope` is the target of `ALTER`, with NAME for the database.
+/// Makes blue read-only, redirects its address to green, and checks that the relay delivers from
+/// there. `scope` is the target of the `ALTER` that does so, with NAME for the database's name.
 async fn follows_the_address(scope: &str) {
     let mut blue = Server::start("postgres", &[]);
     let mut app = app_on(&mut blue).await;
@@ -25,6 +26,8 @@ async fn follows_the_address(scope: &str) {
     let scope = scope.replace("NAME", &app.topic);
     execute(&on_blue, &format!("ALTER {scope} SET default_transaction_read_only = on")).await;
     execute(&on_blue, "SELECT pg_reload_conf()").await;
+
+    // `status` must mention that a server may be read-only on purpose.
     eventually("the advice leaves blue read-only", async || {
         let status = String::from_utf8(app.output(&["status", "--json"]).stdout).unwrap();
         status.contains("leave it read-only").then_some(())

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
-/// The server's idle timeout for a migration, the interval between probes and the grace period.
+/// The longest that `prepare` may wait on a silent connection. It is the sum of PostgreSQL's idle
+/// timeout for a migration, the interval between the client's probes, and their grace period.
 const LONGEST_DEADLINE: Duration = Duration::from_secs(60 + 5 + 10);
 
 const EXIT_SUCCESS: i32 = 0;
@@ -67,6 +68,7 @@ pub(super) async fn exercise_prepare(site: &Site, mut random: Random) {
     assert_success(site, &repeated);
 }
 
+/// Starts `countersign prepare` with this database URL.
 fn prepare(app: &TestApp, database: &str) -> JoinHandle<Output> {
     let mut command = app.command(&["prepare"]);
     command.env("DATABASE_URL", database);
@@ -77,6 +79,8 @@ fn assert_success(site: &Site, output: &Output) {
     assert!(output.status.success(), "{}: {output:?}", site.case);
 }
 
+/// Adds an Avro destination and contract, so that publishing has to call the schema registry.
+/// `Site::new` has written the schema file.
 async fn add_avro_contract(app: &TestApp) {
     let topic = format!("{}.avro", app.topic);
     app.create_topic(&topic, 1).await;

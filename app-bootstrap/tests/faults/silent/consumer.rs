@@ -26,10 +26,12 @@ pub(super) struct RustConsumer {
 }
 
 impl RustConsumer {
+    /// The default mode, which applies each partition's records in batches.
     pub(super) fn in_batches(site: &Site) -> Self {
         Self::start(site, |consumer| consumer)
     }
 
+    /// The mode in which each key's records are handled independently of other keys.
     pub(super) fn by_key(site: &Site) -> Self {
         Self::start(site, |consumer| consumer.by_key(Policy::default()))
     }
@@ -70,7 +72,8 @@ impl Component for RustConsumer {
     }
 
     async fn assert_full_pools(&mut self, site: &Site) {
-        // The handler writes to the schema `public`.
+        // `assert_size` locks the tables of `public`, which the handler writes to, and calls `load`
+        // until that many connections wait for them.
         let load = async || self.records.send(site).await;
         pools::assert_size(site, "public", HANDLER_CONNECTIONS.into(), load).await;
     }

@@ -2,7 +2,10 @@
 //! An executor runs operations; `inspect` asks three peers to approve a site.
 //!
 //! The scenario makes NATS or PostgreSQL stop answering, through a proxy in front of each. Only
-//! `serve` uses the proxy to NATS. The test plays the peers, which approve every request.
+//! `serve` uses the proxy to NATS. The type `Site` is the test case's app and proxy, and is
+//! unrelated to the inspected site.
+//!
+//! The test plays the peers, which approve every request.
 
 use super::scenario::Component;
 use super::site::Site;
@@ -26,6 +29,9 @@ pub(super) struct Executor {
 
 impl Executor {
     pub(super) async fn start(site: &Site) -> Self {
+        // The example's bundle is its folder of API documents. Reduce its streams to one replica
+        // for the single test server, and update the digests and the lock file to match. Each edit
+        // is a file, the old text and the new text.
         let plant = Plant::new();
         plant.edit(&["planner/asyncapi/asyncapi.yaml", "num_replicas: 3", "num_replicas: 1"]);
         plant.edit(&["shared/streams.json", "\"num_replicas\": 3", "\"num_replicas\": 1"]);
@@ -43,6 +49,7 @@ impl Executor {
         site.write("countersign.toml", &profile(&proxy_url));
         site.write(CALLER, &profile(&nats.url()));
 
+        // Create the bundle's streams in NATS.
         let server = format!("--server={}", nats.url());
         site.app.run(&["bundle", "provision", bundle, "--apply", "--value=peer=ada", &server]);
 
@@ -53,6 +60,8 @@ impl Executor {
         Self { serving: site.serve(), peers, requests, _nats: nats, _plant: plant }
     }
 
+    /// Answers each request that has arrived. The answer repeats the request's fields, with
+    /// `approved` instead of `site`.
     async fn approve_requests(&mut self) {
         while let Some(request) = self.requests.next().now_or_never().flatten() {
             let mut answer: Value = serde_json::from_slice(&request.payload).unwrap();

@@ -83,6 +83,7 @@ fn server_config(ca: &Authority) -> Arc<ServerConfig> {
     Arc::new(config.unwrap())
 }
 
+/// Skips the request's head, up to its empty line, and answers with `body`.
 fn respond(stream: impl Read + Write, body: &str) -> io::Result<()> {
     let mut request = BufReader::new(stream);
     while request.read_line(&mut String::new())? > "\r\n".len() {}

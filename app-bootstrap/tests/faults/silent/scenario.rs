@@ -39,6 +39,7 @@ pub(super) trait Component {
 /// The kind, start and length of one outage.
 #[derive(Debug)]
 pub(super) struct Plan {
+    /// `Silent` drops the traffic for good, and `Frozen` delivers it when the outage ends.
     kind: Outage,
     after_messages: usize,
     /// Whether the start then waits for a ping. Few random messages would be one.
@@ -47,7 +48,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// An outage of up to two minutes that starts within this many messages.
+    /// An outage of up to two minutes that starts within this many messages. Two in three are
+    /// silent.
     pub(super) fn draw(random: &mut Random, messages: usize) -> Self {
         Self {
             kind: [Outage::Silent, Outage::Silent, Outage::Frozen][random.below(3)],
@@ -57,15 +59,23 @@ impl Plan {
         }
     }
 
-    /// Makes the proxy start the outage at the planned message. Each range below is a countdown.
+    /// Makes the proxy start the outage at the planned message.
     pub(super) fn arm(&self, site: &Site) {
         println!("{}: {self:?}", site.case);
 
-        let mut forwarded = 0..self.after_messages;
+        let mut left_to_forward = self.after_messages;
         // A quiet pool keeps its connections, and may send no ping.
-        let mut without_ping = 0..if self.at_ping { MOST_MESSAGES_BEFORE_PING } else { 0 };
+        let mut left_to_await_ping = if self.at_ping { MOST_MESSAGES_BEFORE_PING } else { 0 };
         site.proxy.start_outage_at(self.kind, move |message| {
-            forwarded.next().is_none() && (message == PING || without_ping.next().is_none())
+            if left_to_forward > 0 {
+                left_to_forward -= 1;
+                return false;
+            }
+            if message != PING && left_to_await_ping > 0 {
+                left_to_await_ping -= 1;
+                return false;
+            }
+            true
         });
     }
 }
@@ -100,6 +110,7 @@ pub(super) async fn exercise<C: Component>(site: &Site, mut random: Random, mut 
     println!("{}: stopped after {:.1?}", site.case, signalled.elapsed());
 }
 
+/// Submits work once, and waits until all work is done. `condition` names the wait if it fails.
 async fn catch_up(site: &Site, component: &mut impl Component, limit: Duration, condition: &str) {
     component.submit(site).await;
     within(limit, &format!("{}: {condition}", site.case), async || {

@@ -14,7 +14,8 @@ use testkit::service::billing::Billing;
 use testkit::service::jetstream::guide_block;
 use testkit::stream::Stream;
 
-/// Few enough for the background jobs to use the relay's half.
+/// The limit of `serve`'s database connections, of which half are the relay's. It is so low that
+/// the background jobs alone can occupy that half when the test measures the pools.
 const MAX_CONNECTIONS: usize = 8;
 
 /// [`APPEND_AND_SCHEDULE`] appends three events and schedules one.
@@ -91,6 +92,7 @@ impl Component for Serve {
     }
 
     async fn assert_full_pools(&mut self, site: &Site) {
+        // Locks the schema's tables, and sends requests until that many connections wait for them.
         pools::assert_size(site, "countersign", MAX_CONNECTIONS, async || self.load_api()).await;
     }
 
@@ -105,6 +107,7 @@ impl JetStreamRelay {
         let (nats, url) = site.start_nats();
         Stream(&nats, "SHOP").create("shop.events", json!({ "num_replicas": 1 }));
 
+        // Use the profile of the JetStream guide, with this server's address.
         site.write("countersign.toml", &guide_block("toml"));
         site.app.edit("nats://localhost:4222", &url);
         site.publish_contracts();
@@ -141,7 +144,8 @@ impl ExternalSubscription {
         let app = &site.app;
         let billing = Billing::subscribe(app, &format!("id = '{}'", records::ID)).await;
 
-        // The destination's `topic` line becomes the subscription's.
+        // Turn the profile into a consumer's. Without the destination's heading, its `topic` line
+        // belongs to the subscription above it. The folder `messaging` has the outbox's contracts.
         app.edit("[destinations.shop-events]", "");
         app.edit("destination = \"shop-events\"", "");
         app.edit("contracts = [\"shop.order.placed\"]", "");

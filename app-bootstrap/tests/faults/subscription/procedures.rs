@@ -14,6 +14,8 @@ impl SubscriptionFaultRun {
     /// Erases a rejected record by the aggregate that its request showed.
     pub(super) async fn erase(&mut self) {
         let partition = 0;
+
+        // Write a record that the receiver rejects, and wait until it is held.
         let record = self.draw(Shape::Rejected, partition);
         self.send(&self.producer(), record).await;
         let Written { number, offset, .. } = *self.written.last().unwrap();
@@ -46,6 +48,7 @@ impl SubscriptionFaultRun {
 
     /// Replays the whole topic, which must not post an accepted record again.
     pub(super) async fn replay(&mut self) {
+        // Wait until the subscription has passed every record. The replay's key is `all`.
         self.settle().await;
         let earlier_requests = self.requests.lock().unwrap().len();
         run_audited(
@@ -57,7 +60,8 @@ impl SubscriptionFaultRun {
         await_row_count(&self.app, "inbox_replay WHERE records_left = 0 OR state = 'DONE'", 1)
             .await;
 
-        // An unfinished replay would wait for the held records, so cancel it. `all` is its key.
+        // An unfinished replay would wait for the held records, so cancel it. That may be refused
+        // if it is done, so the result is ignored.
         self.app.output(
             &[&["replay", "cancel", "all"][..], &testkit::service::billing::REASON].concat(),
         );
@@ -75,6 +79,8 @@ impl SubscriptionFaultRun {
         let any_state = json!({});
         let group = await_subscription(&self.app, any_state).await["group"].clone();
         assert_eq!(self.serving.take().unwrap().stop().await, Some(0));
+
+        // While no process runs, write one ordinary record to each partition.
         let (first_unread, earlier_requests) =
             (self.written.len(), self.requests.lock().unwrap().len());
         for partition in 0..self.partitions {
@@ -82,7 +88,8 @@ impl SubscriptionFaultRun {
             self.send(&self.producer(), record).await;
         }
 
-        // The new subscription starts at the offsets of the old one's consumer group.
+        // The new subscription starts at the offsets of the old one's consumer group, instead of
+        // at `"latest"`.
         self.app.edit("[subscriptions.billing]", "[subscriptions.invoicing]");
         self.app.edit("\"latest\"", &format!("'group:{}'", group.as_str().unwrap()));
         self.serve();

@@ -6,6 +6,7 @@ use domain_core::hashing::Sha256Digest;
 use serde_json::{Value, json};
 use testkit::service::mock_registry::{bank_union, bank_value};
 
+/// The Protobuf schema with id 2.
 const AUDIT: &str = "syntax = 'proto3'; package bank; import 'google/protobuf/any.proto';
     message Audit { string id = 1; fixed32 n = 2; google.protobuf.Any detail = 3; }";
 
@@ -28,7 +29,8 @@ pub(super) enum Shape {
     NotJson,
     /// Not JSON either, but its type is filtered out.
     Unlisted,
-    /// It has an `envelopeVersion` and contract headers of its producer's own.
+    /// It has the field and header names that mark Countersign's own events, but with its
+    /// producer's values.
     Lookalike,
     /// A value of the Avro union with schema id 1. Odd numbers use its second branch.
     AvroUnion,
@@ -91,7 +93,10 @@ impl Written {
                 "specversion": "1.0", "id": id, "source": "/pay", "type": "Paid", "traceparent": self.trace(), "data": { "n": n },
             }),
             Shape::NotJson | Shape::Unlisted | Shape::Apicurio => return Some(b"<a/>".to_vec()),
-            Shape::AvroUnion => return Some(bank_value(u8::from(n % 2 == 1), &id, n)),
+            Shape::AvroUnion => {
+                let branch = u8::from(n % 2 == 1);
+                return Some(bank_value(branch, &id, n));
+            }
             Shape::ProtobufAny => {
                 // Confluent's framing (magic byte, schema id 2, first message), and then the tag
                 // and length of field `id`.
@@ -134,7 +139,8 @@ impl Written {
         own.chain([("X-Tenant", format!("tenant {}", self.number))]).collect()
     }
 
-    /// The headers of each request, apart from the signature's.
+    /// The metadata headers that the record's webhook request must have: its schema type, its
+    /// CloudEvents attributes, and the forwarded `X-Tenant`, whose value is percent-encoded.
     pub(super) fn metadata(&self) -> Value {
         let union = ["bank.Deposited", "bank.Withdrawn"][self.number % 2];
         let mut metadata = match self.shape {

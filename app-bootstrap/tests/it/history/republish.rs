@@ -1,5 +1,8 @@
 //! One bulk action resolves a whole incident: a republish restores a lost topic, and a skip
 //! resolves a bad deploy's events. A canary is a first part of the action, after which it pauses.
+//!
+//! A bulk action is previewed first. Its `--key` becomes its id, and the command exits with
+//! `EXIT_REJECTED` if the action still needs a confirmation or a second operator's approval.
 
 use crate::app::{PARTITIONS, TestApp, eventually, within};
 use crate::inbox::topics::fixture::{REASON, await_row_count, query_column, recreate, run_audited};
@@ -68,6 +71,7 @@ async fn consume_until(app: &TestApp, events: u32) {
     configuration.group = Some(app.topic.clone());
 
     let consumer = Consumer::new("billing", &pool).on(apply);
+    // The identity's maximum is cheap to poll, so it is tested before the count.
     let applied = format!(
         "(SELECT max(number) FROM effect) >= {events} AND (SELECT count(*) FROM effect) >= {events}"
     );
@@ -175,9 +179,14 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
 
     await_row_count(&app, "outbox_waiting", 0).await;
 
-    // An event's timeline shows both sends, with the approved republish between them.
+    assert_timeline_shows_republish(&app).await;
+}
+
+/// Asserts that the first event's timeline shows both sends, with the approved republish between
+/// them. Steps that only deferred a send are ignored.
+async fn assert_timeline_shows_republish(app: &TestApp) {
     let first = "SELECT event_id FROM countersign.outbox_event ORDER BY position LIMIT 1";
-    let first = &query_column(&app, first).await[0];
+    let first = &query_column(app, first).await[0];
     let shown: Value =
         serde_json::from_str(&app.run(&["--json", "events", "show", first])).unwrap();
     let steps = shown["timeline"].as_array().unwrap().iter();
@@ -210,56 +219,11 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     );
     sql(&app, &append).await;
     await_row_count(&app, "outbox_parked", 400).await;
-    let causes = app.run(&["events", "causes"]);
-    assert!(causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"), "{causes}");
+    assert_commands_explain_the_failures(&app);
+    preview_skip(&app);
+    assert_approver_can_review(&app, &api_environment);
 
-    let history = app.run(&["events", "history", "--aggregate", "order-7"]);
-    let parked: Vec<_> = history.lines().map(|line| line.contains("  parked")).collect();
-    assert_eq!(parked, [false, false, true, false], "{history}");
-
-    let misused = String::from_utf8(app.output(&["events", "show", "order-7"]).stderr).unwrap();
-    assert!(misused.contains("events history --aggregate"), "{misused}");
-
-    let shown = app.run(&["events", "show", "e-399"]);
-    assert!(shown.contains("events skip e-399") && !shown.contains("events requeue"), "{shown}");
-    let dry_run = [&["events", "requeue", "e-399", "--dry-run"][..], &REASON].concat();
-    let warning = String::from_utf8(app.output(&dry_run).stderr).unwrap();
-    assert!(warning.contains("would fail again"), "{warning}");
-
-    let skip = "events skip --all --failure INVALID_PAYLOAD --key deploy --no-input";
-    let preview = run_json(&app, EXIT_REJECTED, skip);
-    // 300 events of 100 aggregates (`scopes`) match, and 100 valid ones wait behind them.
-    assert_eq!(["matched", "scopes", "waiting"].map(|count| &preview[count]), [300, 100, 100]);
-
-    let with_typed_approval =
-        [&["bulk", "apply", "deploy", "--approval", "bob"][..], &REASON].concat();
-    let with_typed_approval = String::from_utf8(app.output(&with_typed_approval).stderr).unwrap();
-    assert!(
-        with_typed_approval.contains("An approval reference does not count"),
-        "{with_typed_approval}"
-    );
-
-    // The approver has no profile, so the suggested command must name the server too.
-    let (_, url) = api_environment.iter().find(|(name, _)| name == "COUNTERSIGN_SERVER").unwrap();
-    let mut list = app.command(&["bulk", "list", "--server", url]);
-    let list = list.envs(api_environment.clone()).env_remove("COUNTERSIGN_SERVER").output();
-    let list = String::from_utf8(list.unwrap().stdout).unwrap();
-    let [_, reference, _, reason] = REASON;
-    for part in [
-        "filter: failure INVALID_PAYLOAD",
-        "requested by local:",
-        &format!("{reason} ({reference})"),
-        &format!("audit list --subject deploy --server {url}"),
-    ] {
-        assert!(list.contains(part), "{part}\n{list}");
-    }
-
-    // The suggested review command, run locally, lists the selected events.
-    let review = list.lines().find_map(|line| line.strip_prefix("  review: countersign "));
-    let review = review.unwrap().split(" --server").next().unwrap().split(' ');
-    let review: Vec<_> = review.chain(["--limit", "1000"]).collect();
-    assert_eq!(app.run(&review).lines().count(), 300);
-
+    // A command that goes through the operator API runs as a second operator, `developer`.
     let as_approver = |step| {
         let mut command = app.command(&[&["bulk", step, "deploy"][..], &REASON].concat());
         command.envs(api_environment.clone()).output().unwrap()
@@ -280,6 +244,65 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
         status.contains("unresolved events: 0").then_some(())
     })
     .await;
+}
+
+/// Asserts that the commands show the invalid events, and advise a skip instead of a requeue.
+fn assert_commands_explain_the_failures(app: &TestApp) {
+    let causes = app.run(&["events", "causes"]);
+    assert!(causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"), "{causes}");
+
+    let history = app.run(&["events", "history", "--aggregate", "order-7"]);
+    let parked: Vec<_> = history.lines().map(|line| line.contains("  parked")).collect();
+    assert_eq!(parked, [false, false, true, false], "{history}");
+
+    let misused = String::from_utf8(app.output(&["events", "show", "order-7"]).stderr).unwrap();
+    assert!(misused.contains("events history --aggregate"), "{misused}");
+
+    let shown = app.run(&["events", "show", "e-399"]);
+    assert!(shown.contains("events skip e-399") && !shown.contains("events requeue"), "{shown}");
+    let dry_run = [&["events", "requeue", "e-399", "--dry-run"][..], &REASON].concat();
+    let warning = String::from_utf8(app.output(&dry_run).stderr).unwrap();
+    assert!(warning.contains("would fail again"), "{warning}");
+}
+
+/// Previews the bulk skip `deploy`, and asserts that `--approval` cannot replace a second operator.
+fn preview_skip(app: &TestApp) {
+    let skip = "events skip --all --failure INVALID_PAYLOAD --key deploy --no-input";
+    let preview = run_json(app, EXIT_REJECTED, skip);
+    // 300 events of 100 aggregates (`scopes`) match, and 100 valid ones wait behind them.
+    assert_eq!(["matched", "scopes", "waiting"].map(|count| &preview[count]), [300, 100, 100]);
+
+    let with_typed_approval =
+        [&["bulk", "apply", "deploy", "--approval", "bob"][..], &REASON].concat();
+    let with_typed_approval = String::from_utf8(app.output(&with_typed_approval).stderr).unwrap();
+    assert!(
+        with_typed_approval.contains("An approval reference does not count"),
+        "{with_typed_approval}"
+    );
+}
+
+/// Asserts that `bulk list` tells a remote approver what the skip does and how to review it.
+fn assert_approver_can_review(app: &TestApp, api_environment: &[(String, String); 2]) {
+    // The approver has no profile, so the suggested command must name the server too.
+    let (_, url) = api_environment.iter().find(|(name, _)| name == "COUNTERSIGN_SERVER").unwrap();
+    let mut list = app.command(&["bulk", "list", "--server", url]);
+    let list = list.envs(api_environment.clone()).env_remove("COUNTERSIGN_SERVER").output();
+    let list = String::from_utf8(list.unwrap().stdout).unwrap();
+    let [_, reference, _, reason] = REASON;
+    for part in [
+        "filter: failure INVALID_PAYLOAD",
+        "requested by local:",
+        &format!("{reason} ({reference})"),
+        &format!("audit list --subject deploy --server {url}"),
+    ] {
+        assert!(list.contains(part), "{part}\n{list}");
+    }
+
+    // The suggested review command, run locally, lists the selected events.
+    let review = list.lines().find_map(|line| line.strip_prefix("  review: countersign "));
+    let review = review.unwrap().split(" --server").next().unwrap().split(' ');
+    let review: Vec<_> = review.chain(["--limit", "1000"]).collect();
+    assert_eq!(app.run(&review).lines().count(), 300);
 }
 
 /// Without a terminal to confirm on, the command only saves and prints its preview. That preview

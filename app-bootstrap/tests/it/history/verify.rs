@@ -86,6 +86,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     wait_until_delivered(&app).await;
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_topic)").await;
 
+    // Through the operator API, the verification finds every event and is audited.
     let server = operator_api(&relay).await;
     assert_eq!(verify(&app, &server, &[]).counts, json!({ "found": 4500 }));
     assert_eq!(audit_details(&app, "verify_topic").await.len(), 1);
@@ -96,7 +97,8 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     let later = ["--since", "2999-01-01T00:00:00Z"];
     assert_eq!(verify(&app, &[], &later).counts, json!({}));
 
-    // The state that a process leaves when it dies halfway, once its lease has expired.
+    // Make the first report look as if its process had died halfway and its lease had expired.
+    // Resuming it must give the right count, whatever was counted before.
     let crashed = "UPDATE countersign.outbox_verification SET state = 'RUNNING', finished_at = NULL, found = 17, \
                    lease_until = clock_timestamp() WHERE since IS NULL RETURNING report_id";
     let crashed = &query_column(&app, crashed).await[0];
@@ -115,6 +117,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     app.kafka().configure(&[("retention.bytes", "1000000000")]).await;
     await_verify_counts(&app, json!({ "found": 4490, "expired": 10 })).await;
 
+    // Without the topic, every event is missing, and they are listed in order.
     app.kafka().delete().await;
     let Verified { counts, items } = verify(&app, &[], &["--limit", "5000"]);
     assert_eq!(counts, json!({ "missing": 4500 }));
@@ -122,7 +125,8 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     let named = items.iter().map(|item| item["eventId"].as_str().unwrap().to_owned());
     assert!(named.eq((1..=4500).map(|number| format!("e-{number}"))));
 
-    // Even a new topic whose log starts behind the acknowledged offsets explains nothing.
+    // In a new topic, retention explains nothing, even if its log starts after the acknowledged
+    // offsets. Ten filler records are written and deleted, and one has e-7's id with another value.
     app.create_topic(&app.topic, PARTITIONS).await;
     app.kafka().configure(&[("retention.bytes", "1000000000")]).await;
     for _ in 0..10 {
@@ -134,6 +138,8 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     let Verified { counts, items } = verify(&app, &[], &[]);
     assert_eq!(counts, json!({ "missing": 4499, "different": 1 }));
     assert_eq!((&items[6]["eventId"], &items[6]["problem"]), (&json!("e-7"), &json!("DIFFERENT")));
+
+    // The verifications leave no working rows behind.
     wait_for(&app, "NOT EXISTS (SELECT FROM countersign.outbox_verification_expected)").await;
 
     let unknown = app.output(&["outbox", "verify", "--destination", "nowhere"]);
@@ -159,7 +165,8 @@ async fn verifies_every_wire_format() {
 
     let relay = app.serve();
 
-    // Send one event and one tombstone in each of four formats.
+    // Send one event and one tombstone in each of four formats. `append_full` appends an event with
+    // every optional field, and takes its id, here the format's name.
     let mut previous = "envelope";
     for (sequence, format) in
         (1..).zip(["envelope", "payload", "cloudevents", "cloudevents-structured"])
@@ -173,7 +180,7 @@ async fn verifies_every_wire_format() {
     wait_until_delivered(&app).await;
     assert_eq!(verify(&app, &[], &[]).counts, json!({ "found": 8 }));
 
-    // The `record` format needs a topic of its own.
+    // In the `record` format, the payload spells out the Kafka record. It needs a topic of its own.
     // Its records have no id, and two of them are identical.
     assert_eq!(relay.stop().await, Some(0));
 

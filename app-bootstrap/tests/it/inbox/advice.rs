@@ -3,7 +3,8 @@
 //!
 //! Five failing aggregates open the circuit breaker, which then sends only probe requests.
 //! `append(&app, prefix, n, k)` appends `n` events that cycle through `k` aggregates, named
-//! `prefix-0`, `prefix-1` and so on.
+//! `prefix-0`, `prefix-1` and so on. `receiver.answer` chooses each status line from the event's
+//! aggregate and the number of earlier requests.
 
 use super::topics::fixture::{await_subscription, query_column, run_audited};
 use crate::app::{TestApp, eventually};

@@ -75,6 +75,7 @@ async fn only_a_replay_sends_a_dead_letter_again() {
     append(&app, "order-2").await;
     await_row_count(&app, "inbox_consumption", 1).await;
     let attempts = requests_for(&receiver, "order-1");
+    // Keep the first process's log. It must name the event when it is retried and dead-lettered.
     let log = serving.log();
     serving.stop().await;
 
@@ -161,7 +162,8 @@ async fn a_rust_consumer_repeats_no_dead_letter_after_a_lost_commit() {
     settings.dead_letter_topic = Some(dead_letter_topic(&app));
     let _relay = app.serve();
 
-    // The commit is lost only afterwards, so keep the consumer from acting on it.
+    // The consumer deletes its decisions once Kafka has the commit. The test undoes that commit
+    // only afterwards, so prevent the deletion, as if the commit had never succeeded.
     sql(&app, "CREATE RULE keep AS ON DELETE TO countersign.inbox_decision DO INSTEAD NOTHING")
         .await;
 

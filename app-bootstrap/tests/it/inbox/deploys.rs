@@ -68,6 +68,7 @@ async fn adding_a_contract_loses_no_event() {
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
     std::fs::write(app.path().join("new.toml"), profile.replace(NARROW, WIDE)).unwrap();
 
+    // Start the new replica, and then append 60 events that only it accepts.
     let _new = app.serve_with("new.toml", &[TestApp::SHORT_INTERVALS]);
     await_row_count(&app, "inbox_filter", 2).await;
     let paid = format!(
@@ -107,6 +108,9 @@ async fn rust_consumer_waits_for_a_peer_until_it_has_stopped() {
     await_healthy(&app).await;
 }
 
+/// A filter is *closed* once `until_offsets` records where it stopped applying, and is stale if no
+/// replica has renewed it lately.
+///
 /// If both filters are stale, all replicas were down, so the wide filter stays open. If only the
 /// wide filter is stale, the deploy was rolled back, so that filter is closed.
 #[tokio::test(flavor = "multi_thread")]
@@ -148,11 +152,13 @@ async fn a_replica_leaves_a_peers_stored_record_in_backoff() {
     billing.receives(1).await;
     assert_eq!(old.stop().await, Some(0));
 
+    // A stored record without a failure class (`trouble`) is still waiting for its retry.
     let retrying = "SELECT event_id FROM countersign.inbox_hold WHERE trouble IS NULL";
     assert_eq!(query_column(&app, retrying).await, ["paid"]);
 }
 
-/// A log has one partition, so a holder that waited for its peer would stop every key.
+/// A log has one partition, which one replica holds. If that replica waited for its peer, it would
+/// stop every key, so it hands the log to the new replica (the canary).
 #[tokio::test(flavor = "multi_thread")]
 async fn the_holder_of_a_log_yields_to_a_canary_that_accepts_more() {
     let app = super::log::app().await;

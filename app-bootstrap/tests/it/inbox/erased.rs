@@ -2,7 +2,8 @@
 //! erased event, although the topic or the consumer's memory may still have it.
 //!
 //! The subject of an erasure is here one aggregate. `append_order` takes an event id, an aggregate
-//! and the customer's name. `Revenue` is a Rust consumer.
+//! and the customer's name. `Revenue` is a Rust consumer. `erase` requests, approves and applies an
+//! erasure that also discards undelivered events. `inbox_consumption` lists the applied events.
 
 use super::copies::assert_rejected;
 use super::rust_consumer::{Revenue, configuration};
@@ -17,6 +18,7 @@ use rdkafka::consumer::Consumer as _;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
+// Each of these runs twice: with Kafka as the broker, and with PostgreSQL.
 on_both_brokers!(
     a_busy_subscription_posts_nothing_that_it_has_read_ahead,
     unread_events_are_erased_only_when_told_to_and_then_never_posted,
@@ -130,6 +132,7 @@ async fn a_replay_skips_an_erased_dead_letter() {
     let _serving = app.serve_fast();
     append_order(&app, "erased", "a", "Secret Name").await;
     append_order(&app, "kept", "b", "Public Name").await;
+    // Wait until both are in the dead-letter topic.
     read(&app, &topic, 2);
     erase(&app, "--aggregate a").await;
 

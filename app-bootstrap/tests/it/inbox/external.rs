@@ -38,7 +38,8 @@ impl Reader {
 
     pub(crate) async fn of(app: TestApp, settings: &str) -> Self {
         let billing = Billing::subscribe(&app, &settings.replace("TOPIC", &app.topic)).await;
-        // The destination's `topic` line becomes the subscription's.
+        // Turn the profile into a consumer's. Without the destination's heading, its `topic` line
+        // belongs to the subscription above it. The folder `messaging` has the outbox's contracts.
         app.edit("[destinations.shop-events]", "");
         app.edit(OWN_SOURCE, "");
         std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
@@ -124,6 +125,7 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
         ["external.record", "external.tombstone", "external"]
     );
 
+    // Each body must be a valid envelope.
     for body in &bodies {
         contracts::decode(body.to_string().as_bytes()).unwrap();
     }
@@ -186,6 +188,7 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
     });
     reader.produce_numbered(3, 1).await;
 
+    // The record is rejected and dead-lettered. Its replay must show the receiver the same id.
     let _serving = app.serve();
     crate::wire::read(app, &dead, 1);
     await_row_count(app, "inbox_hold", 0).await;
@@ -213,6 +216,7 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
     app.edit(OWN_SOURCE, &format!("topic = '{}'", app.topic));
     let bodies = accept_and_record_bodies(&billing);
     let _serving = app.serve_fast();
+    // This row shows that the subscription has started.
     await_row_count(&app, "inbox_filter", 1).await;
 
     // The inbox loses every event.
@@ -233,6 +237,7 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
 async fn records_with_equal_values_are_delivered_and_skipped_separately() {
     let reader = Reader::new("id = 'offset'").await;
     let app = &reader.app;
+    // An external record's sequence is its offset.
     reader.billing.respond(|body| if body["aggregate"]["sequence"] == 0 { 422 } else { 200 });
 
     // Three records for each of 26 keys.
@@ -294,6 +299,8 @@ async fn needs_only_a_principal_that_can_read() {
 
     let reader = Reader::of(app, "id = 'json:/n'\nstart = 'latest'").await;
     let (app, (user, password)) = (&reader.app, USERS[0]);
+
+    // Grant access to the subscription's default consumer group, and only Read on the topic.
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
     grant_group(brokers.controller(), user, &query_column(app, group).await[0]);
     grant(brokers.controller(), user, &app.topic, &[Operation::Read]);

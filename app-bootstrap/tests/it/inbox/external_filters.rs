@@ -39,6 +39,7 @@ async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
     let bodies = bodies.lock().unwrap();
 
     for (offset, (_, headers, expected)) in cases.iter().enumerate() {
+        // An external record's sequence is its offset.
         let outcome = if bodies.iter().any(|body| body["aggregate"]["sequence"] == offset) {
             Delivered
         } else if held.contains(&offset.to_string()) {

@@ -60,10 +60,11 @@ async fn reconciliation_reads_little_for_a_paused_subscription() {
     let serving = app.serve_fast();
     await_row_count(&app, "inbox_partition", 1).await;
     run_audited(&app, "subscriptions pause billing");
+    // The partition reports a reason for not advancing once the pause has taken effect.
     await_row_count(&app, "inbox_partition WHERE reason IS NOT NULL", 1).await;
 
     // Wait until reconciliation expects all 2,000 events for `billing`, and none for the
-    // destination, whose `consumer_id` is empty.
+    // destination, whose `consumer_id` is empty. `in_transit` lists the events that it expects.
     append(&app, "order", 2_000, 100).await;
     let awaited = "outbox_account WHERE consumer_id = 'billing' AND cardinality(in_transit) = 2000";
     await_row_count(&app, awaited, 1).await;

@@ -43,6 +43,7 @@ async fn await_status_text(app: &TestApp, text: &str) {
 /// Five aggregates, each with a poison message and then ten good events.
 async fn five_rejections(app: &TestApp, receiver: &Receiver) {
     append(app, "order", 5, 5).await;
+    // The five events so far are the poison messages. Their sequences are unique in the outbox.
     let poison =
         query_column(app, "SELECT aggregate_sequence::text FROM countersign.outbox_event").await;
     receiver.answer_by_sequence(move |sequence| {
@@ -175,12 +176,14 @@ pub(crate) async fn a_record_that_was_retried_too_early_is_counted_and_retried_a
     let record = first_retrying(&app);
     run_audited(&app, &format!("inbox hold {record}"));
     run_audited(&app, &format!("inbox retry {record}"));
+    // `released` marks a held record that an operator has retried.
     await_row_count(&app, "inbox_hold WHERE released AND retry_at > now()", 1).await;
 
     let status = await_status_problems(&app, &["RECORDS_HELD"]).await;
     let counts = &status["subscriptions"][0];
     assert_eq!([&counts["held"], &counts["retrying"], &counts["stored"]], [1, 0, 2]);
 
+    // `inbox_bulk_item` lists the records that a bulk action has selected.
     app.output(&[&["inbox", "skip", "--all"][..], &REASON].concat());
     await_row_count(&app, "inbox_bulk_item", 0).await;
 
@@ -203,6 +206,7 @@ pub(crate) async fn delivery_resumes_beside_a_probe_that_hangs() {
     serving.logged("the circuit breaker is open").await;
     await_row_count(&app, "inbox_hold", 8).await;
 
+    // The guard keeps a request from arriving between the count and the new script.
     let hung_index = {
         let requests = receiver.requests();
         let next = requests.len();

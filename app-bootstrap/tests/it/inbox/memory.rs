@@ -91,12 +91,12 @@ async fn a_slow_receiver_with_sixty_partitions_raises_no_alert() {
     await_status_problems(&app, &[]).await;
 }
 
-/// Small records fit beside the backlog in one response.
+/// Records for the other partitions that fit beside the backlog in one fetch response.
 fn small_records() -> Backlog {
     Backlog::new("late", 1..24, 1)
 }
 
-/// These do not, so the backlog's partition must be paused.
+/// Records that do not fit beside the backlog, so that its partition must be paused.
 fn large_records() -> Backlog {
     Backlog { bytes: 200_000, ..Backlog::new("late", 1..3, 1) }
 }
@@ -175,6 +175,7 @@ async fn a_slow_key_borrows_unused_memory_and_returns_it() {
     }
     let addresses = receivers.each_ref().map(|receiver| receiver.address);
     let app = app(1, &addresses, "consumer-memory = 8000000", "timeout = '5m'").await;
+    // Writes this many records of the slow key, and then one of a key with the prefix `other`.
     let slow_then_other = |records, other| {
         Backlog { keys: 1, ..Backlog::new("slow", 0..1, records) }.write(&app);
         Backlog::new(other, 0..1, 1).write(&app);

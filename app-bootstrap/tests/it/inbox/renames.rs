@@ -70,8 +70,8 @@ async fn deliver(app: &TestApp, events: usize, total: usize) -> String {
     query_column(app, "SELECT group_id FROM countersign.inbox_subscription").await.remove(0)
 }
 
-/// Does what a subscription does some seconds after Kafka has committed its offsets. Only its
-/// position then keeps it from posting a dead letter again.
+/// Deletes the subscription's memory of its dead letters, as it does itself some seconds after
+/// Kafka has committed its offsets. Only those offsets then keep it from posting one again.
 async fn forget_dead_letters(app: &TestApp) {
     sql(app, "DELETE FROM countersign.inbox_decision").await;
 }
@@ -163,6 +163,8 @@ async fn a_restored_dump_takes_a_group_of_its_name_and_resumes_at_its_checkpoint
     receiver.subscribe(&copy, "billing", "");
     let group = former.replace(&original.topic, &copy.topic);
 
+    // A copy delivers nothing until it is claimed. It then posts only event 4, which followed the
+    // dump.
     run_audited(&copy, "outbox claim --approval CHG-1");
     let serving = copy.serve_fast();
     await_row_count(&copy, "inbox_partition WHERE next_offset = 4", 1).await;
@@ -170,6 +172,7 @@ async fn a_restored_dump_takes_a_group_of_its_name_and_resumes_at_its_checkpoint
     assert_eq!(accepted_sequences(&receiver), [4]);
     assert_eq!(audit_details(&copy, "group_changed").await, [json!({"from": former, "to": group})]);
 
+    // The original delivers events 5 and 6, and a newer dump replaces the copy.
     let serving = original.serve_fast();
     deliver(&original, 2, 6).await;
     serving.stop().await;

@@ -114,7 +114,8 @@ async fn a_finished_replay_no_longer_says_that_it_is_stalled() {
     let (_serving, receiver) = subscribe_late(&app, 3, "retry-schedule = ['10ms']").await;
     count_replay(&app).await;
 
-    // A report of progress would clear the stall, so this keeps it until the replay finishes.
+    // `trouble` has the reason why a replay is stalled. A report of progress would clear it, so
+    // this trigger keeps it set until the replay finishes.
     let stall = "CREATE FUNCTION public.stall() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
                  NEW.trouble := 'a passing outage'; RETURN NEW; END $$; \
                  CREATE TRIGGER stall BEFORE UPDATE ON countersign.inbox_replay FOR EACH ROW \

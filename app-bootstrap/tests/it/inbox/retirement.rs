@@ -27,7 +27,8 @@ on_both_brokers!(
     unread_events_are_abandoned_only_on_request,
 );
 
-/// `billing` has applied five events and has not read ten. No process runs. Returns its group.
+/// Leaves `billing` with five applied events and ten unread ones, and no process running. Returns
+/// its receiver and its consumer group.
 async fn fall_behind(app: &TestApp) -> (Billing, String) {
     let billing = Billing::subscribe(app, "").await;
     let serving = app.serve_fast();
@@ -147,11 +148,13 @@ pub(crate) async fn reports_a_removed_subscription_and_discards_its_records() {
     let line = await_subscription(&app, json!({"state": "INACTIVE", "stored": 3})).await;
     assert!(line["reason"].to_string().contains("subscriptions retire"));
 
+    // Retiring needs an approval and a known name.
     assert!(assert_rejected(&app, "subscriptions retire billing").contains("approval"));
     let misspelt = "subscriptions retire biling --approval CHG-1";
     assert!(assert_rejected(&app, misspelt).contains("No subscription named biling"));
 
-    // The receiver's response is stored with the held record.
+    // The receiver's response, `billing body`, is stored with the held record. Retiring deletes it,
+    // and marks the three records as finished in the inbox (`inbox_consumption`).
     assert!(dump_contains(&app, "billing body"));
 
     run_audited(&app, RETIRE);
@@ -172,6 +175,8 @@ pub(crate) async fn reports_a_removed_subscription_and_discards_its_records() {
         crate::wire::sql(&app, &retention).await;
         await_row_count(&app, "inbox_consumption", remaining_rows).await;
     }
+
+    // The cleanup records that it has deleted this subscription's inbox rows.
     await_row_count(&app, "inbox_forgotten WHERE consumer_id = 'billing'", 1).await;
 }
 
@@ -192,6 +197,7 @@ async fn transfers_the_records_of_a_renamed_subscription_in_order() {
     let about = await_finding(&app, "SUBSCRIPTION_UNSERVED").await["about"].clone();
     assert_eq!(about, "subscription billing");
 
+    // Wait until the new subscription has started on the topic too.
     await_row_count(&app, "inbox_subscription WHERE topic_id IS NOT NULL", 2).await;
     run_audited(&app, &transfer);
     assert_eq!(audit_details(&app, "retire_subscription").await[0]["transferred"], 3);

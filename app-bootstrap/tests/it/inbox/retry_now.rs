@@ -29,12 +29,15 @@ pub(crate) async fn retries_one_record_and_then_the_subscription_in_key_order() 
 
     // Three records are retrying, one for each key, and the oldest was stored three hours ago.
     assert_eq!(columns[5..], ["3", "3", "h"], "{status}");
+
+    // The console links to the form for a retry.
     let server = operator_api(&serving).await;
     let form = "/console/actions/retry_now?name=billing";
     assert!(http_get(&server, "/console/inbox").contains(&format!("href=\"{form}\"")));
     assert!(http_get(&server, form).contains("value=\"billing\""));
 
-    // A premature retry does not use up the last attempt.
+    // A premature retry does not use up the last attempt: each record fails a second time, and goes
+    // back into its backoff instead of being held with a failure class (`trouble`).
     run_audited(&app, "subscriptions retry billing");
     let failed_again = "inbox_hold WHERE jsonb_array_length(failures) = 2 AND trouble IS NULL AND retry_at > now() + interval '9 hours'";
     await_row_count(&app, failed_again, 3).await;
@@ -49,6 +52,7 @@ pub(crate) async fn retries_one_record_and_then_the_subscription_in_key_order() 
     await_row_count(&app, "inbox_hold", 6).await;
     billing.receives(3).await;
 
+    // Retry the other two keys through the operator API.
     let remotely = |command: &str| {
         let mut command = app.command(&command.split(' ').chain(REASON).collect::<Vec<_>>());
         let output = command.envs(server.clone()).output().unwrap();

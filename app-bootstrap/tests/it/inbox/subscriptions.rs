@@ -85,6 +85,7 @@ pub(crate) async fn delivers_every_event_and_holds_a_rejected_one() {
     // A held record is reported, but stops none of the process's roles.
     assert_eq!(held["stops"], serde_json::json!([]), "{held}");
 
+    // The metrics count one held record and four applied ones.
     let metrics = eventually("it is counted", async || {
         let page = get(&address, "/metrics")?;
         let held =
@@ -95,6 +96,7 @@ pub(crate) async fn delivers_every_event_and_holds_a_rejected_one() {
     let applied = metrics.lines().find(|line| line.contains("outcome=\"APPLIED\""));
     assert!(applied.is_some_and(|line| line.ends_with(" 4")), "{metrics}");
 
+    // The list starts with the record's name, and `inbox show` suggests a retry.
     let listed = app.run(&["inbox", "list"]);
     let (record, _) = listed.split_once(' ').unwrap();
     let printed_status = app.run(&["inbox", "show", record]);
@@ -109,6 +111,7 @@ pub(crate) async fn delivers_every_event_and_holds_a_rejected_one() {
         assert!(!mistyped.status.success(), "`{suffix}` was dropped");
     }
 
+    // A skip is rejected without an approval, and empties the list with one.
     let audit_flags = ["--reference", "INC-1", "--reason", "nobody needs it"];
     let skip = [&["inbox", "skip", record][..], &audit_flags].concat();
     assert_eq!(app.output(&skip).status.code(), Some(EXIT_REJECTED), "without an approval");

@@ -41,7 +41,7 @@ async fn holds_a_twin_and_drops_a_duplicate() {
     wait_for_offset(app, 4).await;
     assert_eq!(collision_offsets(&reader).await, ["2", "3"]);
 
-    // An earlier release stored no hash of the key and type.
+    // `twin_hash` is the inbox's hash of the key and type. An earlier release stored none.
     // Without it, a twin is dropped as a duplicate.
     sql(app, "UPDATE countersign.inbox_consumption SET twin_hash = NULL").await;
     reader.send(b"third", VALUE, &[]).await;

@@ -16,6 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// The condition for [`wait_for_stored`] that counts every stored record.
+const ANY_RECORD: &str = "true";
+
 async fn subscribed(settings: &str) -> (TestApp, Arc<Receiver>) {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     receiver.subscribe(&app, "billing", settings);
@@ -53,6 +56,7 @@ pub(crate) async fn slow_subscriptions_run_in_parallel_within_the_connection_lim
     assert_eq!(receiver.requests().len(), 4 * 32);
 
     // Requests in flight at shutdown are recorded, so the next process does not repeat them.
+    // The receiver answers them once the relay has given up its partitions (lanes).
     let release = async {
         eventually("the shutdown begins", async || {
             (count_rows(&app, "countersign.outbox_lane WHERE owner IS NOT NULL").await == 0)
@@ -109,11 +113,12 @@ pub(crate) async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
 
     receiver.accepts(healthy).await;
     receiver.assert_each_once_in_order();
-    wait_for_stored(&app, "true", 500).await;
+    wait_for_stored(&app, ANY_RECORD, 500).await;
     wait_for_stored(&app, r#"failures @> '[{"status": 422, "excerpt": "private text"}]'"#, 200)
         .await;
 
-    // The receiver's response body is stored with the failures, but must not be logged.
+    // The receiver's response body, `private text`, is stored with the failures, but must not be
+    // logged.
     assert!(!relay.log().contains("private text"));
 }
 
@@ -161,7 +166,7 @@ pub(crate) async fn a_throttled_customer_does_not_starve_the_others() {
     receiver.assert_each_once_in_order();
 
     // The throttled events of all three bursts.
-    wait_for_stored(&app, "true", 60).await;
+    wait_for_stored(&app, ANY_RECORD, 60).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,7 +192,7 @@ pub(crate) async fn flapping_and_failing_receivers_need_no_operator() {
         receiver.accepts(total).await;
     }
 
-    wait_for_stored(&app, "true", 0).await;
+    wait_for_stored(&app, ANY_RECORD, 0).await;
     receiver.assert_each_once_in_order();
 }
 
@@ -214,7 +219,7 @@ pub(crate) async fn retry_after_pauses_every_key() {
     let _relay = app.serve();
 
     // The other keys arrive during the pause, and find every request slot free.
-    wait_for_stored(&app, "true", 1).await;
+    wait_for_stored(&app, ANY_RECORD, 1).await;
     append(&app, "order", 19, 19).await;
     receiver.accepts(20).await;
 
@@ -241,6 +246,7 @@ async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
     wait_for_stored(&app, "attempts = 2 AND retry_at > now() + '50 minutes'", 1).await;
     assert_eq!(relay.stop().await, Some(0));
 
+    // End the one-hour backoff.
     app.connect()
         .await
         .execute("UPDATE countersign.inbox_hold SET retry_at = now()")
@@ -249,7 +255,7 @@ async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
 
     let _relay = app.serve();
     receiver.accepts(1).await;
-    wait_for_stored(&app, "true", 0).await;
+    wait_for_stored(&app, ANY_RECORD, 0).await;
     assert_eq!(
         Vec::from_iter(receiver.requests().iter().map(|request| request.sequence)),
         [1, 1, 1, 2]
@@ -299,8 +305,9 @@ pub(crate) async fn sends_credentials_and_headers_without_showing_them() {
 
 on_both_brokers!(an_event_that_was_in_flight_during_a_failover_is_sent_again);
 
-/// A receiver that shares the database may have lost its commit. Rewriting `inbox_partition` starts a
-/// new epoch, as a failover does.
+/// A receiver that shares the database may have lost its commit in a failover, so its answer to a
+/// request from before cannot be trusted. Rewriting the table `inbox_partition` looks like a
+/// failover to the subscription.
 async fn an_event_that_was_in_flight_during_a_failover_is_sent_again(app: TestApp) {
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");

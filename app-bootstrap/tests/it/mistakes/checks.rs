@@ -14,7 +14,7 @@ use crate::relay::scale::http_get;
 use std::time::Duration;
 
 /// Runs a command that must succeed, and returns its warnings.
-fn stderr(app: &TestApp, command: &str) -> String {
+fn run_for_warnings(app: &TestApp, command: &str) -> String {
     let output = app.output(&Vec::from_iter(command.split(' ')));
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{command}: {text}");
@@ -24,13 +24,13 @@ fn stderr(app: &TestApp, command: &str) -> String {
 /// Adds a contract version whose schema is inferred from the sample payload.
 fn add_contract(app: &TestApp, flags: &str, sample: &str) {
     std::fs::write(app.path().join("sample.json"), sample).unwrap();
-    stderr(app, &format!("contracts add --sample sample.json {flags}"));
+    run_for_warnings(app, &format!("contracts add --sample sample.json {flags}"));
 }
 
 /// Subscribes `audit` to another contract, and then `billing` to `shop.order.placed`.
 fn subscribe_two(app: &TestApp, receiver: &Receiver) {
     add_contract(app, "--name shop.order.paid --to shop-events --aggregate order", r#"{"a": 1}"#);
-    stderr(app, "contracts publish");
+    run_for_warnings(app, "contracts publish");
     receiver.subscribe(app, "audit", "");
     app.edit("[\"shop.order.placed\"]", "[\"shop.order.paid\"]");
     receiver.subscribe(app, "billing", "");
@@ -52,14 +52,16 @@ async fn lock_and_publish_warn_once_of_an_incompatible_version() {
     // Version 2 of `paid` is compatible. That of `placed` is not, because `total` becomes a number.
     add_contract(&app, "--name shop.order.paid --version 2", r#"{"a": 2}"#);
     add_contract(&app, "--name shop.order.placed --version 2", r#"{"total": 19.9}"#);
+
+    // Each command warns only on its first run, and names the subscriptions that it knows of.
     for (command, names) in
         [("contracts lock", "shipping"), ("contracts publish", "billing, shipping")]
     {
-        let warnings = stderr(&app, command);
+        let warnings = run_for_warnings(&app, command);
         let verdict = "warning: shop.order.placed.v2 is not backward compatible with version 1: ";
         assert_mentions(&warnings, &[verdict, &format!("will receive it: {names}. Update")]);
         assert!(!warnings.contains("shop.order.paid"), "{warnings}");
-        assert!(!stderr(&app, command).contains("compatible"), "{command}");
+        assert!(!run_for_warnings(&app, command).contains("compatible"), "{command}");
     }
 }
 

@@ -29,6 +29,7 @@ async fn an_append_before_publishing_fails_with_a_hint() {
         assert_mentions(error.hint().unwrap(), &["`countersign contracts publish`"]);
     }
 
+    // The `psql` line that `init` suggests must fail visibly too.
     let instructions = app.run(&["init", "other"]);
     let psql = instructions.lines().find(|line| line.contains("psql")).unwrap();
     let mut shell = Command::new("sh");
@@ -65,6 +66,7 @@ async fn the_documented_casts_append_and_show_says_that_no_relay_runs() {
     let app = TestApp::ready().await;
     let sample = fs::read_to_string(app.path().join("append.sql")).unwrap();
     let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/clients.md");
+    // Each text has one example with `json_build_object`, which may be commented out.
     for text in [sample, fs::read_to_string(guide).unwrap()] {
         let line = text.lines().find(|line| line.contains("json_build_object")).unwrap();
         execute(&app, line.trim_start_matches("-- ")).await.unwrap();
@@ -82,9 +84,10 @@ async fn serve_names_unused_partitions_and_accepts_spaces_after_a_signing_secret
     let app = TestApp::migrated().await;
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
+    // Add a space and a tab to the end of the signing secret.
     app.edit("LaLaSw\"", "LaLaSw \\t\"");
 
-    // Like `dev`, this assumes one partition.
+    // Like `dev`, publishing without asking Kafka assumes that the topic has one partition.
     app.run(&["contracts", "publish", "--offline"]);
     let relay = app.serve_fast();
     receiver::append(&app, "order", 1, 1).await;
@@ -110,6 +113,8 @@ async fn a_command_from_the_log_of_serve_acts_on_its_deployment_beside_another_p
     let relay = logging.spawn(&["serve"], &[]);
     relay.logged("--use-added-partitions").await;
 
+    // Run the suggested command in the other deployment's folder, where it must not use that
+    // profile.
     let log = relay.log();
     let command = log.split('`').find(|part| part.contains("--use-added-partitions")).unwrap();
     let mut shell = Command::new("bash");

@@ -125,6 +125,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     // Only each aggregate's first event arrives, because its second one blocks the rest.
     billing.receives(25).await;
 
+    // `status` suggests a command that names the cause, and a requeue is refused.
     let problem = await_contract_failing(&app, 50).await;
     assert_eq!(problem["runbook"], "runbooks/CONTRACT_FAILING.md");
     let causes = shell.output(problem["next"][0]["command"].as_str().unwrap());
@@ -148,6 +149,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     schema["properties"]["coupon"] = json!({ "type": "string" });
     std::fs::write(app.path().join("v2.json"), schema.to_string()).unwrap();
 
+    // The runbook's commands replace the 50 invalid events with events of version 2.
     let known = [("SCHEMA", "v2.json"), ("CONTRACT", contract), ("VERSION", "2")];
     shell.variables.extend(known.map(|(name, value)| (name, value.to_owned())));
     let printed = shell.follow("CONTRACT_FAILING");
@@ -158,7 +160,15 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     billing.assert_order();
     shell.verify_recovery().await;
 
-    // A republish sends an aggregate by position, so it keeps the order too.
+    assert_republish_keeps_the_order(&app, &shell).await;
+    discard_the_next_bad_deploy(&app, &mut shell).await;
+
+    billing.receives(150).await;
+    shell.verify_recovery().await;
+}
+
+/// Republishes `order-1`, whose replacement events must be in the same places as the first time.
+async fn assert_republish_keeps_the_order(app: &TestApp, shell: &Shell<'_>) {
     let republish = "countersign events republish --aggregate order-1 --no-input --reference INC-1 --reason check";
     assert!(shell.output(republish).status.success());
 
@@ -171,22 +181,22 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
 
     let verified = shell.output("countersign outbox verify --destination shop-events");
     assert!(verified.status.success(), "{verified:?}");
+}
 
-    // The next deploy's payloads are wrong, so its events are exported and skipped.
-    append(&app, 6, "{}").await;
-    append(&app, 7, VALID).await;
-    await_contract_failing(&app, 25).await;
+/// Appends an invalid and a valid event to each aggregate. The invalid payloads cannot be saved, so
+/// the runbook exports and skips those events.
+async fn discard_the_next_bad_deploy(app: &TestApp, shell: &mut Shell<'_>) {
+    append(app, 6, "{}").await;
+    append(app, 7, VALID).await;
+    await_contract_failing(app, 25).await;
     shell.follow("Discard invalid events");
     let exported = std::fs::read_to_string(app.path().join("events.jsonl")).unwrap();
     assert_eq!(exported.lines().filter(|line| line.contains(r#"\"eventId\":\"e-6-"#)).count(), 25);
-
-    billing.receives(150).await;
-    shell.verify_recovery().await;
 }
 
-/// Events past their requeue horizon are replaced by new events with the same sequence and the next
-/// event index. A replacement has a new id, which inboxes cannot deduplicate, so `sent` is left out
-/// because it may have reached Kafka.
+/// Events past their requeue horizon (the period in which they may be sent, here seven days) are
+/// replaced by new events with the same sequence and the next event index. A replacement has a new
+/// id, which inboxes cannot deduplicate, so `sent` is left out because it may have reached Kafka.
 #[tokio::test(flavor = "multi_thread")]
 async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     let app = TestApp::ready().await;
@@ -201,7 +211,8 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     relay.stop().await;
 
     // The relay died before it recorded the acknowledgement, and none ran for nine days. Remove
-    // the batch's result from `outbox_window`, and put the event back in the queue.
+    // the batch's result from `outbox_window`, and put the event back in the queue. The queue
+    // row's first column selects one of the queue table's eight partitions by the position.
     let unacknowledged = "
         DELETE FROM countersign.outbox_window WHERE phase <> 'OPENED';
         DELETE FROM countersign.outbox_waiting;

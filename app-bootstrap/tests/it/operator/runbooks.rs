@@ -42,6 +42,7 @@ fn words(line: &str) -> Vec<String> {
 
 /// The commands in the code blocks of a folder's pages.
 fn commands(folder: &str) -> Vec<Vec<String>> {
+    // A line with ` = ` is a setting, such as a dependency in a manifest, and not a command.
     let is_command = |line: &&str| line.starts_with("countersign ") && !line.contains(" = ");
     pages(folder).concat().lines().filter(is_command).map(words).collect()
 }
@@ -78,6 +79,7 @@ fn every_documented_command_parses() {
 fn commands_in_sentences_are_complete() {
     let (mut checked, mut errors) = (0, Vec::new());
     for page in FOLDERS.map(pages).concat() {
+        // Splitting at the fences gives prose and code blocks in turn.
         let prose: String = page.split("```").step_by(2).collect();
         let parts: Vec<_> = prose.split('`').collect();
 

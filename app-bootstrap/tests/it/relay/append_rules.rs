@@ -67,6 +67,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     let (_, output) = run_as(&app, "operator", &["contracts", "publish"]);
     assert!(output.contains("`sequence`: must be `required`"), "{output}");
 
+    // Until they are published, `preflight` reports the two rules, and appends ignore them.
     set_sequence("required");
     configure(&app, "unvalidated-payloads = \"refuse\"");
     let (_, output) = run_as(&app, "relay", &["preflight"]);
@@ -85,6 +86,8 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
 
     let (succeeded, output) = run_as(&app, "relay", &["preflight"]);
     assert!(succeeded, "{output}");
+
+    // Only `PLACED` requires a sequence, and both contracts require the schema's hash.
     for (contract, sequence, schema_hash, expected) in [
         (PLACED, None, SchemaHash::Omitted, &["sequence", "schema_sha256"][..]),
         (PLACED, None, SchemaHash::Passed, &["sequence"]),
@@ -100,6 +103,8 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
         );
     }
 
+    // This prefix marks the contract of an application's own outbox table that the relay has
+    // adopted. Its rows are not validated, so the destination cannot require that.
     let adopted = format!("{}orders", application_core::debezium::adopt::CONTRACT_PREFIX);
     add_contract(&app, &adopted, "");
     let (_, output) = run_as(&app, "operator", &["contracts", "publish"]);
@@ -129,6 +134,7 @@ async fn a_published_setting_turns_the_aggregates_lock_off_and_on() {
         let (_, output) = run_as(&app, "operator", &["contracts", "publish"]);
         output
     };
+    // Whether an append to an aggregate waits for another transaction that has appended to it.
     let second_writer_waits = async || {
         let (mut first, mut second) = (app.connect().await, app.connect().await);
         let append =

@@ -19,6 +19,7 @@ async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
     let key = STANDARD.encode([&DER_PREFIX, signing_key.public_key().as_ref()].concat());
 
     let cluster = tokio::task::block_in_place(|| app.admin().inner().fetch_cluster_id(LIMIT));
+    // Writes the evidence for this partition count, and its signature.
     let sign = |partitions: i32| {
         let evidence = json!({
             "environment": "development",

@@ -180,7 +180,7 @@ async fn backs_off_from_brokers_that_close_every_connection() {
     println!("{rate:.1} connections a second from {clients} clients");
 
     // A client has two addresses, and makes its first few attempts at each in quick succession.
-    // Without backoff, it makes 20.
+    // The limit is six attempts a second for each client. Without backoff, it makes 20.
     assert!(rate > 0.0 && rate < 6.0 * clients as f64, "{rate}, {clients}");
 
     for proxy in [&cluster.listed, &cluster.leader] {

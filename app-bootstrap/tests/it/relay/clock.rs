@@ -35,9 +35,9 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
     let worker = Worker::new(&app, 1, "a");
     worker.renew().await;
 
-    // These deadlines were set while the clock was ten minutes fast. `a` is a command with a
-    // 30-second lease, `b` is due in an hour, `c` is never due, and `report` has a lease of a
-    // minute.
+    // These deadlines were set while the clock was ten minutes fast. `command_pending` has clients'
+    // unfinished commands: `a` has a 30-second lease, `b` is due in an hour, and `c` is never due.
+    // `report` is a verification of the topic, with a lease of a minute.
     let set_before_the_step = "SET search_path = countersign;
         INSERT INTO command_pending (session, sequence, command_id, owned_until, due_at)
         VALUES ('claimed', 1, 'a', now() + interval '10 minutes 30 seconds', now() + interval '10 minutes'),

@@ -13,8 +13,8 @@ use testkit::service::billing::{
     REASON, audit_details, await_row_count, query_column, run_audited,
 };
 
-const MAIN: &str = "countersign.toml";
-const OTHER: &str = "other.toml";
+const MAIN_PROFILE: &str = "countersign.toml";
+const OTHER_PROFILE: &str = "other.toml";
 const READY: bool = true;
 const NOT_READY: bool = false;
 const OTHER_CLUSTER: &str = "b3RoZXItY2x1c3Rlci1pZA";
@@ -33,7 +33,7 @@ async fn expire_lease(app: &TestApp, worker: &str) {
 }
 
 /// Waits until a relay has renewed its lease, and so has had the chance to take lanes.
-async fn next_renewal(app: &TestApp) {
+async fn await_next_renewal(app: &TestApp) {
     let query = "SELECT max(lease_until)::text FROM countersign.outbox_worker";
     let before = query_column(app, query).await;
     eventually("a lease renewal", async || {
@@ -50,49 +50,51 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     let mut app = TestApp::ready().await;
     use_documented_roles(&app).await;
     let serve = |app: &TestApp, profile| app.serve_with(profile, &[TestApp::SHORT_INTERVALS]);
-    let relay = serve(&app, MAIN);
-    await_readiness(&app, MAIN, READY, &[]).await;
+    let relay = serve(&app, MAIN_PROFILE);
+    await_readiness(&app, MAIN_PROFILE, READY, &[]).await;
     await_row_count(&app, "outbox_cluster", 1).await;
 
     // Write a profile for the second cluster, and create the topic there.
-    let mut brokers = second.url().await;
-    copy_with(&app, MAIN, OTHER, &[(&app.brokers, &brokers)]);
-    std::mem::swap(&mut app.brokers, &mut brokers);
+    let second_brokers = second.url().await;
+    copy_with(&app, MAIN_PROFILE, OTHER_PROFILE, &[(&app.brokers, &second_brokers)]);
+    let first_brokers = std::mem::replace(&mut app.brokers, second_brokers.clone());
     app.create_topic(&app.topic, 6).await;
-    std::mem::swap(&mut app.brokers, &mut brokers);
+    app.brokers = first_brokers;
 
-    let _other = serve(&app, OTHER);
+    // The second cluster's relay is refused, and the first delivers every event.
+    let _other = serve(&app, OTHER_PROFILE);
     await_row_count(&app, "outbox_audit WHERE act = 'refuse_cluster'", 1).await;
     app.append(0..120).await;
     assert_eq!(app.records(120).await.len(), 120);
 
-    let reasons = await_readiness(&app, OTHER, NOT_READY, &["CLUSTER_CHANGED"]).await;
+    let reasons = await_readiness(&app, OTHER_PROFILE, NOT_READY, &["CLUSTER_CHANGED"]).await;
     let accept = format!("outbox accept-cluster shop-events --cluster-id={OTHER_CLUSTER}");
     assert!(reasons[0]["text"].as_str().unwrap().contains(&accept), "{reasons:?}");
 
-    await_readiness(&app, MAIN, READY, &[]).await;
-    let preflight = app.output(&["--profile", OTHER, "preflight"]);
+    await_readiness(&app, MAIN_PROFILE, READY, &[]).await;
+    let preflight = app.output(&["--profile", OTHER_PROFILE, "preflight"]);
     let report = String::from_utf8(preflight.stdout).unwrap();
     assert!(!preflight.status.success() && report.contains("! cluster of shop-events"), "{report}");
 
     // The refusal outlasts the first relay.
     assert_eq!(relay.stop().await, Some(0));
     app.append(120..130).await;
-    next_renewal(&app).await;
+    await_next_renewal(&app).await;
     await_row_count(&app, "outbox_lane WHERE owner IS NULL", 6).await;
     await_row_count(&app, "outbox_waiting", 10).await;
     await_row_count(&app, "outbox_topic", 1).await;
 
+    // Only a cluster that was refused can be accepted. It then gets the ten pending events.
     let typo = ["outbox", "accept-cluster", "shop-events", "--cluster-id=typo"];
     let typo = app.output(&[typo, REASON].concat());
     let error = String::from_utf8(typo.stderr).unwrap();
     assert!(!typo.status.success() && error.contains("has not been refused"), "{error}");
 
     run_audited(&app, &accept);
-    app.brokers = brokers;
+    app.brokers = second_brokers;
     assert_eq!(app.records(10).await.len(), 10);
 
-    await_readiness(&app, OTHER, READY, &[]).await;
+    await_readiness(&app, OTHER_PROFILE, READY, &[]).await;
     assert_eq!(audit_details(&app, "accept_cluster").await[0]["clusterId"], OTHER_CLUSTER);
     assert_eq!(audit_details(&app, "refuse_cluster").await.len(), 1);
 }

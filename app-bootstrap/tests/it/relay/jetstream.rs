@@ -133,6 +133,7 @@ async fn reports_a_missing_stream_and_resumes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn names_a_missing_publish_permission_and_logs_it_once() {
     let mut shop = JetStreamApp::ready(1).await;
+    // Restart the server with settings that deny the relay's subject.
     shop.nats.restart("no_auth_user: u\nauthorization { users: [{ user: u, password: p, permissions { publish { deny: 'shop.events' } } }] }");
     let denied = "the NATS user may not publish to shop.events. Add the subject";
     let preflight = shop.app.output(&["preflight"]);
@@ -155,7 +156,7 @@ async fn names_a_missing_publish_permission_and_logs_it_once() {
     shop.wait_until_delivered().await;
 }
 
-/// This server gives a stream a new creation time if it is edited between two restarts.
+/// NATS 2.14.5 gives a stream a new creation time if it is edited between two restarts.
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_events_are_not_missing_after_the_creation_time_changes() {
     let mut shop = JetStreamApp::new(1).await;

@@ -145,6 +145,7 @@ async fn reports_an_unavailable_broker_and_recovers() {
     assert!(delay < Duration::from_secs(25), "reported only after {delay:?}");
     let described = &app.described()[0];
     assert_eq!(described["reasons"][0]["about"], "brokers");
+    // Applications can still append.
     assert_eq!(described["roles"]["append"], true);
 
     eventually("the relay is not ready", async || {
@@ -152,7 +153,7 @@ async fn reports_an_unavailable_broker_and_recovers() {
     })
     .await;
 
-    // Checked before the restart, because a starting broker can cause further warnings.
+    // The log is checked before the restart, because a starting broker can cause more warnings.
     // Each failed step of connecting is logged once, and a dying broker may show several.
     let diagnosis = "the connection to Kafka failed (address ";
     relay.logged(diagnosis).await;
@@ -213,8 +214,8 @@ async fn reports_a_changed_or_deleted_topic_and_recovers() {
     assert!(!publishes());
     app.append(60..80).await;
 
-    // The producer waits for the topic about as long as the relay may be silent, so SILENT can come
-    // first.
+    // `SILENT` reports a relay that has made no progress for a while. The producer waits about that
+    // long for the missing topic, so that code can come first.
     let described = eventually("a cause other than silence", async || {
         let described = await_state(&app, "ACTIVE_NOT_READY").await;
         (described["reasons"][0]["code"] != "SILENT").then_some(described)

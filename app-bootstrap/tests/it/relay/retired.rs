@@ -37,7 +37,8 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     .await;
     assert_prints(&app, RETIRE, "Scheduled events use");
 
-    // The use is still too recent. The `2` below is the first digit of its year.
+    // After the cancellation, the time of that use still prevents it. The `2` below is the first
+    // digit of its year.
     sql(&app, "SELECT countersign.cancel_scheduled('s')").await;
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
     sql(&app, "UPDATE countersign.outbox_contract_use SET used_at = '2019-01-01Z'").await;
@@ -60,6 +61,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     assert_prints(&app, RETIRE, "Unresolved events use");
 
     commit.await.unwrap();
+    // Resolve the event `open`. Its append is too recent as well, until it is backdated.
     run_audited(&app, "events hold open");
     run_audited(&app, "events skip open --approval CHG-2");
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
@@ -103,6 +105,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
 
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve_fast();
+    // Wait until reconciliation, the job that looks for lost events, tracks the subscription.
     await_row_count(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
     assert_eq!(serving.stop().await, Some(0));
 
@@ -152,6 +155,8 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     ]);
 
     app.run(&["contracts", "publish"]);
+
+    // A subscription can be retired only a minute after its last report.
     sql(
         &app,
         "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes'",

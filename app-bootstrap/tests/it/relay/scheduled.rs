@@ -54,8 +54,8 @@ async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_k
          SELECT countersign.schedule(due, 'shop.order.placed', 'a' || n % 7, '{PAYLOAD}', event_id => event_id) FROM plan;
          UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n = 1")).await;
 
-    // Cancellations follow the due time closely and keep their locks, and every other one is rolled
-    // back.
+    // Race with the relays: 200 ms after every tenth event is due, cancel it and the four before
+    // it. Each such transaction keeps its locks for 40 ms, and every second one is rolled back.
     let cancel = sql(&app, "DO $$ BEGIN FOR step IN 1..60 LOOP
         PERFORM pg_sleep_until(due + interval '200 ms') FROM plan WHERE n = 10 * step;
         UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n BETWEEN 10 * step - 4 AND 10 * step;
@@ -212,7 +212,8 @@ async fn an_erasure_deletes_scheduled_events() {
     schedule(&app, "'2100-01-01 00:00Z'", &["a1", "a2"]).await;
 
     // Schedule an event of the tenant `b1` under a key that has a person's name. `PAYLOAD` has
-    // another, `Adä`.
+    // another, `Adä`. The statement is derived from a plain one: the key goes before the time, and
+    // the event id becomes the tenant.
     let keyed =
         schedule_sql("'remind Grace', now()", "b1").replace("schedule(", "schedule_by_key(");
     sql(&app, &keyed.replace("event_id", "tenant_id")).await;
@@ -235,7 +236,7 @@ async fn publishing_names_the_scheduled_event_that_a_new_rule_would_reject() {
     schedule(&app, "now()", &["a1"]).await;
 
     // Each case is some text of the profile, that text with the new rule, and the expected error.
-    for (place, rule, expected) in [
+    for (original, with_rule, expected) in [
         ("environment =", "tenants = 'required'\nenvironment =", "have no tenant"),
         (
             "[destinations.shop-events]\n",
@@ -243,9 +244,9 @@ async fn publishing_names_the_scheduled_event_that_a_new_rule_would_reject() {
             "were not validated",
         ),
     ] {
-        app.edit(place, rule);
+        app.edit(original, with_rule);
         assert_fails(&app, &["contracts", "publish"], expected);
         assert_fails(&app, &["contracts", "publish"], "One is a1");
-        app.edit(rule, place);
+        app.edit(with_rule, original);
     }
 }

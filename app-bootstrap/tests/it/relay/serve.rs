@@ -65,6 +65,19 @@ async fn a_killed_relay_is_replaced_within_seconds() {
     assert!(killed.elapsed() < Duration::from_secs(30), "{:?}", killed.elapsed());
 }
 
+/// Whether the target of a link in `/proc/PID/fd` is a TCP or UDP socket. The runtime also has a
+/// pair of unnamed sockets for signals, which none of these tables lists.
+fn is_network_socket(pid: u32, target: &str) -> bool {
+    let Some(inode) = target.strip_prefix("socket:[").and_then(|name| name.strip_suffix(']'))
+    else {
+        return false;
+    };
+    ["tcp", "tcp6", "udp", "udp6"].iter().any(|table| {
+        let table = std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
+        table.split_whitespace().any(|word| word == inode)
+    })
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disabled_profile_opens_nothing() {
     let app = TestApp::new().await;
@@ -79,24 +92,8 @@ async fn a_disabled_profile_opens_nothing() {
     // None of the process's open files may be a network socket.
     let files = std::fs::read_dir(format!("/proc/{}/fd", relay.id())).unwrap();
     let open = files.filter_map(|file| std::fs::read_link(file.unwrap().path()).ok());
-
-    let network: Vec<_> = open
-        .filter(|target| {
-            // The runtime has a pair of unnamed sockets for signals; no table of the network lists
-            // them.
-            let name = target.to_string_lossy();
-            let inode = name.strip_prefix("socket:[").and_then(|name| name.strip_suffix(']'));
-
-            inode.is_some_and(|inode| {
-                ["tcp", "tcp6", "udp", "udp6"].iter().any(|table| {
-                    let table =
-                        std::fs::read_to_string(format!("/proc/{}/net/{table}", relay.id()))
-                            .unwrap_or_default();
-                    table.split_whitespace().any(|word| word == inode)
-                })
-            })
-        })
-        .collect();
+    let network: Vec<_> =
+        open.filter(|target| is_network_socket(relay.id(), &target.to_string_lossy())).collect();
     assert!(network.is_empty(), "{network:?}");
     assert!(app.described().is_empty());
     assert_eq!(relay.stop().await, Some(0));
@@ -130,7 +127,7 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate() {
     assert!(event.contains("HOLD") && event.contains("INVALID_PAYLOAD"), "{event}");
     assert!(app.run(&["events", "list"]).starts_with(&id));
 
-    // A relay that starts later reports the failed event too.
+    // A relay that starts later reports the failed event too, with the code `TROUBLE`.
     drop(relay);
     let relay = app.serve();
     relay.logged("TROUBLE").await;
@@ -146,6 +143,7 @@ async fn runs_with_only_the_relay_role_and_reloads_its_password() {
     let app = TestApp::ready().await;
     let mut owner = app.connect().await;
     let user = format!("relay_of_{}", app.topic);
+    // Creates or alters the user, and writes its URL to the secret file `url`.
     let set_password = async |owner: &mut PgConnection, change: &str, password: &str| {
         let change = AssertSqlSafe(format!("{change} ROLE {user} LOGIN PASSWORD '{password}'"));
         sqlx::raw_sql(change).execute(owner).await.unwrap();
@@ -174,6 +172,8 @@ async fn runs_with_only_the_relay_role_and_reloads_its_password() {
 
     set_password(&mut owner, "ALTER", "second").await;
     relay.logged("secrets reloaded").await;
+
+    // End the relay's sessions, so that it must connect with the new password.
     let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1";
     sqlx::query(end).bind(&user).execute(&mut owner).await.unwrap();
     app.append(5..10).await;
@@ -226,6 +226,9 @@ async fn descriptor_reports_the_build_and_follows_the_database() {
         eventually("the descriptor shows the epoch", current).await
     };
     let first = at_epoch(1).await;
+
+    // The relay itself (`POLLING_V2`) publishes, and the destination has its first settings. The
+    // build has a record of passed tests, but no release stamp.
     assert_eq!(first["dispatchAuthority"], "POLLING_V2");
     assert_eq!(first["destinationBindingRevisions"]["shop-events"], 1);
     assert_eq!(first["evidenceStatus"], "PASS");
@@ -238,6 +241,7 @@ async fn descriptor_reports_the_build_and_follows_the_database() {
     let text = String::from_utf8(app.output(&["describe"]).stdout).unwrap();
     assert!(text.contains("build: not stamped"), "{text}");
 
+    // Start a new epoch, and reload. The descriptor identifies the database by its store id.
     let advance = "UPDATE countersign.outbox_gate SET epoch = 2 RETURNING left(store_id::text, 8)";
     let store_id: String =
         sqlx::query_scalar(advance).fetch_one(&mut app.connect().await).await.unwrap();

@@ -75,7 +75,7 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
     receiver.assert_each_once_in_order();
     assert!(audit_details(&app, "change_cluster").await.is_empty());
 
-    // An operator moves the destination.
+    // An operator accepts the other cluster, which then gets the next five events.
     let refused = audit_details(&app, "refuse_cluster").await;
     assert_eq!(refused.len(), 1);
 
@@ -158,6 +158,9 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_kafka_connect_and_the_operators_database() {
     let app = TestApp::ready().await;
+
+    // Create the operators' user, and register a CDC connector, which makes the relay poll Kafka
+    // Connect. Plain listeners stand in for Connect.
     let user = format!("operator_{}", app.topic);
     let setup = format!(
         "CREATE ROLE {user} LOGIN PASSWORD 'first' IN ROLE countersign_operator;
@@ -190,7 +193,8 @@ async fn follows_kafka_connect_and_the_operators_database() {
     execute(&app, &revoke).await.unwrap();
     write_secret(&app, "operators", &url("second"));
 
-    // The operators' pool writes this row.
+    // The reload is audited through the operators' user, so this row shows that its new password
+    // is in use.
     await_row_count(&app, "outbox_audit WHERE act = 'renew_secrets'", 1).await;
 
     let new = TcpListener::bind(loopback(0)).await.unwrap();

@@ -25,7 +25,7 @@ struct Counts {
     refused: u32,
 }
 
-/// The counts of the built-in input.
+/// The counts of the built-in input, for which the demo sends one event twice.
 const DEFAULT_COUNTS: Counts = Counts {
     committed: 12,
     recorded: 12,

@@ -61,7 +61,8 @@ fn shell(app: &TestApp, script: &str) -> Command {
     command
 }
 
-/// `tool` has the arguments of `migrate.sh`, which runs that migration tool on a new database.
+/// `tool` has the arguments of `migrate.sh`, which runs that migration tool on a new database. A
+/// migration of its own then saves the session's `lock_timeout` in `after_countersign`.
 async fn assert_migrates(tool: &str) {
     let app = TestApp::new().await;
     run(&mut shell(&app, &format!("'{TOOLS}/migrate.sh' {tool}")));
@@ -94,6 +95,8 @@ async fn flyway_runs_the_migration_script() {
 async fn a_django_test_appends_to_its_test_database_and_locks_nothing() {
     let guide = fs::read_to_string(checkout().join("docs/guides/development.md")).unwrap();
     let (_, section) = guide.split_once("\n## Test databases\n").unwrap();
+
+    // Create a Django project with the guide's set-up code and one test, and run that test.
     let setup = between(section, "```python\n", "```");
     let script = format!(
         r#"'{TOOLS}/migrate.sh' django

@@ -48,6 +48,7 @@ pub(super) async fn event_page(app: &TestApp, process: &Serving, aggregate: &str
     http_get(&operator_api(process).await, &format!("/console/events/{event}"))
 }
 
+/// The same checks for `dev` and `serve`, of which `start` starts one.
 async fn retries_holds_pauses_and_reports(start: impl AsyncFn(&TestApp) -> Serving) {
     let (app, receiver) = subscribed("retry-schedule = ['10h']").await;
     receiver.answer(|aggregate, _| match aggregate {
@@ -112,6 +113,7 @@ async fn status_reports_a_receiver_that_is_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscription_waits_for_its_unknown_contracts() {
     let (app, receiver) = subscribed("").await;
+    // Add two contracts that do not exist yet to the end of the subscription's list.
     app.edit(r#"placed"]"#, r#"placed", "shop.order.paid", "shop.order.sent"]"#);
     let dev = dev(&app).await;
     dev.logged("has no contract named shop.order.paid or shop.order.sent").await;
@@ -128,6 +130,7 @@ async fn a_subscription_waits_for_its_unknown_contracts() {
     await_status_problems(&app, &[]).await;
     dev.stop().await;
 
+    // `serve` names a misspelled contract too.
     app.edit("shop.order.sent", "shop.order.snet");
     app.serve_fast().logged("shop.order.snet").await;
 }

@@ -16,7 +16,8 @@ use std::net::TcpStream;
 const EXIT_USAGE: i32 = 2;
 const UNMARK: &str = "DELETE FROM countersign.outbox_development";
 
-/// A running `dev` with one held record of each of the aggregates `bad-0` and `bad-1`.
+/// A running `dev` with one held record of each of the aggregates `bad-0` and `bad-1`. A held
+/// record is one that the receiver rejected. The third value has the records' names.
 async fn with_held_records() -> (TestApp, Serving, Vec<String>) {
     let default_settings = "";
     let (app, receiver) = subscribed(default_settings).await;
@@ -41,8 +42,8 @@ async fn audited_tickets(app: &TestApp, condition: &str) -> Vec<String> {
     query_column(app, &query).await
 }
 
-/// The options that a usage error names.
-fn demanded(mut command: std::process::Command) -> Vec<String> {
+/// Runs a command that must fail with a usage error, and returns the options that it asks for.
+fn demanded_options(mut command: std::process::Command) -> Vec<String> {
     let output = command.output().unwrap();
     let message = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(EXIT_USAGE), "{message}");
@@ -97,6 +98,8 @@ fn post_form(url: &str, token: &str, path: &str, body: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cli_fills_in_what_is_missing_only_for_development() {
     let (app, dev, records) = with_held_records().await;
+
+    // Each missing ticket is audited as `development`.
     app.run(&["inbox", "skip", &records[0]]);
     app.run(&["subscriptions", "pause", "billing", "--reason", "lunch"]);
     let skipped = audited_tickets(&app, "approval IS NOT NULL").await;
@@ -108,17 +111,18 @@ async fn the_cli_fills_in_what_is_missing_only_for_development() {
     assert!(String::from_utf8_lossy(&bulk.stderr).contains("approve"), "{bulk:?}");
     await_row_count(&app, "inbox_hold", 1).await;
 
+    // All tickets are needed through the API, without a profile, and with a production profile.
     let skip = ["inbox", "skip", &records[1]];
     let all = ["--reference", "--reason", "--approval"];
     let mut remote = app.command(&skip);
     remote.envs(operator_api(&dev).await);
-    assert_eq!(demanded(remote), all);
+    assert_eq!(demanded_options(remote), all);
 
     let database = "secret://env/DATABASE_URL";
     let mut without_profile = app.command(&["inbox", "--database", database, "skip", &records[1]]);
     let elsewhere = tempfile::tempdir().unwrap();
     without_profile.current_dir(&elsewhere);
-    assert_eq!(demanded(without_profile), all);
+    assert_eq!(demanded_options(without_profile), all);
 
     let production = "environment = 'production'\ndatabase = 'secret://env/DATABASE_URL'\n\
                       [destinations.shop-events]\nbroker = 'postgresql'";
@@ -126,13 +130,14 @@ async fn the_cli_fills_in_what_is_missing_only_for_development() {
     let mut in_production = app.command(&skip);
     in_production.args(["--profile", "production.toml"]);
     in_production.env("DATABASE_URL", format!("{}?sslmode=disable", app.url));
-    assert_eq!(demanded(in_production), all);
+    assert_eq!(demanded_options(in_production), all);
 
+    // They are also needed in a database that `dev` has not marked.
     sql(&app, UNMARK).await;
-    assert_eq!(demanded(app.command(&skip)), all);
+    assert_eq!(demanded_options(app.command(&skip)), all);
     let partly = [&skip[..], &["--reason", "lunch"]].concat();
-    assert_eq!(demanded(app.command(&partly)), ["--reference", "--approval"]);
-    assert_eq!(demanded(app.command(&["outbox", "freeze"])), all[..2]);
+    assert_eq!(demanded_options(app.command(&partly)), ["--reference", "--approval"]);
+    assert_eq!(demanded_options(app.command(&["outbox", "freeze"])), all[..2]);
 
     let unapproved = [&partly[..], &["--reference", "INC-1"]].concat();
     assert_eq!(app.output(&unapproved).status.code(), Some(EXIT_REJECTED));
@@ -149,6 +154,7 @@ async fn the_console_of_dev_retries_all_held_records_without_tickets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_console_of_dev_shows_contents_and_asks_for_no_tickets() {
     let (app, dev, records) = with_held_records().await;
+    // Whether a page shows the payload and the receiver's response. It must show both or neither.
     let shows_contents = |page: &str| {
         let shown = ["&quot;customer&quot;: &quot;Ada&quot;", "private text"]
             .map(|text| page.contains(text));
@@ -170,6 +176,7 @@ async fn the_console_of_dev_shows_contents_and_asks_for_no_tickets() {
     assert_eq!(skip_without_tickets(&dev, &records[1]).await, rejected);
     dev.stop().await;
 
+    // `serve` shows no contents even in a marked database.
     sql(&app, "INSERT INTO countersign.outbox_development DEFAULT VALUES").await;
     let serving = app.serve();
     for aggregate in ["bad-0", "bad-1"] {

@@ -19,7 +19,7 @@ async fn a_starting_relay_is_a_notice() {
     blocker.execute(block).await.unwrap();
     let _serving = app.serve_fast();
 
-    // Wait until that check is the relay's only finding.
+    // Wait until that check, which is about consumer groups, is all that the relay reports.
     let only_waits = "outbox_process WHERE jsonb_array_length(findings) = 1 AND findings -> 0 ->> 'about' = 'consumer groups'";
     await_row_count(&app, only_waits, 1).await;
 

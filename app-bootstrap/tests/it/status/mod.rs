@@ -65,7 +65,29 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     let name = healthy["relays"][0]["name"].as_str().unwrap();
     assert!(name.ends_with(&format!(":{}", serving.id())), "{healthy}");
 
-    // A watch prints one line per second, and ends with its reader.
+    assert_watch_ends_with_its_reader(&app);
+    assert_unchanged_report_writes_nothing(&app).await;
+
+    // The empty payload violates the schema, so the event fails.
+    append(&app, "shop.order.placed", "bad", "a", "{}").await;
+    let failed = await_status_problems(&app, &["TROUBLE"]).await;
+    assert_eq!(failed["destinations"][0]["failed"], 1);
+
+    assert_remote_status_shows_the_failure(&app, &api, name);
+    assert_console_shows_the_failure(&app, &api, name);
+
+    skip_with_an_issue_number_and_a_url(&app);
+    await_status_problems(&app, &[]).await;
+
+    run_audited(&app, "outbox freeze");
+    await_status_problems(&app, &["FROZEN"]).await;
+    run_audited(&app, "outbox unfreeze");
+    serving.kill();
+    assert_eq!(await_status_problems(&app, &["DOWN"]).await["relays"], json!([]));
+}
+
+/// A watch prints one line per second, and exits once its output is closed.
+fn assert_watch_ends_with_its_reader(app: &TestApp) {
     let mut watch = app.command(&["status", "--json", "--watch", "1"]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
@@ -74,25 +96,25 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         assert_eq!(status["contracts"][0]["name"], "shop.order.placed");
     }
     assert!(watch.wait().unwrap().success());
+}
 
-    // Repeating the relay's last report must not write its row. A row's `xmin` changes whenever it
-    // is written.
+/// Each relay reports its state in a row of `outbox_process`. Repeating the last report must not
+/// write that row, whose `xmin` changes whenever it is written.
+async fn assert_unchanged_report_writes_nothing(app: &TestApp) {
     let version = "SELECT xmin::text FROM countersign.outbox_process";
     let repeat = "SELECT countersign.report_process(token, name, version, blocked, findings, '{9}') FROM countersign.outbox_process";
     eventually("an unchanged report writes nothing", async || {
-        let before = query_column(&app, version).await.pop()?;
-        sql(&app, repeat).await;
-        (query_column(&app, version).await == [before]).then_some(())
+        let before = query_column(app, version).await.pop()?;
+        sql(app, repeat).await;
+        (query_column(app, version).await == [before]).then_some(())
     })
     .await;
+}
 
-    // The empty payload violates the schema, so the event fails.
-    append(&app, "shop.order.placed", "bad", "a", "{}").await;
-    let failed = await_status_problems(&app, &["TROUBLE"]).await;
-    assert_eq!(failed["destinations"][0]["failed"], 1);
-
-    // Through the operator API, the suggested commands name the server too.
-    let [(_, server_url), (token_variable, token)] = &api;
+/// Through the operator API, the suggested commands name the server too. `api` has the environment
+/// variables with its URL and token, and `name` is the relay's.
+fn assert_remote_status_shows_the_failure(app: &TestApp, api: &[(String, String); 2], name: &str) {
+    let [(_, server_url), (token_variable, token)] = api;
     let mut remote = app.command(&["status", "--server", server_url]);
     let remote = remote.env(token_variable, token).output().unwrap();
     let text = String::from_utf8(remote.stdout).unwrap();
@@ -107,21 +129,25 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
+}
 
-    // The console offers a link instead of a command.
+/// The console offers a link instead of a command.
+fn assert_console_shows_the_failure(app: &TestApp, api: &[(String, String); 2], name: &str) {
     for path in ["/console", "/console/deployment"] {
-        let page = http_get(&api, path);
+        let page = http_get(api, path);
         assert!(page.contains("<strong>Failed events need an operator.</strong>"), "{page}");
         assert!(page.contains("href=\"/console/events\">Show the failed events"), "{page}");
         assert!(!page.contains("countersign events list"), "{page}");
     }
 
-    let page = http_get(&api, "/console/deployment");
+    let page = http_get(api, "/console/deployment");
     for part in [name, &app.topic, "shop.order.placed"] {
         assert!(page.contains(part), "{part}: {page}");
     }
+}
 
-    // A reference and an approval may be an issue number or a URL.
+/// Skips the event `bad`. A reference and an approval may be an issue number or a URL.
+fn skip_with_an_issue_number_and_a_url(app: &TestApp) {
     let url = "https://tickets.example.com/browse/CHG-12?focus=7#comment";
     app.run(&[
         "events",
@@ -137,13 +163,6 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
 
     let audit = app.run(&["audit", "list", "--reference", "#4711"]);
     assert!(audit.contains("a test (#4711)") && audit.contains(url), "{audit}");
-    await_status_problems(&app, &[]).await;
-
-    run_audited(&app, "outbox freeze");
-    await_status_problems(&app, &["FROZEN"]).await;
-    run_audited(&app, "outbox unfreeze");
-    serving.kill();
-    assert_eq!(await_status_problems(&app, &["DOWN"]).await["relays"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,6 +205,7 @@ fn help_groups_every_command_and_starts_with_the_first_four() {
     println!("{help}");
 
     let (commands, _) = help.split_once("\nOptions:").unwrap();
+    // A command's line is indented by two spaces, and its continuation lines by more.
     let names = |text: &str| -> Vec<String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
         lines

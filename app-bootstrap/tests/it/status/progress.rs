@@ -116,7 +116,8 @@ async fn names_each_stalled_job_until_it_recovers() {
     await_recovery(&app, stalled).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    // The CDC monitor always waits two seconds, so it needs a longer limit.
+    // Enable the job that monitors a CDC connector. It always waits two seconds, so it needs a
+    // longer limit.
     // Without a connector it never calls Connect.
     let connect = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = connect.local_addr().unwrap();
@@ -128,7 +129,8 @@ async fn names_each_stalled_job_until_it_recovers() {
     assert_stall_is_reported(&app, "CDC monitoring", "SELECT ON outbox_cdc_connector").await;
     await_status_problems(&app, &[]).await;
 
-    // This job cannot report its own stall, so `status` goes by the age of the last report.
+    // The job that reports the relay's status cannot report its own stall, so `status` goes by the
+    // age of the last report.
     let privilege = "EXECUTE ON FUNCTION report_process";
     revoke(&app, privilege).await;
 
@@ -151,6 +153,7 @@ async fn names_each_stalled_job_until_it_recovers() {
 async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
     let app = TestApp::ready().await;
     // Makes a retention step of more events fail as a statement timeout does, with SQLSTATE 57014.
+    // It replaces `forget_selections`, which each step calls with its size as `most`.
     let times_out_above = async |events: u32| {
         let replace = format!(
             "CREATE OR REPLACE FUNCTION countersign.forget_selections(older_than interval, most bigint) RETURNS void \
@@ -295,7 +298,8 @@ async fn names_the_open_or_prepared_transaction_that_reconciliation_waits_for() 
     let backend: String = backend.fetch_one(&mut writer).await.unwrap();
     app.append(0..3).await;
 
-    // Lose three events. Reconciliation cannot report them while the earlier transaction is open.
+    // Lose three events. Reconciliation, the job that looks for lost events, cannot report them
+    // while the earlier transaction is open. It lists such transactions in `writers`.
     sql(&app, "DELETE FROM countersign.outbox_waiting").await;
     let _serving = serve_with_stall_limit(&app, "300", "600000");
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')").await;

@@ -73,7 +73,8 @@ pub(crate) async fn wait_for_offset(app: &TestApp, records: usize) {
     .await;
 }
 
-/// Retries or skips the one held record that has a failure.
+/// Waits until one record is held with this failure class, and runs `inbox ACTION` on it, where the
+/// action is `retry` or `skip`.
 pub(crate) async fn resolve_held_record(app: &TestApp, action: &str, class: &str) {
     await_row_count(app, &format!("inbox_hold WHERE trouble = '{class}' AND NOT released"), 1)
         .await;
@@ -127,6 +128,7 @@ async fn holds_retries_and_deduplicates_every_format_as_its_envelope() {
     )
     .await;
 
+    // Send all four again, and then a tombstone in each format, with the format as its event id.
     sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;
     for pair in FORMATS.windows(2) {
         append(&app, "clinic.erased", pair[0], "a \"ö\"", "{}").await;
@@ -175,6 +177,7 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_dead_letters_of_an_own_destination_omit_credentials() {
     const CREDENTIALS: [&str; 3] = ["Authorization", "proxy-authorization", "cookie"];
+    // The subscription reads either this outbox's destination, or another producer's topic.
     for is_own in [true, false] {
         let settings = "dead-letter-topic = \"DEAD\"\ndefault-contract = \"clinic.erased\"";
         let (mut app, billing) = subscribed_app(settings).await;
@@ -219,7 +222,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
     .await;
     assert_eq!(serving.stop().await, Some(0));
 
-    // The held record still has its type header.
+    // Map its type header to a contract. The held record still has that header, so a retry works.
     app.edit(
         "[subscriptions.billing]",
         "[subscriptions.billing]\ntype-header = \"kind\"\ntypes = \
@@ -291,6 +294,7 @@ async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
         ["the record has no `id`", "the record's value is not JSON"]
     );
 
+    // Each of these three mappings is invalid.
     let table = "[subscriptions.billing]";
     app.edit(table, &format!("{table}\ntypes = [\"Booked\"]\ndefault-contract = \"clinic.other\"\ntombstone-contract = \"Erased\""));
     let message = String::from_utf8(app.output(&["config", "check"]).stderr).unwrap();

@@ -105,7 +105,8 @@ async fn a_payload_cannot_start_another_nats_header() {
 async fn older_releases_can_neither_serve_nor_change_the_destination() {
     let app = TestApp::ready().await;
     // Registers the worker `old` with a one-hour lease, as an earlier release does. `destinations`
-    // lists the destinations that it asks to serve, and NULL means all of them.
+    // lists the destinations that it asks to serve, and NULL means all of them. The other arguments
+    // are its token, name, worker count, a leaving flag and its cluster.
     let renew = |destinations| {
         format!(
             "SELECT countersign.renew_worker('old', 'old', 1::smallint, '1 hour', false, {destinations}, NULL)"

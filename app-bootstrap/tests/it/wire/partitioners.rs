@@ -61,6 +61,7 @@ async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
     }
     assert!(matches!(publish(), (true, output) if !output.contains("warning")));
 
+    // Append one event for each of the other producer's keys.
     let append = "SELECT countersign.append('clinic.booked', key, '{}', event_id => 'e-' || n) FROM unnest($1) WITH ORDINALITY AS k (key, n)";
     sqlx::query(append)
         .bind(Vec::from_iter(partitions.keys().cloned()))
@@ -87,6 +88,7 @@ async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
         assert_eq!(record.partition, ours.partition_of(key.as_bytes(), 7), "{key}");
     }
 
+    // The partitioner cannot go back to its default now.
     app.edit(&setting, "");
     assert_fails(&app, &["contracts", "publish"], "while the destination has stored events");
 }
@@ -110,6 +112,8 @@ async fn an_explicit_setting_that_does_not_fit_is_only_a_warning() {
     assert!(succeeded && output.contains("partitioner = \"crc32\""), "{output}");
 }
 
+/// To *adopt* an application's own outbox table is to have the relay publish its rows. As in
+/// Debezium's outbox router, `aggregatetype` selects the topic and `aggregateid` is the key.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_adopted_table_keeps_its_partitioner() {
     let app = TestApp::ready().await;

@@ -137,7 +137,8 @@ impl Cluster {
         request
     }
 
-    /// A request's result, or `None` if it has not arrived.
+    /// Takes a request's result. Returns `None` if the request has not arrived, or its result was
+    /// taken before.
     pub(super) fn answer(&self, request: u64) -> Option<Result<i64, Rejection>> {
         self.state().answers.remove(&request)
     }

@@ -37,6 +37,7 @@ impl RetryStore for FakeInbox {
         unreachable!("this inbox lists no replays")
     }
 
+    /// Stores a failed record until its `retry`. Without one, the record is held.
     async fn store_failure(
         &self,
         record: &Record,
@@ -105,7 +106,7 @@ impl RetryStore for FakeInbox {
     }
 
     /// Ends the holds of records whose handler failed during the last `outage`, so that they are
-    /// retried.
+    /// retried. A record that an operator has already released is left alone.
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
         let now = self.tables.now();
         for ((consumer, ..), stored) in &mut self.tables.connect()?.stored {

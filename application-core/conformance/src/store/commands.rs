@@ -21,11 +21,12 @@ const UNASSIGNED_SEQUENCE: i64 = 0;
 
 #[async_trait::async_trait]
 impl CommandStore for FakeStore {
+    /// Creates the session unless it exists, and returns its last sequence number. Returns `None`
+    /// if it exists for another actor (command handler) or profile (set of commands).
     async fn open(&self, session: &Session) -> Result<Option<i64>, StoreError> {
         let mut tables = self.tables();
         let log = tables.get_or_create_session(session.clone());
         let stored = &log.session;
-        // A session can be reopened only for the same actor and profile.
         let is_same = (&stored.actor, &stored.profile) == (&session.actor, &session.profile);
         Ok(is_same.then(|| log.last_sequence()))
     }
@@ -91,6 +92,7 @@ impl CommandStore for FakeStore {
         }))
     }
 
+    /// Logs a worker's update of a command that it has leased. An outcome also ends the command.
     async fn report(
         &self,
         worker: ClaimToken,
@@ -128,6 +130,8 @@ impl CommandStore for FakeStore {
         Ok(Reported::Saved(sequence))
     }
 
+    /// Up to `limit` updates after the sequence number `after`, and the session's last sequence
+    /// number. Returns `None` for an unknown session.
     async fn updates(
         &self,
         session: &SessionId,
@@ -157,6 +161,7 @@ impl CommandStore for FakeStore {
         }))
     }
 
+    /// The fake store has no identity.
     async fn identity(&self) -> Result<Option<String>, StoreError> {
         Ok(None)
     }
@@ -193,6 +198,7 @@ impl Tables {
         Some(if equal { Receipt::Duplicate(accepted.sequence) } else { Receipt::Conflict })
     }
 
+    /// Logs a new command's `Accepted` update. It does not queue the command for a worker.
     pub(super) fn admit(&mut self, command: &Command, now: DatabaseInstant) -> Receipt {
         if let Some(known) = self.known(command) {
             return known;
@@ -222,6 +228,7 @@ impl Tables {
     /// session is unknown, or if the update would exceed its capacity.
     pub(super) fn save(&mut self, session: &SessionId, mut update: Update) -> Option<i64> {
         let log = self.sessions.get_mut(session)?;
+        // `room` is the part of the session's capacity that this kind of update uses or reserves.
         let used = log.used + update.kind.room();
         if used > log.session.capacity {
             return None;

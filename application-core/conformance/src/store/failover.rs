@@ -9,18 +9,24 @@ use std::collections::{BTreeMap, BTreeSet};
 /// that a worker's writes must match.
 const REVISIONS_PER_SERVER: i64 = 1 << 32;
 
-/// A snapshot of the tables that the relay writes. Each copy has the name of its original.
+/// A snapshot of the tables that the relay writes. Each copy has the name of its original in
+/// `Tables`. Events are identified by their position, which is their number in the outbox.
 pub struct Standby {
     /// The number of events when the snapshot was taken.
     event_count: usize,
     /// The number of operator actions when the snapshot was taken.
     action_count: usize,
+    /// The pending events, by lane and position.
     waiting: BTreeMap<(i32, i64), DatabaseInstant>,
+    /// The failed events and those that they block, by ordering key and position.
     parked: BTreeSet<(String, i64)>,
     lanes: BTreeMap<i32, LaneRow>,
     batches: BTreeMap<[u8; 16], BatchRow>,
+    /// The state of each event that has ever failed.
     deliveries: BTreeMap<i64, Delivery>,
+    /// By destination: the positions that were published to its log in the database.
     logs: BTreeMap<String, Vec<(i64, DatabaseInstant)>>,
+    /// When each event was acknowledged or abandoned.
     resolved: BTreeMap<i64, DatabaseInstant>,
 }
 
@@ -41,7 +47,7 @@ impl FakeStore {
         }
     }
 
-    /// Promotes the standby, and returns whether that undid a batch or its settlement.
+    /// Promotes the standby, and returns whether that undid a batch or a log entry.
     /// Nothing happens if an append or an operator action would be lost.
     pub fn fail_over(&self, standby: Standby) -> bool {
         let mut tables = self.tables();
@@ -50,7 +56,8 @@ impl FakeStore {
             return false;
         }
 
-        let undoes = standby.batches.len() < tables.batches.len() || standby.logs != tables.logs;
+        let undoes_writes =
+            standby.batches.len() < tables.batches.len() || standby.logs != tables.logs;
         tables.waiting = standby.waiting;
         tables.parked = standby.parked;
         tables.lanes = standby.lanes;
@@ -65,6 +72,6 @@ impl FakeStore {
         for row in tables.lanes.values_mut() {
             row.revision = first_revision;
         }
-        undoes
+        undoes_writes
     }
 }

@@ -48,6 +48,7 @@ impl Tables {
                     let unacknowledged = batch.events.len() - batch.acknowledged.len();
                     AttemptEnd::NotAcknowledged {
                         failure: batch.failure.clone(),
+                        // The batch's unacknowledged events apart from this one.
                         others: (unacknowledged - 1) as u64,
                     }
                 } else {

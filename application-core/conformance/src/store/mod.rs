@@ -103,14 +103,18 @@ struct Tables {
     /// Which system publishes, and whether appends are frozen. `None` until an operator changes it.
     epoch: Option<Epoch>,
     tenants: Option<TenantMode>,
+    /// The number of failovers so far.
     failovers: i64,
     /// Open transactions that have appended.
     appending: usize,
     audit: Vec<AuditRow>,
+    /// The operator actions on a selection of events, by id.
     bulks: BTreeMap<String, Bulk>,
+    /// Each client's log of the commands that it submitted, and of their results.
     sessions: BTreeMap<SessionId, SessionLog>,
     /// By command id: its session, and the sequence number of the update that admitted it.
     admissions: BTreeMap<String, (SessionId, i64)>,
+    /// The unfinished commands, by session and the sequence number of their admission.
     pending: BTreeMap<(SessionId, i64), PendingCommand>,
     /// By lane: the last fetched position and the number of fetches. Only
     /// [`StoreBug::ReadsForward`] reads it.
@@ -123,6 +127,7 @@ struct Event {
     lane: i32,
     tenant: TenantScope,
     contract: &'static Contract,
+    /// Whether the writer declared that it has validated the payload.
     prevalidated: bool,
     created_at: DatabaseInstant,
 }
@@ -158,6 +163,7 @@ struct BatchRow {
     owner: ClaimToken,
     events: Vec<i64>,
     opened_at: DatabaseInstant,
+    /// Whether its result is recorded.
     ended: bool,
     /// The result: the acknowledged positions, whether the lease had expired, and any failure.
     acknowledged: Vec<i64>,
@@ -165,6 +171,7 @@ struct BatchRow {
     failure: Option<Failure>,
 }
 
+/// The state of an event that has failed, now or earlier.
 #[derive(Clone)]
 struct Delivery {
     /// Starts at 1, and rises with each requeue.
@@ -235,7 +242,7 @@ impl FakeStore {
         tables.has_failed(position) || tables.events.get(&position).is_some_and(behind)
     }
 
-    /// The events of an opened batch.
+    /// The positions of the events in the batch with this id, if it was opened.
     pub fn batch_id(&self, batch_id: &[u8; 16]) -> Option<Vec<i64>> {
         let tables = self.tables();
         tables.batches.get(batch_id).map(|batch| batch.events.clone())

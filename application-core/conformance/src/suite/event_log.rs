@@ -65,7 +65,7 @@ pub async fn a_late_or_unopened_batch_is_not_logged(subject: &dyn StoreSubject) 
     // Batch 1 was never opened.
     worker.write_one(settle_into_log(1, &event)).await;
 
-    // Batch 2 is settled after the lease has expired.
+    // Batch 2 is settled after the lease has expired, so the store rejects it as `Fenced`.
     worker.write_one(open(2, &worker.read(event.lane).await, &[event.position])).await;
     subject.pass(2 * LEASE).await;
     assert_eq!(worker.write_one(settle_into_log(2, &event)).await, WriteOutcome::Fenced);
@@ -212,6 +212,7 @@ fn settle_into_log(batch: u8, event: &Stored) -> LaneWrite {
     write
 }
 
+/// Opens and settles a batch with one event, which adds that event to the log.
 async fn publish(worker: &Worker<'_>, batch: u8, event: &Stored) {
     let opening = open(batch, &worker.read(event.lane).await, &[event.position]);
     for write in [opening, settle_into_log(batch, event)] {

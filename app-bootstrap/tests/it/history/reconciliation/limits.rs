@@ -39,6 +39,7 @@ async fn billing_counts(app: &TestApp) -> String {
 /// compaction never deletes, so they are missing. The other two, e-3 and e-4, are undecidable.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
+    // The topic has one partition, and the destination's settings allow it to be compacted.
     let app = app().await;
     configure(&app, "compaction = \"allowed\"");
     // The subscription gets e-1 and e-2, and is stopped while e-3 to e-10 are published.
@@ -50,7 +51,7 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
 
-    // Make e-4 look like a row of an adopted Debezium table.
+    // Make e-4 look like an adopted row: one captured from an application's own Debezium table.
     // Its record may lack the event id, so it is undecidable.
     let adopted =
         "UPDATE countersign.outbox_event SET wire_format = 'record' WHERE event_id = 'e-4'";
@@ -76,7 +77,9 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     await_reconciled(&app, topic_and_subscription).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    // Hand publishing over to a connector, as `cdc_activate` would, without running one.
+    // Hand publishing over to a connector, as `cdc_activate` would, without running one: change the
+    // authority (the system that publishes), register the connector, and install its trigger. An
+    // appended event then stays in `outbox_cdc_pending` until it is confirmed in the topic.
     let activate = "SET search_path = countersign; \
                     UPDATE outbox_gate SET authority = 'CDC'; \
                     INSERT INTO outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated, epoch) \
@@ -136,6 +139,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
         queue: Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1)),
         topics: Arc::new(DeniedCluster),
     };
+    // The verification is denied, which leaves the topic unchecked but is no failure.
     verifier.attempt(None).await.unwrap();
     reconcile(&app).await;
 
@@ -162,7 +166,8 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     let _serving = app.serve_fast();
     let verified = await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1);
     tokio::time::timeout(Duration::from_secs(80), verified).await.unwrap();
-    await_reconciled(&app, 1).await;
+    let accounts = 1;
+    await_reconciled(&app, accounts).await;
 }
 
 /// Signals the verifier's first pause.
@@ -181,6 +186,7 @@ impl application_core::clock::Timer for FirstPause {
 #[tokio::test(flavor = "multi_thread")]
 async fn attempts_forty_verifications_without_a_pause() {
     let app = TestApp::ready().await;
+    // Request one verification for each of 40 made-up destinations and topics.
     sql(&app, "SELECT countersign.request_verification('d-' || n, 't-' || n, 0, NULL) FROM generate_series(1, 40) AS n").await;
     let verifier = Verifier {
         queue: Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1)),

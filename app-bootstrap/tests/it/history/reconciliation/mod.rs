@@ -75,6 +75,7 @@ fn ids(numbers: impl IntoIterator<Item = u32>) -> BTreeSet<String> {
     numbers.into_iter().map(|number| format!("e-{number}")).collect()
 }
 
+/// The entries of `reconciliation list` with these options.
 fn discrepancies(app: &TestApp, options: &[&str]) -> Vec<Value> {
     let list = app.run(&[&["--json", "reconciliation", "list"], options].concat());
     list.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
@@ -112,7 +113,8 @@ async fn await_reconciled(app: &TestApp, accounts: usize) {
     .await;
 }
 
-/// Waits until `describe` fails with this finding, or succeeds if there is none.
+/// Waits until `describe` fails with this problem code while the process stays ready. With `None`,
+/// waits until it succeeds.
 async fn await_finding(app: &TestApp, finding: Option<&str>) {
     eventually(&format!("describe shows {finding:?}"), async || {
         let output = app.output(&["describe"]);
@@ -144,6 +146,7 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     assert_eq!(status(&app).exit, Some(EXIT_UNHEALTHY));
     assert_eq!(discrepancies(&app, &[]).len(), 1);
 
+    // The metrics and the console show the missing event too.
     let gauge = "countersign_reconciliation_missing_events{messaging_destination_name=\"shop-events\",messaging_consumer_group_name=\"\"} 1.0";
     eventually(gauge, async || get(&metrics, "/metrics")?.contains(gauge).then_some(())).await;
     let page = http_get(&operator_api(&serving).await, "/console/recovery");
@@ -151,6 +154,7 @@ async fn reports_and_repairs_a_deleted_queue_row() {
         assert!(page.contains(part), "{page}");
     }
 
+    // Repair it through the operator API.
     let mut repair = app.command(&["--json", "reconciliation", "repair"]);
     let repaired = repair.args(REASON).envs(operator_api(&serving).await).output().unwrap();
     assert!(repaired.status.success(), "{repaired:?}");
@@ -178,6 +182,7 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
     await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(serving.stop().await, Some(0));
 
+    // Runs retention with a period of zero, and returns the number of deleted events.
     let retention = "SELECT countersign.remove_old('0 s', 100)::text";
     assert_eq!(query_column(&app, retention).await, ["3"]);
     let account = status(&app).json["accounts"][0].clone();
@@ -191,16 +196,19 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
     assert_eq!(query_column(&app, retention).await, ["1"]);
 }
 
+/// An account that cannot advance is stalled, and its `stall` column has the reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     let app = app().await;
+    // The replica role disables the table's triggers for this update.
     let backdate_events = "SET session_replication_role = replica; \
                UPDATE countersign.outbox_event SET created_at = created_at - interval '11 minutes'";
     let stalls = "SELECT stall FROM countersign.reconciliation_status() WHERE stall IS NOT NULL";
     sql(&app, &append_events_sql(1, 1)).await;
 
     // An account is FULL when it waits for 10,000 events, and its next event is more than ten
-    // minutes old.
+    // minutes old. `in_transit` has the positions that it waits for, here made-up ones, and an
+    // empty `consumer_id` marks the destination's account.
     let fill = "INSERT INTO countersign.outbox_account (destination, consumer_id, checked_below, in_transit) \
                 VALUES ('shop-events', '', 0, ARRAY(SELECT generate_series(-10000::bigint, -1)))";
     sql(&app, fill).await;
@@ -210,6 +218,7 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     assert_eq!(query_column(&app, stalls).await, ["FULL"]);
     sql(&app, "DELETE FROM countersign.outbox_account").await;
 
+    // An account stalls with OLD_TOPIC if its subscription does not follow a move to a new topic.
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve_fast();
     billing.receives(1).await;

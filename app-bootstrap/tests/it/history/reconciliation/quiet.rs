@@ -80,6 +80,7 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
     move_offset(&app, &query_column(&app, group).await[0], 3).await;
 
+    // The event `filtered`, of the aggregate `a`, gets offset 3, and e-4 gets offset 4.
     append(&app, "shop.order.paid", "filtered", "a", "{}").await;
     sql(&app, &append_events_sql(4, 4)).await;
     let serving = app.serve_fast();
@@ -103,6 +104,7 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     await_row_count(&app, "inbox_filter", 2).await;
 }
 
+/// A restore also takes reconciliation's progress (its watermark) back to the time of the backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
     let app = app().await;
@@ -168,7 +170,7 @@ async fn owes_a_new_subscription_nothing_from_before_a_move() {
     assert_eq!(serving.stop().await, Some(0));
 
     // Pretend that the relay last observed the old topic before it sent the events, so they could
-    // be in either topic.
+    // be in either topic. A tick is a value of the database's logical clock.
     let unseen = "UPDATE countersign.outbox_topic SET last_seen_tick = first_seen_tick";
     sql(&app, unseen).await;
     move_topic(&app).await;
@@ -219,21 +221,30 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
     serving.stop().await;
 
     // Simulate a recreated topic. The event got offset 0 after the relay last observed the old
-    // topic, so it could be in either one. `inbox_filter` is the history of the subscription's
-    // contracts: it read the event's contract only up to offset 9 of the old topic (row 1), and
-    // dropped it before the recreation (rows 2 and 3).
-    let history = "SET search_path = countersign;
+    // topic (at tick 3 of the logical clock), so it could be in either one.
+    let recreate_topic = "
         UPDATE outbox_topic SET topic_id = 'old', first_seen_tick = 1, last_seen_tick = 3;
-        INSERT INTO outbox_topic (destination, incarnation, topic, topic_id) SELECT destination, 2, topic, 'new' FROM outbox_topic;
+        INSERT INTO outbox_topic (destination, incarnation, topic, topic_id) SELECT destination, 2, topic, 'new' FROM outbox_topic";
+
+    // The subscription has passed offset 0 in all six partitions of the new topic.
+    let subscribe = "
         INSERT INTO inbox_subscription (consumer_id, topic, group_id, topic_id) SELECT 'billing', topic, 'g', 'new' FROM outbox_destination;
         INSERT INTO inbox_partition (consumer_id, topic, group_id, partition, next_offset, truncated)
-        SELECT consumer_id, topic, group_id, generate_series(0, 5), 1, false FROM inbox_subscription;
+        SELECT consumer_id, topic, group_id, generate_series(0, 5), 1, false FROM inbox_subscription";
+
+    // `inbox_filter` is the history of the subscription's contracts. It read the event's contract
+    // only up to offset 9 of the old topic (row 1), and dropped it before the recreation (rows 2
+    // and 3).
+    let record_filters = "
         INSERT INTO inbox_filter (consumer_id, topic, number, topic_id, contracts, from_offsets, until_offsets, first_seen_tick, last_seen_tick)
         SELECT consumer_id, topic, number, id, ARRAY[contract], array_fill(first, '{6}'), until::bigint[], 1, 2
           FROM inbox_subscription, (VALUES (1, 'old', 'shop.order.placed', 0, '{9,9,9,9,9,9}'), (2, 'old', 'other', 9, NULL),
                                            (3, 'new', 'other', 0, NULL)) AS f (number, id, contract, first, until)";
-    sql(&app, history).await;
+    let history = ["SET search_path = countersign", recreate_topic, subscribe, record_filters];
+    sql(&app, &history.join(";")).await;
 
+    // Judge the event for `billing`, on a topic that is not compacted (`false`). An event that the
+    // subscription is not owed gets no verdict.
     let verdicts = "SELECT verdict FROM countersign.judge_consumption('shop-events', 'billing', false,
                                                                      ARRAY(SELECT position FROM countersign.outbox_event))";
     assert_eq!(query_column(&app, verdicts).await, [""; 0]);

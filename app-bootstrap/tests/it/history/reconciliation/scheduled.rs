@@ -24,6 +24,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     // The aggregate id `a","time":"` imitates a structured CloudEvent's `time` member, which the
     // comparison finds by text search. It must not be mistaken for the real one.
     let event = format!(r#"'shop.order.placed', 'a","time":"', '{PAYLOAD}'"#);
+    // Schedules, or replaces, the event with the id `id` and the one under the key `key`.
     let schedule = |time| {
         format!(
             "SELECT countersign.cancel_scheduled('id'), countersign.schedule({time}, {event}, event_id => 'id'),
@@ -38,6 +39,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     sql(&app, &format!("SELECT countersign.schedule(now(), {event}, event_id => 'same')")).await;
     let backup = Snapshot::take(&app.topic).await;
 
+    // Make both due now, and wait until all three events are sent.
     sql(&app, &schedule("now()")).await;
     let serving = app.serve_fast();
     await_row_count(&app, "outbox_event", 3).await;
@@ -54,6 +56,8 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     // Sending the revived event does not explain the record that has its id.
     sql(&app, "UPDATE countersign.outbox_scheduled SET due_at = now(), attempt_at = now()").await;
     await_row_count(&app, "outbox_event", 3).await;
+
+    // Wait until reconciliation has examined every event.
     let checked = "(SELECT checked_below > (SELECT max(position) FROM countersign.outbox_event) FROM countersign.outbox_account)";
     wait_for(&app, checked).await;
     assert_eq!(discrepancies(&app, &[]).len(), lost.len());

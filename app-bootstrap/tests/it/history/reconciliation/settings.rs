@@ -4,6 +4,10 @@
 //! The topic has one partition, so event `e-N` has offset N - 1, and `delete_before(&app, N)`
 //! deletes the records of `e-1` to `e-N`. A deletion that no setting explains makes reconciliation
 //! start a verification, which compares the topic's records with the outbox.
+//!
+//! `deliver` runs the given append and a relay until the events are in the topic, and
+//! `backdate_deliveries` ages everything delivered so far. `configure` adds a setting to the
+//! destination in the profile, while `alter_topic` replaces all of the Kafka topic's own settings.
 
 use super::verdicts::{VERIFY, backdate_deliveries, delete_before, deliver};
 use super::{app, append_events_sql, await_discrepancies, ids};
@@ -136,6 +140,8 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
     );
 }
 
+/// The broker here is a NATS JetStream stream on one server.
+///
 /// The former age limit of seven days explains e-1 to e-5, and the former limit of ten messages
 /// explains e-6 to e-10. The last purge deletes e-11 to e-20, which are within both current limits,
 /// so they are missing.

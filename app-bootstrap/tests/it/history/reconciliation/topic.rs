@@ -45,13 +45,14 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     assert_eq!(status(&app).exit, Some(0));
     assert_eq!(serving.stop().await, Some(0));
 
+    // Fail over. `url` waits until the standby accepts connections.
     primary.kill().await;
     standby.url().await;
     app.url = app.url.replace(&primary.address().to_string(), &standby.address().to_string());
     sql(&app, "SELECT pg_promote()").await;
 
-    // No URL has listed the standby and no process has followed it, so an operator must confirm
-    // that this copy of the database may publish.
+    // Countersign has never seen the database at the standby's address, so it could be a clone. An
+    // operator must confirm that it may publish.
     run_audited(&app, "outbox claim --approval CHG-1");
 
     let _serving = app.serve_fast();
@@ -73,6 +74,7 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     let app = app().await;
+    // Delivers these events, and waits until reconciliation knows which topic they went to.
     let publish = async |first, last| {
         sql(&app, &append_events_sql(first, last)).await;
         let serving = app.serve_fast();
@@ -84,6 +86,7 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     let backup = Snapshot::take(&app.topic).await;
     publish(3, 5).await;
 
+    // Point the destination at a new topic.
     let topic = super::move_topic(&app).await;
     publish(6, 6).await;
 
@@ -119,7 +122,7 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
         listed.iter().map(|discrepancy| discrepancy["eventId"].as_str().unwrap().to_owned());
     assert!(listed.eq((1..=1_100).map(|number| format!("e-{number}"))));
 
-    // A mirror brings one record back.
+    // A mirroring tool brings one record back, so the next verification lists one event fewer.
     let key_and_value = "SELECT unnest(ARRAY[partition_key_text, convert_from(envelope_bytes, 'UTF8') COLLATE \"C\"]) \
                    FROM countersign.outbox_event WHERE event_id = 'e-1'";
     let rows = query_column(&app, key_and_value).await;

@@ -4,6 +4,8 @@
 //!
 //! A move points the destination at a new topic, and a verification compares a topic's records with
 //! the outbox. `append_events_sql(1, 5)` appends `e-1` to `e-5`, which `ids(1..=5)` names.
+//! `configure` adds a setting to the destination in the profile, and `alter_topic` replaces the
+//! Kafka topic's own settings. Overwriting an event's hash makes its record no longer match it.
 
 use super::{app, append_events_sql, await_discrepancies, await_reconciled, ids, move_topic};
 use crate::EXIT_UNHEALTHY;
@@ -23,7 +25,9 @@ pub(super) async fn deliver(app: &TestApp, append: &str) {
     sql(app, append).await;
     let (max_interval_ms, _) = TestApp::SHORT_INTERVALS;
     let serving = app.serve_with("countersign.toml", &[(max_interval_ms, "300")]);
-    await_reconciled(app, 1).await;
+    // Without a subscription, reconciliation has only the destination's account.
+    let accounts = 1;
+    await_reconciled(app, accounts).await;
 
     // Wait until the relay has checked the topic after its last batch (`outbox_window`), and has
     // recorded the topic's cleanup settings.
@@ -55,7 +59,8 @@ async fn move_to_mirror(app: &mut TestApp, count: usize, keeps: impl Fn(u32) -> 
     mirror.flush(LIMIT).unwrap();
 }
 
-/// Deletes the records of the only partition up to `e-OFFSET`, whose offset is one less.
+/// Deletes the only partition's records below `offset`. Event `e-N` has offset N - 1, so these are
+/// `e-1` to `e-OFFSET`.
 pub(super) async fn delete_before(app: &TestApp, offset: i64) {
     app.kafka().delete_before(0, offset).await;
 }
@@ -147,6 +152,7 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     configure(&app, "compaction = \"allowed\"");
     deliver(&app, &append_events_sql(1, 20)).await;
     backdate_deliveries(&app, "8 days").await;
+    // These events take turns among ten keys.
     deliver(&app, &append_events_sql(21, 121).replace("'order-' || n", "'hot-' || n % 10")).await;
 
     // Copy one record for each of the ten keys. e-121 is newer than its key's copy, so compaction
@@ -253,7 +259,8 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     assert!(verify().contains(" 3  missing"));
 }
 
-/// Runs one step of reconciliation, and returns the events that are missing from the topic.
+/// Runs one step of reconciliation for a compacted topic, and returns the events that are missing
+/// from it.
 async fn reconcile_and_list_missing(app: &TestApp) -> Vec<String> {
     // `reconcile` does nothing while the backend of a stopped relay still holds this lock.
     let step = "SELECT pg_advisory_xact_lock('countersign.outbox_account'::regclass::oid::integer, hashtext('shop-events')); \

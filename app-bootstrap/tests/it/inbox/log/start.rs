@@ -29,6 +29,7 @@ async fn the_profile_of_init_delivers_and_never_mentions_kafka() {
     let edited = format!("{settings}[subscriptions{subscription}{operators}");
     fs::write(app.path().join("countersign.toml"), edited).unwrap();
 
+    // Collect the output of the set-up commands, the status commands and the console.
     let secret = ("WEBHOOK_SECRET", "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
     let mut run = |command: &str| {
         let mut program = app.command(&Vec::from_iter(command.split(' ')));
@@ -80,7 +81,8 @@ async fn refuses_each_command_that_needs_kafka() {
         assert_fails(&app, &Vec::from_iter(command.split(' ')), expected);
     }
 
-    // Another publisher would affect every destination, so SQL refuses it for any profile.
+    // `outbox epoch` hands publishing to another system. That would affect every destination, so
+    // the database refuses it for any profile.
     let switch = "outbox epoch --expected 1 CDC";
     run_audited(&app, "outbox freeze");
     assert_fails(&app, &Vec::from_iter(switch.split(' ').chain(REASON)), "PostgreSQL");
@@ -112,6 +114,7 @@ async fn a_new_subscription_starts_where_it_says_and_can_be_replayed() {
     });
 
     let _serving = app.serve_fast();
+    // Each subscription adds this row when it starts. A checkpoint counts the events it has passed.
     await_row_count(&app, "inbox_filter", 3).await;
     append(&app, "order", 5, 4).await;
     for ((name, _, expected), receiver) in starts.iter().zip(&receivers) {

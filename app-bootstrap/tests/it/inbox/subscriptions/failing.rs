@@ -148,5 +148,6 @@ async fn reports_a_missing_socket_and_missing_token_keys() {
     let mut request = app.command(&["status", "--server", &format!("http://127.0.0.1:{port}")]);
     assert!(!request.env("COUNTERSIGN_TOKEN", token).output().unwrap().status.success());
 
+    // `TOKEN_KEYS_AWAY` means that the issuer's keys are unavailable.
     await_status_problems(&app, &["NO_SOCKET", "TOKEN_KEYS_AWAY"]).await;
 }

@@ -35,6 +35,7 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     assert_rejected(&app, "subscriptions pause biling", "No subscription");
     assert_rejected(&app, "subscriptions unpause billing", "is not paused");
 
+    // Pause while the receiver withholds its response to one request.
     receiver.stalled.send_replace(true);
     append(&app, "order", 1, 1).await;
     receiver.accepts(1).await;
@@ -47,6 +48,8 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     receiver.stalled.send_replace(false);
     await_subscription(&app, json!({"state": "PAUSED", "lag": 0})).await;
 
+    // Restart with a short request timeout, and a stall limit of three seconds: the time without
+    // progress after which a subscription is reported. Twelve new events and a replay must wait.
     assert_eq!(serving.stop().await, Some(0));
     app.edit("'60s'", "'1s'");
     append(&app, "order", 12, 3).await;
@@ -149,6 +152,8 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
 
     producer.flush(Duration::from_secs(30)).unwrap();
     let revenue = Revenue::start(&app, configuration(&app));
+
+    // `DOWN` is reported because no relay runs.
     let status =
         await_status_problems(&app, &["DOWN", "PAUSE_NEARS_RETENTION", "SUBSCRIPTION_PAUSED"])
             .await;
@@ -157,7 +162,9 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
     revenue.stop().await;
 }
 
-/// A handover to added partitions waits for the subscription, so a pause can block publishing.
+/// After partitions are added, the relay holds new events back until the subscription has read the
+/// old ones. This is a *handover*, and a pause during it can block publishing.
+///
 /// Reconciliation is FULL when it waits for 10,000 events, which is no stall while the subscription
 /// is paused or catching up.
 #[tokio::test(flavor = "multi_thread")]
@@ -188,6 +195,7 @@ async fn warns_of_a_handover_and_explains_a_full_account() {
     assert!(printed.contains("shop-events may publish nothing"), "{printed}");
     assert!(stalls().await.is_empty());
 
+    // Pretend that a long pause ended 20 minutes ago.
     sql(&app, "UPDATE countersign.inbox_pause SET paused_at = now() - interval '2 hours', resumed_at = now() - interval '20 minutes'").await;
     assert!(stalls().await.is_empty(), "it is catching up");
 

@@ -43,6 +43,8 @@ pub(crate) async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight(
     let [held, skipped] = [0, 1].map(|index| retrying[index]["record"].as_str().unwrap());
     assert!(app.run(&["inbox", "show", held]).contains("countersign inbox hold"));
 
+    // Retry the first record of both keys, and keep those requests in flight while the operator
+    // acts.
     receiver.stalled.send_replace(true);
     run_audited(&app, "subscriptions retry billing");
     eventually("both are in flight", async || (receiver.requests().len() == 4).then_some(())).await;
@@ -78,6 +80,8 @@ pub(crate) async fn filters_and_counts_beyond_the_first_thousand() {
     use_least_privilege(&app).await;
 
     // Store 1,100 held and 1,100 retrying records for `billing`, and one of each for `shipping`.
+    // A held record has a failure class in `trouble`, and a retrying one has `retry_at` instead.
+    // They are in partitions 1 and 0 of the topic `t`, and each has its own ordering key (`scope`).
     let store = r#"
         INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope, record_value,
                                             envelope_sha256, tenant_scope, contract_id, trouble, reason, retry_at, failures, stored_at)
@@ -108,6 +112,7 @@ pub(crate) async fn filters_and_counts_beyond_the_first_thousand() {
     }
     assert_fails(&app, &["inbox", "list", "--failure", "BROKEN"], "must be one of");
 
+    // The console filters too. It names a record as `SUBSCRIPTION:TOPIC:PARTITION:OFFSET`.
     let serving = app.serve();
     let page = http_get(&operator_api(&serving).await, "/console/inbox?subscription=shipping");
     assert!(

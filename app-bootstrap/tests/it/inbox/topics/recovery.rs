@@ -32,6 +32,7 @@ impl countersign::Event for OrderPlaced {
 async fn publish_only(app: &TestApp, aggregates: impl Iterator<Item = u32>) {
     let relay = app.serve_profile(RELAY_ONLY);
     app.append(aggregates).await;
+    // Wait until the relay has emptied its queue, and has recorded which topic it sends to.
     await_row_count(app, "outbox_waiting", 0).await;
     await_row_count(app, "outbox_topic", 1).await;
     relay.stop().await;

@@ -3,7 +3,8 @@
 //!
 //! A worker claims events from the database, in several concurrent *slots*, and inserts one row of
 //! `effect` for each. `append(&app, prefix, n, k)` appends `n` events that cycle through `k`
-//! aggregates, named `prefix-0`, `prefix-1` and so on.
+//! aggregates, named `prefix-0`, `prefix-1` and so on. `await_effects(&app, n)` waits for `n`
+//! effects, and asserts that each event has exactly one, in its aggregate's order.
 
 use super::worker::{Handling, PLACED, Worker, await_effects, subscribe};
 use super::{await_held, is_of};

@@ -5,7 +5,8 @@
 //! The number that `Worker::start` and `Worker::with` take is the worker's slots: how many events
 //! it handles at once. `append(&app, prefix, n, k)` appends `n` events that cycle through `k`
 //! aggregates, named `prefix-0`, `prefix-1` and so on. A failed record is *held* for an operator,
-//! and blocks its key.
+//! and blocks its key. `await_effects(&app, n)` waits for `n` effects, and asserts that each event
+//! has exactly one, in its aggregate's order. `log::app()` has PostgreSQL as its broker.
 
 mod faults;
 mod requests;
@@ -123,7 +124,8 @@ async fn waiting_for_a_busy_worker_is_no_failure() {
         Worker::with(&app, PLACED, 1, |_| Handling::CommitAfter(Duration::from_millis(200)));
     let _serving = app.serve_fast();
 
-    // The last one waits for longer than the time limit, and than an offer lasts.
+    // The single slot needs three seconds for these. The last event thus waits for longer than the
+    // handler's `timeout`, and than its unclaimed request stays valid.
     append(&app, "order", 15, 15).await;
     await_effects(&app, 15).await;
 }
@@ -170,6 +172,7 @@ async fn a_switch_from_a_webhook_keeps_the_position_and_a_replay_can_reprocess()
     await_subscription(&app, json!({ "state": "PAUSED" })).await;
     serving.stop().await;
 
+    // Replace the webhook with workers, under the same name. They get only the two new events.
     std::fs::write(profile, without_subscription).unwrap();
     subscribe(&app, "").await;
     let (_serving, _worker) = (app.serve_fast(), Worker::start(&app, 2));
@@ -204,7 +207,8 @@ async fn a_switch_from_a_webhook_keeps_the_position_and_a_replay_can_reprocess()
 async fn an_erasure_deletes_the_request_of_an_event_that_no_worker_has_claimed() {
     let app = super::log::app().await;
     subscribe(&app, "timeout = '1s'").await;
-    // A worker that is alive, but never has a free slot.
+    // Register a handler for every contract (`*`), as of a worker that is alive but never has a
+    // free slot.
     let alive = "INSERT INTO countersign.inbox_handler VALUES ('billing', '*', now() + interval '1 hour') RETURNING contract_id";
     query_column(&app, alive).await;
     let _serving = app.serve_fast();

@@ -38,7 +38,8 @@ impl Requests {
     /// expression for the database's epoch, which a failover changes; NULL skips that check.
     async fn offer_in(&mut self, epoch: &str, event: &str) -> Result<Option<String>, String> {
         // After the epoch come the handler's time limit, and arrays of the tenant, event id,
-        // contract, envelope hash, twin hash (none), headers and body.
+        // contract, envelope hash, hash of an external record's key and type (none), headers and
+        // body. The 0 before the epoch is the effect generation, which only reprocessing raises.
         self.text(&format!(
             "(countersign.offer_requests('billing', 0, {epoch}, '15 s', '{{system}}', '{{{event}}}', '{{a.b}}', \
              ARRAY[sha256('')], ARRAY[NULL::bytea], '{{\"{{}}\"}}', ARRAY['{{}}'::bytea]))[1]"
@@ -85,7 +86,8 @@ async fn a_handler_cannot_commit_an_event_that_was_skipped_meanwhile() {
     requests.offer("e-1").await;
     let token = requests.claim().await.unwrap();
 
-    // A skip leaves this inbox row.
+    // A skip leaves this inbox row. It has the subscription, effect generation, tenant, event id
+    // and envelope hash.
     requests.run("INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'system', 'e-1', sha256(''))").await;
     requests.run(&format!("BEGIN; SELECT countersign.start_request('{token}')")).await;
     assert_eq!(

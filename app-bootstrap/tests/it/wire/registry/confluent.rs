@@ -6,6 +6,8 @@
 //!
 //! A contract is a versioned event type. To *pin* it is to store its schema id in
 //! `outbox_schema_pin`. An event or record that cannot be processed is *held* for an operator.
+//! `use_mock_with` starts a registry whose closure gets each request's target and body, and returns
+//! the answer or `None` for a 404.
 
 use super::{PUBLISH, REGISTER, add_destination, add_version, run, use_mock, use_mock_with};
 use crate::app::TestApp;
@@ -26,8 +28,8 @@ fn record(field: &str, kind: &str) -> String {
         .to_string()
 }
 
-/// A switch for a test, and its reader for a mock.
-fn switch() -> (impl Fn(bool), impl Fn() -> bool + Send + Sync) {
+/// A shared flag that starts as false. Returns its setter for the test, and its getter for a mock.
+fn new_flag() -> (impl Fn(bool), impl Fn() -> bool + Send + Sync) {
     let set = Arc::new(AtomicBool::new(false));
     let get = Arc::clone(&set);
     (move |on| set.store(on, Ordering::SeqCst), move || get.load(Ordering::SeqCst))
@@ -50,7 +52,7 @@ fn rules(kind: &str) -> Value {
 /// older enum there, so `preflight` reports it.
 #[tokio::test(flavor = "multi_thread")]
 async fn matches_a_reference_by_its_text_in_another_registry() {
-    let (app, (set_production, is_production)) = (TestApp::migrated().await, switch());
+    let (app, (set_production, is_production)) = (TestApp::migrated().await, new_flag());
     add_destination(&app, "avro").await;
     let currency = |symbols: &[&str]| {
         json!({"type": "enum", "name": "Currency", "symbols": symbols}).to_string()
@@ -91,6 +93,7 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
     assert_eq!(query_column(&app, id).await, ["2"]);
     assert!(!preflight(&app).contains("no longer names"));
 
+    // Pin the wrong id. The trigger `only_grows` normally forbids changing a pin.
     let wrong = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
                  UPDATE countersign.outbox_schema_pin SET schema_id = 1; \
                  ALTER TABLE countersign.outbox_schema_pin ENABLE TRIGGER only_grows";
@@ -103,9 +106,9 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
 /// fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
-    let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());
+    let (app, (set_rule, has_rule)) = (TestApp::migrated().await, new_flag());
     add_destination(&app, "avro").await;
-    let (set_condition, is_condition) = switch();
+    let (set_condition, is_condition) = new_flag();
     let _registry = use_mock_with(&app, move |_, _| {
         let kind = if is_condition() { "CONDITION" } else { "TRANSFORM" };
         let rules = has_rule().then(|| rules(kind));
@@ -139,7 +142,7 @@ async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn registering_fails_if_the_pinned_id_names_another_schema() {
-    let (app, (set_replaced, is_replaced)) = (TestApp::migrated().await, switch());
+    let (app, (set_replaced, is_replaced)) = (TestApp::migrated().await, new_flag());
     add_destination(&app, "avro").await;
     let _registry = use_mock_with(&app, move |target, _| {
         if target.starts_with("/schemas/ids/1") {
@@ -236,7 +239,7 @@ async fn warns_of_a_logical_type_that_it_ignores() {
 /// from the registration's response.
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_a_registered_schema_that_the_replicas_do_not_have_yet() {
-    let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());
+    let (app, (set_rule, has_rule)) = (TestApp::migrated().await, new_flag());
     add_destination(&app, "avro").await;
     let _registry = use_mock_with(&app, move |target, _| {
         let rules = has_rule().then(|| rules("TRANSFORM"));

@@ -69,12 +69,14 @@ async fn each_event_takes_effect_once_and_in_order() {
     let mut bodies = bodies.lock().unwrap().clone();
     bodies.sort_by_key(|body| body["aggregate"]["id"].to_string());
 
+    // `envelope_term` extracts the aggregate id from an envelope.
     let stored = "SELECT event_id FROM countersign.outbox_event ORDER BY countersign.envelope_term(envelope_bytes), position";
     assert_eq!(
         Vec::from_iter(bodies.iter().map(|body| body["eventId"].as_str().unwrap())),
         query_column(&shop, stored).await
     );
 
+    // The records have the header that is taken from the payload.
     let consumer = consumer(&shop.brokers, topic, PARTITIONS);
     let record = consumer.poll(LIMIT).unwrap().unwrap();
     assert!(

@@ -122,6 +122,7 @@ async fn finds_the_id_inside_a_union_and_keeps_the_body() {
 /// it. The setting cannot be removed, because a redelivered record would then have another body.
 #[tokio::test(flavor = "multi_thread")]
 async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
+    // The comment marks the place for later settings.
     let reader = Reader::new("# settings").await;
     let (app, requests) = (&reader.app, record_requests(&reader.billing));
     let mut registry = use_bank_schemas(app).await;

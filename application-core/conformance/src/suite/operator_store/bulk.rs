@@ -38,6 +38,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     let fetched = worker.read(parked.lane).await;
     worker.write_one(park(&fetched, &[parked.position])).await;
 
+    // Previews an action on all failed events, and returns its id.
     let select = async |disposition, canary| {
         let selection =
             Selection { filter: Filter::default(), disposition, canary, rate: NO_RATE_LIMIT };
@@ -52,6 +53,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
         id
     };
 
+    // Approves, applies, resumes or cancels a bulk action as this operator.
     let step = async |bulk: &CommandId, step, operator: &str| {
         let mut context = action_context();
         context.operator = OperatorId::parse(operator).expect("valid");
@@ -124,7 +126,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     let positions: Vec<_> = same_key.map(|pending| pending.event.position).collect();
     assert_eq!(positions, [first.position, parked.position], "first and in order");
 
-    // Only the changed event is still counted as failed.
+    // `groups` counts the failed events by cause. Only the changed event is still among them.
     let groups = subject.view().groups(None, None).await.expect("store call").groups;
     assert_eq!(groups.len(), 1);
     assert_eq!((groups[0].class, groups[0].count), (Some(FailureClass::RecordRefused), 1));

@@ -100,7 +100,7 @@ impl<'s> Plan<'s> {
         Ok(())
     }
 
-    /// Also stores these registry schema ids, by destination.
+    /// Makes publishing also store (pin) these schema registry ids, listed by destination.
     pub fn set_pins(&mut self, mut pins: BTreeMap<String, Vec<SchemaPin>>) {
         for binding in &mut self.desired.catalog.bindings {
             binding.options.new_pins = pins.remove(&binding.destination.name).unwrap_or_default();
@@ -135,7 +135,7 @@ impl<'s> Plan<'s> {
             }
         }
 
-        self.unused_versions().await?.into_iter().for_each(report);
+        self.notes_on_retirement().await?.into_iter().for_each(report);
         Ok(())
     }
 
@@ -145,9 +145,11 @@ impl<'s> Plan<'s> {
         &self,
         switch_relay: impl Future<Output = Result<(), StoreError>>,
     ) -> Result<(), StoreError> {
+        // The destinations go first, without any version. No consumer group is waited for.
+        let no_handover_groups = BTreeMap::new();
         let mut changes =
             Catalog { bindings: self.catalog().bindings.clone(), versions: Vec::new() };
-        self.store.save(&changes, &BTreeMap::new()).await?;
+        self.store.save(&changes, &no_handover_groups).await?;
         switch_relay.await?;
 
         let versions = self.catalog().versions.iter();
@@ -156,6 +158,7 @@ impl<'s> Plan<'s> {
         self.store.save_append_rules(self.catalog()).await
     }
 
+    /// Whether a version is new or edited. Its stem is its name, such as `a.b.v1`.
     fn has_changed(&self, version: &ContractVersion) -> bool {
         self.differences.iter().any(|difference| match difference {
             Difference::New(stem)
@@ -175,7 +178,8 @@ impl<'s> Plan<'s> {
         pairs.filter(|(old, new)| old.partitions < new.partitions).collect()
     }
 
-    async fn unused_versions(&self) -> Result<Vec<Note>, StoreError> {
+    /// Notes on the versions that are active without a contract file, or retired with one.
+    async fn notes_on_retirement(&self) -> Result<Vec<Note>, StoreError> {
         let files = BTreeSet::from_iter(self.catalog().versions.iter().map(ContractVersion::stem));
         let mut without_files = Vec::new();
         let mut retired = Vec::new();

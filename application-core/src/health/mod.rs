@@ -50,6 +50,7 @@ pub struct HealthMonitor {
     pub(crate) clock: Arc<dyn Clock>,
     state: Mutex<HealthState>,
     watchdog: Watchdog,
+    /// See [`Self::set_only_consumes`].
     pub(crate) only_consumes: AtomicBool,
 }
 
@@ -194,7 +195,7 @@ impl RelayObserver for HealthMonitor {
 impl Job<'_> {
     /// Records that the job has made progress, or has found nothing to do.
     pub fn succeeded(&self) {
-        self.stamp();
+        self.liveness.stamp();
         let now = self.health.clock.now();
         self.health.state().progress.job_succeeded(self.id, now);
     }
@@ -210,7 +211,8 @@ impl Job<'_> {
 
     /// Records a failure. The first refusal since a success also goes to the observer.
     fn failed(&self, error: &StoreError) {
-        self.stamp();
+        // A failed call has ended too, so the watchdog need not suspect a hang.
+        self.liveness.stamp();
 
         let now = self.health.clock.now();
         let mut state = self.health.state();

@@ -57,8 +57,9 @@ struct JobProgress {
     attempts: Attempts,
     /// Whether a failure since the last success has been logged.
     logged: bool,
-    /// The time of a failure that is logged unless it turns out to be part of an outage.
-    unlogged: Option<MonotonicInstant>,
+    /// The time of the first failure since the last success or outage. It is logged unless it turns
+    /// out to be part of an outage.
+    first_failed_at: Option<MonotonicInstant>,
 }
 
 impl Attempts {
@@ -66,7 +67,7 @@ impl Attempts {
         Self { since, error: None }
     }
 
-    /// Discounts the time from `start` until `now`.
+    /// Keeps the time from `start` until `now` from counting towards a stall.
     fn discount(&mut self, start: MonotonicInstant, now: MonotonicInstant) {
         self.since = self.since.plus(start.until(now)).min(now);
     }
@@ -89,8 +90,12 @@ impl Progress {
     /// Returns the job's id.
     pub(super) fn start_job(&mut self, name: &'static str, now: MonotonicInstant) -> u64 {
         self.started_jobs += 1;
-        let job =
-            JobProgress { name, attempts: Attempts::since(now), logged: false, unlogged: None };
+        let job = JobProgress {
+            name,
+            attempts: Attempts::since(now),
+            logged: false,
+            first_failed_at: None,
+        };
         self.jobs.insert(self.started_jobs, job);
         self.started_jobs
     }
@@ -103,18 +108,19 @@ impl Progress {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.attempts = Attempts::since(now);
             job.logged = false;
-            job.unlogged = None;
+            job.first_failed_at = None;
         }
     }
 
     pub(super) fn job_failed(&mut self, id: u64, error: String, now: MonotonicInstant) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.attempts.error = Some(error);
-            job.unlogged.get_or_insert(now);
+            job.first_failed_at.get_or_insert(now);
         }
     }
 
-    /// Leaves the log line for a job's failures to the caller. Returns false if there has been one.
+    /// Marks a job's current failures as logged. Returns whether the caller must log them, which is
+    /// false if they were logged already.
     pub(super) fn claim_log_line(&mut self, id: u64) -> bool {
         let job = self.jobs.get_mut(&id);
         job.is_some_and(|job| !std::mem::replace(&mut job.logged, true))
@@ -124,7 +130,7 @@ impl Progress {
     pub(super) fn outage_ended(&mut self, start: MonotonicInstant, now: MonotonicInstant) {
         for job in self.jobs.values_mut() {
             job.attempts.discount(start, now);
-            job.unlogged = None;
+            job.first_failed_at = None;
         }
         for (_, attempts) in self.lanes.values_mut() {
             attempts.discount(start, now);
@@ -139,7 +145,7 @@ impl Progress {
         let is_own_failure = |at: MonotonicInstant| Some(at.plus(OUTAGE_DELAY)) <= latest_success;
         let jobs = self.jobs.values_mut();
 
-        jobs.filter(|job| !job.logged && job.unlogged.is_some_and(is_own_failure))
+        jobs.filter(|job| !job.logged && job.first_failed_at.is_some_and(is_own_failure))
             .map(|job| {
                 job.logged = true;
                 let name = job.name;
@@ -233,6 +239,8 @@ pub(crate) fn explains_stall(code: &str) -> bool {
     FailureClass::from_name(code).is_some()
 }
 
+/// Whether another finding already says why a destination's lanes do not send. A finding's `stops`
+/// lists the roles that it makes unready, and `About::Whole` is a component that all lanes share.
 fn is_explained(destination: &LogicalDestinationId, findings: &[&Finding]) -> bool {
     findings.iter().any(|finding| {
         // A notice fires no alert, so it cannot stand in for a stall.

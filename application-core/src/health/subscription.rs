@@ -96,6 +96,7 @@ impl SubscriptionHealth {
         self.stalls.iter().any(Option::is_some)
     }
 
+    /// The code and text for a paused subscription. A member confirms the pause as its stall.
     fn pause(&self) -> (&'static str, String) {
         let is_confirmed = self.stalls.iter().all(|kind| *kind == Some(StallKind::Paused));
         let fact = if is_confirmed {
@@ -107,8 +108,10 @@ impl SubscriptionHealth {
         (code::SUBSCRIPTION_PAUSED, text)
     }
 
+    /// The code and text for keys that keep failing, if they are many or have failed for long.
     fn failures(&self) -> Option<(&'static str, String)> {
-        // A subscription that is stalled or not served has its own finding.
+        // A subscription that is stalled, or not served by any member, has its own finding. Waiting
+        // for another producer's open transaction does not count as a stall here.
         let mut stalls = self.stalls.iter().flatten();
         if self.stalls.is_empty() || stalls.any(|kind| *kind != StallKind::OpenTransaction) {
             return None;
@@ -139,6 +142,8 @@ impl SubscriptionHealth {
         Some((code, format!("{fact}. {effect}")))
     }
 
+    /// The code and text for an incident; `None` if its code is unknown, or if it does not apply in
+    /// the subscription's current state.
     fn incident(&self, incident: &Incident) -> Option<(&'static str, String)> {
         let Incident { code, detail, occurrences } = incident;
         Some(match code.as_str() {

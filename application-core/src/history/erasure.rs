@@ -1,6 +1,10 @@
 //! Authorizes erasures, which permanently delete selected events from the outbox, and the queries
 //! about them.
 //!
+//! `submit` checks an `Action`'s requirements, and calls it at most once per idempotency key `id`.
+//! A `Denial` is a failed authorization or lookup, and a refusal is the store's rejection. A
+//! principal's `Reach` is the destinations or tenants that it may act on.
+//!
 //! Invariant: an erasure spans all destinations, and all tenants unless it names one. A typed
 //! approval reference is never recorded with it, because only an authenticated second operator can
 //! approve.
@@ -59,7 +63,8 @@ impl History {
             return Ok(Vec::new());
         };
         let tenants = narrowed(&principal.tenants, None);
-        let mut erasures = store.erasures(None, aggregate, tenants.as_deref()).await?;
+        let any_id = None;
+        let mut erasures = store.erasures(any_id, aggregate, tenants.as_deref()).await?;
         erasures.retain(|erasure| covers(principal, erasure.tenant.as_ref()));
         Ok(erasures)
     }
@@ -70,7 +75,9 @@ impl History {
     /// [`Denial::Unknown`] also for one that the principal may not see.
     pub async fn erasure(&self, principal: &Principal, id: &CommandId) -> Result<Erasure, Denial> {
         may_read(principal)?;
-        let erasure = self.erasure_store()?.erasures(Some(id), None, None).await?.pop();
+        let (any_aggregate, any_tenant) = (None, None);
+        let erasure =
+            self.erasure_store()?.erasures(Some(id), any_aggregate, any_tenant).await?.pop();
         let erasure = erasure.filter(|erasure| covers(principal, erasure.tenant.as_ref()));
         erasure.ok_or(Denial::Unknown)
     }
@@ -86,6 +93,7 @@ impl History {
         after: i64,
         limit: u32,
     ) -> Result<Vec<ErasureOffset>, Denial> {
+        // Fails unless the principal may see the erasure.
         self.erasure(principal, id).await?;
         Ok(self.erasure_store()?.offsets(id, after, limit).await?)
     }
@@ -100,6 +108,7 @@ impl Action for ErasureSubject {
     type UseCases = History;
     type Refusal = Refusal;
 
+    /// The audit entry's action and subject.
     fn audited_as(&self, id: &CommandId) -> (String, String) {
         (Self::ACTION.to_owned(), id.to_string())
     }

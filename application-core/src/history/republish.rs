@@ -1,6 +1,9 @@
 //! Authorizes the preview and status of a republish, the bulk action that sends delivered events
 //! again.
 //!
+//! `submit` checks an `Action`'s requirements, and calls it at most once per idempotency key `id`.
+//! A `Denial` is a failed authorization or lookup, and a refusal is the store's rejection.
+//!
 //! Invariant: the filter is narrowed to the principal's destinations and tenants before it is
 //! stored.
 
@@ -51,6 +54,7 @@ impl Action for RepublishSelection {
     type UseCases = History;
     type Refusal = RepublishRefusal;
 
+    /// The audit entry's action and subject.
     fn audited_as(&self, id: &CommandId) -> (String, String) {
         (Self::ACTION.to_owned(), id.to_string())
     }

@@ -1,6 +1,9 @@
 //! Authorizes requesting and reading verifications, which compare a topic with the events recorded
 //! as delivered to it.
 //!
+//! `submit` checks an `Action`'s requirements, and calls it at most once per idempotency key `id`.
+//! A `Denial` is a failed authorization or lookup, and a `Refusal` is the store's rejection.
+//!
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants neither starts nor sees
 //! a verification.
 
@@ -34,8 +37,9 @@ impl History {
         let Some(store) = self.verifications.as_deref() else {
             return Ok(Vec::new());
         };
-        let destinations = narrowed(&principal.destinations, None);
-        let mut reports = store.reports(None, destinations.as_deref()).await?;
+        let (any_id, any_destination) = (None, None);
+        let destinations = narrowed(&principal.destinations, any_destination);
+        let mut reports = store.reports(any_id, destinations.as_deref()).await?;
         reports.retain(|report| covers_destination(principal, &report.destination));
         Ok(reports)
     }
@@ -66,6 +70,7 @@ impl History {
         after: i64,
         limit: u32,
     ) -> Result<Vec<VerificationItem>, Denial> {
+        // Fails unless the principal may see the verification.
         self.verification(principal, id).await?;
         Ok(self.verification_reports()?.items(id, after, limit).await?)
     }
@@ -80,6 +85,7 @@ impl Action for VerificationRequest {
     type UseCases = History;
     type Refusal = Refusal;
 
+    /// The audit entry's action and subject.
     fn audited_as(&self, _: &CommandId) -> (String, String) {
         (Self::ACTION.to_owned(), self.destination.to_string())
     }

@@ -1,6 +1,8 @@
 //! Accessors for consumed records in either form: a plain envelope, or another format packed as a
 //! [`Captured`] value. The envelope is the outbox's own JSON document of metadata and payload.
 //! Packing keeps a record's original headers and value together with their decoded content.
+//! `Content::Foreign` is the payload of another producer's record, which names no contract (event
+//! type). The consumer *derives* an event id for such a record if it has none.
 
 use crate::inbox::ports::{Received, Record};
 use crate::wire::{Captured, Content, ORIGIN_HEADER, TWIN_HASH_HEADER, metadata};
@@ -63,6 +65,9 @@ impl Received {
         let record = &self.record;
         let id = self.event_id.as_str();
         let position = format!("/{}/{}", record.partition, record.offset);
+
+        // The origin ends with the partition and offset at which the record was first read. An id
+        // that stands for that position is the origin itself, or its hash.
         let origin = record.captured().and_then(|record| record.header(ORIGIN_HEADER));
         origin.is_some_and(|origin| {
             origin.ends_with(position.as_bytes())

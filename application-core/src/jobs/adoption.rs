@@ -23,6 +23,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const STALLED_SECONDS: u64 = 60;
 
 impl BackgroundJobs {
+    /// Keeps appending the queued rows, and raises `appended` to wake the relay. `job.check`
+    /// records a call's result for the health report, and returns `None` after a failure.
     pub(super) async fn release_adopted_rows(
         &self,
         job: Job<'_>,
@@ -49,7 +51,8 @@ impl BackgroundJobs {
                     // Each release starts one of the relay's cycles, so this pause paces both.
                     let rest_of_tick =
                         appending_job_tick(took).saturating_sub(took).max(BUSY_INTERVAL);
-                    if rows < RELEASE_BATCH { rest_of_tick } else { Duration::ZERO }
+                    let may_have_more = rows >= RELEASE_BATCH;
+                    if may_have_more { Duration::ZERO } else { rest_of_tick }
                 }
                 // The call failed, or no table is adopted.
                 None => {
@@ -89,6 +92,7 @@ pub async fn inspect_adoptions(
     inspect(queue, &Liveness::default()).await
 }
 
+/// `job.call` awaits a query, and shows the watchdog that the job is not hung.
 async fn inspect(
     queue: &dyn AdoptionQueue,
     job: &Liveness,

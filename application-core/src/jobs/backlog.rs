@@ -18,9 +18,12 @@ const INTERVAL: Duration = Duration::from_secs(15);
 
 impl BackgroundJobs {
     /// A failed query leaves its findings as they are, and does not keep the others from running.
+    /// `job.call` shows the watchdog that the job is not hung, and `set_findings` replaces the
+    /// findings of the named source.
     pub(super) async fn monitor_backlog(&self, job: Job<'_>) {
         let limits = &self.settings.backlog;
-        let mut previous = None;
+        // The growth limit compares two consecutive samples.
+        let mut previous_sample = None;
         loop {
             // Counting one event past the limit shows whether it is exceeded.
             let outbox = job.call(self.view.outbox(limits.unresolved.saturating_add(1))).await;
@@ -34,15 +37,16 @@ impl BackgroundJobs {
             if let Some(outbox) = &outbox {
                 let failed = usize::try_from(outbox.failed_events()).unwrap_or(usize::MAX);
                 self.health.set_failed_events(failed);
-                let findings = breaches(limits, &outbox.backlog, previous.as_ref())
+                let findings = breaches(limits, &outbox.backlog, previous_sample.as_ref())
                     .into_iter()
                     .map(|breach| limit_exceeded(breach, limits, &outbox.backlog))
                     .chain(outbox.epoch.frozen.then(|| appends_frozen(frozen_by_cutover)))
                     .chain(outbox.pauses.iter().filter_map(paused));
                 self.health.set_findings("backlog", findings.collect());
-                previous = Some(outbox.backlog);
+                previous_sample = Some(outbox.backlog);
             }
 
+            // Report the event types of which a large share fails.
             let contracts = super::failing_contracts::findings(&*self.view, &job).await;
             let contracts = contracts.map(|found| self.health.set_findings("contracts", found));
             let (depth, depth_error) = match self.report_unverified_events().await {
@@ -166,6 +170,7 @@ pub(crate) fn appends_frozen(by_cutover: bool) -> Finding {
     }
 }
 
+/// The finding for a pause. Its code, `FENCED`, uses an older name for a pause.
 pub(crate) fn paused(pause: &PauseTarget) -> Option<Finding> {
     let (about, flag) = match pause {
         PauseTarget::Everything => (About::Whole("outbox"), "--all".to_owned()),

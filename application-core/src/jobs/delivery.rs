@@ -11,12 +11,15 @@ const INTERVAL: Duration = Duration::from_secs(15);
 impl BackgroundJobs {
     pub(super) async fn check_delivery(&self, job: Job<'_>, store: &dyn MaintenanceStore) {
         loop {
+            // A lane's head is its first pending event. `check` returns `None` after a failure.
             if let Some(mut heads) = job.check(store.lane_heads().await) {
-                // Another service reports its own destinations.
+                // Several services may share the outbox. Each reports its own destinations.
                 if let Some(watch) = &self.topics {
-                    let own = watch.inspector.topics();
+                    let own_destinations = watch.inspector.topics();
                     heads.retain(|head| {
-                        own.iter().any(|(name, _)| name == head.lane.destination.as_str())
+                        own_destinations
+                            .iter()
+                            .any(|(name, _)| name == head.lane.destination.as_str())
                     });
                 }
                 self.health.set_lane_heads(heads);

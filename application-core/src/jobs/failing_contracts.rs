@@ -8,7 +8,8 @@ use domain_core::failure::FailureClass;
 use domain_core::severity::code;
 use std::collections::BTreeMap;
 
-/// One finding for each destination with a failing contract.
+/// One health finding for each destination (logical topic) with a failing contract. `job.call`
+/// awaits a query, and shows the watchdog that the job is not hung.
 pub(crate) async fn findings(
     view: &dyn OperatorView,
     job: &Liveness,
@@ -23,9 +24,12 @@ pub(crate) async fn findings(
             "{} of {} recent events of {contract} failed with {class}",
             failing.failed, failing.events
         );
+
+        // For invalid payloads, also name a field that violates the schema.
+        let every_tenant = None;
         if class == FailureClass::InvalidPayload
             && let Some(field) =
-                job.call(view.failing_fields(destination, contract, None)).await?.first()
+                job.call(view.failing_fields(destination, contract, every_tenant)).await?.first()
         {
             text += &format!(" ({field})");
         }

@@ -1,6 +1,10 @@
 //! Records the ids of the relay's topics, and completes handovers. Adding partitions moves keys, so
 //! a handover keeps new events pending until the consumer groups have finished the old partitions.
 //!
+//! A *destination* is the outbox's name for a topic, and a topic's *identity* is its cluster id and
+//! topic id. `job.call` shows the watchdog that a job is not hung, and `job.check` records a
+//! round's result for the health report.
+//!
 //! Invariant: a handover completes only when every group is seen at the old end offsets.
 //! Any error keeps it waiting.
 
@@ -60,6 +64,7 @@ impl BackgroundJobs {
                 // Another service's destination may be on another cluster, or need credentials.
                 let own = watch.inspector.topics();
                 due.retain(|handover| own.iter().any(|(name, _)| *name == handover.destination));
+                // The connections for reading group offsets are needed only during a handover.
                 if due.is_empty() {
                     watch.inspector.disconnect();
                 }
@@ -121,8 +126,11 @@ impl TopicWatch {
 
 /// The records below `target` that are still in the log and that the group has not committed.
 fn remaining(offsets: &PartitionOffsets, target: i64, identity: &TopicIdentity) -> i64 {
-    // Revision 0 accepts a commit however often the group's offsets have been reset.
-    let committed = offsets.commit.as_ref().and_then(|commit| commit.offset_in(identity, 0));
+    // A commit counts if it belongs to this topic, however often the group's offsets have been
+    // reset. Revision 0 stands for the time before any reset.
+    let earliest_revision = 0;
+    let committed =
+        offsets.commit.as_ref().and_then(|commit| commit.offset_in(identity, earliest_revision));
     let first_unread = committed.unwrap_or(0).max(offsets.start);
     let end = target.min(offsets.end);
     (end - first_unread).max(0)

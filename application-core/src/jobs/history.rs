@@ -14,7 +14,9 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 impl BackgroundJobs {
     pub(super) async fn index_history(&self, job: Job<'_>, store: &dyn MaintenanceStore) {
         loop {
-            let pause = match job.check(store.index_history().await) {
+            // `None` if the step failed, which `check` records for the health report.
+            let has_more_to_index = job.check(store.index_history().await);
+            let pause = match has_more_to_index {
                 Some(true) => CATCH_UP_PAUSE,
                 Some(false) | None => INTERVAL,
             };

@@ -145,7 +145,8 @@ impl BackgroundJobs {
         join_all(jobs).await;
     }
 
-    /// A job is watched from its start, so one that never reports a success becomes a finding.
+    /// A job is watched from its start, so one that never reports a success becomes a finding. It
+    /// reports each result through `Job::check`, which returns the value of a success.
     fn start<'a, F: Future<Output = ()> + Send + 'a>(
         &'a self,
         name: &'static str,
@@ -161,6 +162,7 @@ impl BackgroundJobs {
         }
     }
 
+    /// Deletes expired events in steps until none is left or a step fails, and then sleeps.
     async fn apply_retention(&self, job: Job<'_>) {
         let mut size = StepSize::new(RETENTION_BATCH);
         loop {
@@ -207,6 +209,7 @@ impl BackgroundJobs {
                     job.succeeded();
                     BULK_REFUSED_INTERVAL
                 }
+                // The result is the number of processed items. Unless it is 0, more may remain.
                 step => match job.check(step) {
                     Some(1..) => BULK_STEP_PAUSE,
                     _ => BULK_INTERVAL,

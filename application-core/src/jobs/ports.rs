@@ -60,7 +60,7 @@ pub trait HandoverStore: Send + Sync {
     /// Saves a handover's end offsets and their incarnation.
     async fn save_handover(&self, handover: &Handover) -> Result<(), StoreError>;
 
-    /// Opens a handover's lanes.
+    /// Lets the lanes that waited for a handover send their events.
     async fn complete_handover(&self, handover: &Handover) -> Result<(), StoreError>;
 }
 
@@ -116,7 +116,7 @@ pub enum TruncatePolicy {
 pub struct Handover {
     /// The destination.
     pub destination: String,
-    /// The binding whose lanes wait.
+    /// The version of the destination's binding with the added partitions, whose lanes wait.
     pub binding_revision: i32,
     /// The topic.
     pub topic: String,

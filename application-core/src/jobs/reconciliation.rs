@@ -23,6 +23,9 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 const STEP_EVENTS: u32 = 2_000;
 
 impl BackgroundJobs {
+    /// Advances the check of each served destination by one step per round, and reports the
+    /// accounts. `job.call` shows the watchdog that the job is not hung, and `job.check` records
+    /// the round's result for the health report.
     pub(super) async fn reconcile(
         &self,
         job: Job<'_>,
@@ -31,7 +34,7 @@ impl BackgroundJobs {
     ) {
         job.allow_long_calls();
 
-        let mut sizes = BTreeMap::new();
+        let mut step_sizes = BTreeMap::new();
         // Ask the brokers for offsets only once per `INTERVAL`, even while catching up.
         let mut slept_since_offsets = INTERVAL;
         loop {
@@ -40,7 +43,7 @@ impl BackgroundJobs {
             let mut pause = INTERVAL;
 
             // One destination's success must not hide another's failure.
-            let mut round = Ok(());
+            let mut round_result = Ok(());
             for (destination, topic) in &served {
                 let topic = WatchedTopic {
                     name: topic,
@@ -53,20 +56,21 @@ impl BackgroundJobs {
                     },
                 };
 
-                let size = sizes.entry(destination.clone()).or_insert(StepSize::new(STEP_EVENTS));
+                let size =
+                    step_sizes.entry(destination.clone()).or_insert(StepSize::new(STEP_EVENTS));
                 let step = job.call(store.advance(destination, &topic, size.get())).await;
                 size.adjust(&step);
                 match step {
                     Ok(Step::Behind) => pause = CATCH_UP_PAUSE,
                     Ok(Step::CaughtUp) => {}
-                    Err(error) => round = Err(error),
+                    Err(error) => round_result = Err(error),
                 }
             }
 
             // The findings stay while the store is unavailable, because an outage repairs nothing.
             match store.accounts().await {
                 Ok(accounts) => {
-                    job.check(round);
+                    job.check(round_result);
                     self.report_accounts(accounts, &served);
                 }
                 Err(error) => {

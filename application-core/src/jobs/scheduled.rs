@@ -16,13 +16,15 @@ impl BackgroundJobs {
             // `None` after a failure, `Some(None)` if no event is due, and otherwise the number of
             // events that were moved or deferred.
             let step = job.check(schedule.release_due().await);
-            let stall = match step {
+
+            // The store says why due events are not entering the outbox, if that is so.
+            let stall_reason = match step {
                 // The schedule cannot be stalled if nothing is due.
                 Some(None) => Ok(None),
                 _ => job.call(schedule.stall()).await,
             };
-            if let Ok(stall) = stall {
-                let finding = stall.as_deref().map(Finding::schedule_stalled);
+            if let Ok(stall_reason) = stall_reason {
+                let finding = stall_reason.as_deref().map(Finding::schedule_stalled);
                 self.health.set_findings("scheduling", finding.into_iter().collect());
             }
 

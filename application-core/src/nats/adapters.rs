@@ -1,6 +1,10 @@
 //! The extension points of NATS operations, such as choosing peers or verifying results, and their
 //! shipped implementations. A contract calls them adapters, and selects each by a version string
 //! such as `count.v1`.
+//!
+//! An *operation* sends requests to *peers*, which are other services, and gathers their results.
+//! Its *audience* is the peers that it addresses, and a *branch* is one peer's part of the work,
+//! which is *open* until it has ended. *Admission* is the moment when a new operation is stored.
 
 use super::definition::{Adapter, AudienceKind, Consumer};
 use super::{Directory, Error};
@@ -210,8 +214,14 @@ pub type Transform = dyn Fn(&Context, &Value) -> Result<Value, String> + Send + 
 pub type Selector = dyn Fn(&Context, &BTreeSet<String>, &[String]) -> Option<String> + Send + Sync;
 
 impl Adapters {
-    /// `directory.v1`, `accept.v1`, `count.v1`, `list.v1`, `least.v1`, `pulling.v1`, `jetstream.v1`
-    /// and `sql.v1`.
+    /// The built-in adapters:
+    ///
+    /// - `directory.v1` lists and authorizes peers from `directory`.
+    /// - `accept.v1` accepts every result.
+    /// - `count.v1` counts the successful results, and `list.v1` lists all accepted ones.
+    /// - `least.v1` picks the peer with the fewest attempts.
+    /// - `pulling.v1` renews a lease while the peer pulls from its consumer.
+    /// - `jetstream.v1` and `sql.v1` name the executor's own transport and store.
     pub fn shipped(directory: Arc<Directory>) -> Self {
         let mut all = Self { directory: Some(directory.clone()), ..Self::default() };
         all.audiences.insert(DIRECTORY.into(), directory.clone());

@@ -142,6 +142,7 @@ impl Executor {
             return Ok(peers);
         }
 
+        // The only parameter is the peer, so replacing the wildcard gives its request's subject.
         let filter = request.address.filter();
         let consumers: Vec<_> =
             peers.iter().map(|peer| consumer.of(&filter.replace('*', peer))).collect();
@@ -155,6 +156,8 @@ impl Executor {
             .collect())
     }
 
+    /// Splits the work as the interaction's `dispatch` declares: one branch for each peer, one for
+    /// a selected peer, or those that the caller lists.
     fn branches(
         &self,
         interaction: &Interaction,
@@ -162,14 +165,15 @@ impl Executor {
         admission: &Admission,
     ) -> Result<Vec<BranchRecord>, Error> {
         let peers = &admission.peers;
-        let addressed = |peer: &String| BranchRecord::new(peer, peer, Branch::NEW);
+        // A branch that the caller has not named takes its peer's id as its own.
+        let branch_for = |peer: &String| BranchRecord::new(peer, peer, Branch::NEW);
 
         match &interaction.dispatch {
             Dispatch::Direct if peers.len() > 1 => Err(Error::Audience(format!(
                 "direct dispatch needs one peer, but the audience has {}",
                 peers.len()
             ))),
-            Dispatch::Direct | Dispatch::Independent => Ok(peers.iter().map(addressed).collect()),
+            Dispatch::Direct | Dispatch::Independent => Ok(peers.iter().map(branch_for).collect()),
             Dispatch::OneEligible(adapter) => {
                 let select = find(&self.setup.adapters.selectors, adapter)?;
                 let already_tried = [];
@@ -178,7 +182,7 @@ impl Executor {
                 let peer = peer.ok_or_else(|| {
                     Error::Audience("the selection adapter chose no eligible peer".into())
                 })?;
-                Ok(vec![addressed(&peer)])
+                Ok(vec![branch_for(&peer)])
             }
             Dispatch::Branches(input) => manifest(input, admission, Branch::NEW),
             // Another application has sent the requests, so this one only gathers the results.
@@ -189,6 +193,7 @@ impl Executor {
 
 /// The number of branches or peers that must succeed. Fails if there are not that many.
 fn successes_needed(interaction: &Interaction, branches: &[BranchRecord]) -> Result<u64, Error> {
+    // `at` is a branch's current status. The completion rule counts either peers or branches.
     let states = branches.iter().map(|branch| (branch.peer.as_str(), branch.at.state));
     let available = interaction.rule.tally(states).units;
     let needed = interaction.rule.threshold(available);

@@ -91,6 +91,8 @@ impl Sources<'_> {
         Ok((tokens.join("."), payload))
     }
 
+    /// The value that a binding selects, or `None` if its source is absent. `StageInput` points
+    /// into a pipeline step's input, and `branch.at` is the branch's current attempt.
     fn value(&self, binding: &Binding) -> Option<Value> {
         match binding {
             Binding::Literal(value) => Some(value.clone()),
@@ -125,14 +127,15 @@ fn field_at<'a>(payload: &'a mut Value, pointer: &str) -> Option<&'a mut Value> 
     })
 }
 
-/// Checks that a value matches one of the schemas, if there are any.
+/// Checks that a value matches one of the `candidates`, if there are any. The error is that of the
+/// last one.
 pub(super) fn matches_any(
     schemas: &dyn Schemas,
-    any: &[SchemaId],
+    candidates: &[SchemaId],
     value: &Value,
 ) -> Result<(), String> {
     let mut verdict = Ok(());
-    for schema in any {
+    for schema in candidates {
         verdict = schemas.validate(schema, value);
         if verdict.is_ok() {
             break;

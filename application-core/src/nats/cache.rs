@@ -1,5 +1,10 @@
 //! Loads and commits NATS operations.
-//! Each is stored as a log of entries, and its replayed state is cached here.
+//! Each is stored as a log of entries, and its replayed state, the *record*, is cached here.
+//!
+//! An operation's *admission* is the data from its start, which never changes. It includes the
+//! `closure_digest`, a hash of the contract files, and the `invocation`, an id derived from the
+//! caller's idempotency key. A *snapshot* is an entry with the whole state. A *poll* is one round
+//! of the executor's scheduler, which calls `sweep`.
 //!
 //! Invariant: the cache is never trusted. A transaction first reads the entries that it lacks, and
 //! commits only if the revision is still the same.
@@ -88,6 +93,7 @@ impl Slot {
         !lock(&self.confirmations).is_empty()
     }
 
+    /// Whether evicting it would lose something: it is in use, or has unrecorded publish outcomes.
     fn is_needed(self: &Arc<Self>) -> bool {
         Arc::strong_count(self) > 1 || self.has_confirmations()
     }

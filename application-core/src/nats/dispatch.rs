@@ -1,7 +1,12 @@
 //! Builds a NATS interaction's requests and cancel requests, and publishes them once they are
 //! committed. A branch (one peer's part of the work) is `Claimed`, and its request resent, until
 //! the publication is confirmed. Before each attempt it is `Waiting`. `branch.at` holds that state,
-//! with the attempt's number and fencing token.
+//! with the attempt's number and fencing token, and `branch.until_ms` is the end of its backoff
+//! while it waits, and otherwise of its lease.
+//!
+//! A `Run` is an operation's definition and fixed start data (its *admission*). Its `record` is the
+//! stored state, and its `slot` is this process's cache entry. A *confirmation* is the outcome of a
+//! publication, which waits in the slot until a commit records it.
 
 use super::adapters::{Access, find};
 use super::advance::Run;
@@ -127,6 +132,7 @@ impl Executor {
             }
         }
 
+        // Number the batch, and schedule its repetition in case it is never confirmed.
         if let Some(batches) = &mut record.progress.batches
             && !batch.messages.is_empty()
         {
@@ -186,6 +192,7 @@ impl Executor {
             return;
         };
 
+        // Only a branch that the caller has listed in an argument has an input of its own.
         let input = match &interaction.dispatch {
             Dispatch::Branches(manifest) => &run.admission.input[manifest][index]["input"],
             _ => &Value::Null,
@@ -197,6 +204,7 @@ impl Executor {
             branch: Some((branch, input)),
         };
 
+        // The delivery adapter may declare a further schema for the request.
         let schema =
             interaction.delivery.adapter.as_ref().and_then(|adapter| adapter.input_schema.as_ref());
         // Building the message already validates it against the request's own schemas.
@@ -213,6 +221,9 @@ impl Executor {
             Ok(message) => {
                 let branch = record.edit(index);
                 (branch.subject, branch.payload) = (message.subject, message.payload);
+
+                // With `ownership`, the peer works under a lease. Its first renewal is scheduled
+                // here, unless one is pending for another branch.
                 let ownership = interaction.delivery.ownership.as_ref();
                 branch.until_ms = ownership.map(|ownership| now + ownership.lease_ms);
                 if let Some(ownership) = ownership.filter(|_| record.progress.renew_ms <= now) {
@@ -246,6 +257,7 @@ impl Executor {
         for index in record.select(needs_cancel_request) {
             let BranchRecord { id, peer, at, .. } = &record.branches()[index];
             let subject = filter.replace('*', peer);
+            // A peer whose id does not fit the cancel subject cannot be addressed.
             if !request.address.contains(&subject) {
                 continue;
             }

@@ -49,7 +49,8 @@ impl Executor {
         }
     }
 
-    /// Whether this executor may begin a step of the pipeline.
+    /// Whether this executor may begin a step of the pipeline `key`. It needs the step's plug-ins
+    /// (adapters). An unrepeatable step also needs a connection, and a process that will stay.
     pub(super) fn may_begin(&self, key: &Key, step: &Step) -> bool {
         let (supported, repeatable) = match &step.action {
             Action::Interaction(name) => (
@@ -64,16 +65,15 @@ impl Executor {
 
         let transforms = &self.setup.adapters.transforms;
         let transform = step.input_adapter.as_ref();
-        supported
-            && transform.is_none_or(|adapter| find(transforms, adapter).is_ok())
-            && (repeatable
-                || (self.lifecycle.outlives(&key.id) && self.setup.transport.is_available()))
+        let has_transform = transform.is_none_or(|adapter| find(transforms, adapter).is_ok());
+        let can_finish = || self.lifecycle.outlives(&key.id) && self.setup.transport.is_available();
+        supported && has_transform && (repeatable || can_finish())
     }
 
     /// Waits until no step is running here, and every in-memory interaction is complete.
     pub(super) async fn drain(&self) {
         // Check the calls first: a call stores its interaction before it returns, so none is
-        // missed.
+        // missed. Each call in progress holds a clone of `calls`.
         while Arc::strong_count(&self.lifecycle.calls) > 1 || self.has_in_memory_work().await {
             self.setup.timer.sleep(POLL).await;
         }

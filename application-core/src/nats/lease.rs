@@ -2,6 +2,9 @@
 //! lease expires. The executor renews it for the peer, as long as the contract's ownership adapter
 //! says that the peer still holds it.
 //!
+//! A `Run` is an operation's definition and context, and its `record` is its stored state. A
+//! `Claim` describes a peer's current attempt to the adapter.
+//!
 //! Invariant: an outage says nothing about the peers, so they get a whole lease after it. A new or
 //! reconnected executor only refrains from expiring leases. If it extended them, frequent
 //! short-lived executors would keep a dead peer's lease alive.
@@ -57,6 +60,7 @@ impl Executor {
             record.progress.renew_ms = now + ownership.renew_every_ms;
         }
 
+        // The end of each expired lease, and its branch's index.
         let mut expired = Vec::new();
         for (index, held) in leased.into_iter().zip(held) {
             // Even a peer that does not hold its lease gets a whole one from the end of an outage.
@@ -71,7 +75,8 @@ impl Executor {
             }
         }
 
-        // A result that was stored before its lease ran out must be applied first.
+        // A result that was stored before its lease ran out must be applied first, which
+        // `has_expired` checks.
         if let Some((latest, _)) = expired.iter().max()
             && self.has_expired(run, &transaction.key, *latest).await
         {
@@ -83,6 +88,7 @@ impl Executor {
     /// on a connection starts the measurement, and returns 0.
     async fn connected_ms(&self, run: &Run<'_>) -> u64 {
         let connection = self.setup.transport.connections();
+        // `contact` records since when a connection has been in use. A reconnection outdates it.
         let contact = lock(&self.contact).filter(|contact| contact.connection == connection);
         if let Some(elapsed) =
             contact.and_then(|contact| run.context.now_ms.checked_sub(contact.since_ms))
@@ -92,7 +98,9 @@ impl Executor {
 
         // Loading the empty id reads the store's clock.
         // The transaction's own time may precede the reconnection.
-        if let Ok(loaded) = self.store(run.interaction.home()).load("", 0).await {
+        let (no_operation, after_revision) = ("", 0);
+        let store = self.store(run.interaction.home());
+        if let Ok(loaded) = store.load(no_operation, after_revision).await {
             let since_ms =
                 contact.map_or(loaded.now_ms, |contact| contact.since_ms.min(loaded.now_ms));
             *lock(&self.contact) = Some(Contact { connection, since_ms });

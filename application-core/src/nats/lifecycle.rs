@@ -34,6 +34,7 @@ impl Lifecycle {
         lock(&self.state).awaited_pipelines.is_some()
     }
 
+    /// Records that this process has started a pipeline, so that a short-lived one waits for it.
     pub(super) fn add_own(&self, id: &str) {
         if let Some(awaited_pipelines) = &mut lock(&self.state).awaited_pipelines {
             awaited_pipelines.insert(id.to_owned());

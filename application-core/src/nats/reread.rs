@@ -2,6 +2,10 @@
 //! reaches its `max_deliver`, is deleted, or delivers to an executor with another version of the
 //! contract files. A *span* is a range of times at which the stream stored messages.
 //!
+//! The operations of one interaction (a kind of request) share their `progress`: the spans that are
+//! `done`, those that each operation has `wanted`, and the operations whose span has `failed`.
+//! `unless(stop, future)` returns `None` if the executor stops first, and `?` passes that on.
+//!
 //! Invariant: before a deadline or a lease expires, this executor has judged (accepted or ignored)
 //! every result that the stream stored until then. Judging a result twice changes nothing.
 
@@ -22,6 +26,7 @@ const MAX_SPANS: usize = 4096;
 impl Executor {
     /// Asks for the results of a span to be judged, unless they have been.
     pub(super) fn reread(&self, run: &Run<'_>, key: &Key, span: Span) -> Reread {
+        // Only the results of a durable interaction can be read again from a stream.
         let stored = run.interaction.delivery.durable && run.interaction.results.is_some();
         if !stored || self.setup.transport.history().is_none() {
             return Reread::Done;
@@ -34,8 +39,13 @@ impl Executor {
             if progress.failed.remove(&key.id) {
                 return Reread::Failed;
             }
-            let wanted = progress.wanted.entry(key.id.clone()).or_insert(span);
-            *wanted = (wanted.0.min(span.0), wanted.1.max(span.1));
+
+            // An operation has one wanted span, which grows to cover each request.
+            let (first_ms, last_ms) = span;
+            let (wanted_first_ms, wanted_last_ms) =
+                progress.wanted.entry(key.id.clone()).or_insert(span);
+            *wanted_first_ms = first_ms.min(*wanted_first_ms);
+            *wanted_last_ms = last_ms.max(*wanted_last_ms);
             self.rereads.requested.raise();
             Reread::Pending
         })
@@ -115,6 +125,9 @@ impl Executor {
                         return Some(false);
                     }
                 };
+
+                // This judges the results as if a consumer had delivered them. One that would be
+                // redelivered has not been judged.
                 let dispositions = self.admit_batch(&[*route], &page.messages).await;
                 if dispositions.iter().any(|disposition| *disposition != Disposition::Acknowledge) {
                     return Some(false);

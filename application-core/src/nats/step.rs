@@ -3,7 +3,8 @@
 //! would run twice, so only the call that committed them runs them.
 //!
 //! A step sends one message, or runs an *interaction*: a child operation that sends requests to
-//! peers and gathers their results. It is *indeterminate* if it may or may not have run.
+//! peers and gathers their results. It is *indeterminate* if it may or may not have run. An
+//! operation's *admission* is the data from its start, which never changes.
 
 use super::bind::matches_any;
 use super::cache::Key;
@@ -71,6 +72,7 @@ impl Executor {
         let interaction = self.interaction(name)?;
         let mut child = self.child(&current.admission, current.index, name, &current.attempt.input);
         let key = self.check_arguments(interaction, &mut child)?;
+        // The child may have been started by an earlier call, on any executor.
         let exists = match self.is_repeated(&self.begin(&key).await?, &child) {
             Ok(exists) => exists,
             Err(error) => return Ok(Some(End::stopped(Outcome::Failed, error))),
@@ -102,6 +104,7 @@ impl Executor {
 
         let transaction = self.begin(&key).await?;
         let record = &transaction.record;
+        // The step ends when the child is complete. After a cancellation, its decision is enough.
         let done = record.decision().filter(|_| record.is_complete() || cancelled_ms.is_some());
         Ok(done.zip(record.admission.as_ref()).map(|(decision, admission)| End {
             outcome: decision.outcome,

@@ -46,6 +46,7 @@ impl Operators {
         principal: &Principal,
         event_id: &EventId,
     ) -> Result<AvailableActions, Denial> {
+        // `seen` reads the event if the principal (the authenticated operator) may see it.
         let event = self.seen(principal, event_id).await?;
         let state = event.delivery.state;
         let class = event.failure.map(|failure| failure.class);
@@ -71,6 +72,7 @@ impl Operators {
                 _ => None,
             };
 
+        // `after` is the state that an action leads to, or `None` if this state does not allow it.
         let mut actions = Disposition::ALL.to_vec();
         actions.retain(|action| {
             state.after(*action).is_some()

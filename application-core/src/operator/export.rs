@@ -14,6 +14,7 @@ const ACTION: &str = "export_payload";
 
 impl Operators {
     /// The selected events after a position. Those that were erased since the preview are left out.
+    /// `id` identifies this request in the audit log.
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for a bulk action that the principal may not see.
@@ -30,7 +31,8 @@ impl Operators {
         self.audit_denial(principal, ACTION, bulk.as_str(), authorized).await?;
         let context = justification.of(principal, Some(Permission::Payload));
         // The store copies the entry for each event, with that event as its subject.
-        let mut entry = context.entry(ACTION, "", &json!({ "bulkId": bulk.as_str() }));
+        let no_subject_yet = "";
+        let mut entry = context.entry(ACTION, no_subject_yet, &json!({ "bulkId": bulk.as_str() }));
         entry.command = Some(id.to_string());
         Ok(self.store.export_bulk(bulk, after, &entry).await?)
     }

@@ -1,5 +1,8 @@
 //! Authorizes the preview of a destructive bulk action on events or held records that the operator
-//! lists by id.
+//! lists by id. A *held record* is one that a consumer could not apply.
+//!
+//! `submit` checks an `Action`'s requirements, and calls it at most once per idempotency key `id`.
+//! A principal's *reach* is the destinations and tenants that its roles cover.
 
 use super::access::within_reach;
 use super::action::{Action, Requirements, submit};
@@ -33,6 +36,7 @@ impl Action for ListedSelection {
     type UseCases = Operators;
     type Refusal = Rejection;
 
+    /// The audit entry's action and subject.
     fn audited_as(&self, id: &CommandId) -> (String, String) {
         (Self::ACTION.to_owned(), id.to_string())
     }

@@ -4,6 +4,9 @@
 //! A *principal* is an authenticated operator, and its *reach* is the destinations and tenants that
 //! its roles cover. A *disposition* is an action on one event, such as requeue or skip. A
 //! destructive action needs a ticket reference or, for many items, a second operator's approval.
+//!
+//! `seen` reads an event, and fails with `Denial::Unknown` if the principal may not see it.
+//! `SecondOperator`'s `other_than` names the operator whom the principal must not be.
 
 use super::access::{covers_destination, may_read, within_reach};
 use super::action::{Action, Requirements, submit};
@@ -91,11 +94,13 @@ impl Action for OperatorAction {
                 disposition_permissions(destructive)
                     .with_approval(ApprovalClass::reference_if(destructive))
             }
+            // Retries or skips a record that a consumer holds.
             Self::Resume(request) => {
                 let destructive = request.how == Resume::Skip;
                 disposition_permissions(destructive)
                     .with_approval(ApprovalClass::reference_if(destructive))
             }
+            // Previews a bulk action, which is approved later.
             Self::Select(selection) => {
                 may_read(principal)?;
                 disposition_permissions(selection.disposition.is_destructive())
@@ -109,7 +114,8 @@ impl Action for OperatorAction {
             }
             Self::Replay(request) => disposition_permissions(request.reprocess),
             Self::ReplayStep { replay, step } => {
-                let replay = operators.view.replays(Some(replay), 1).await?.pop();
+                let limit = 1;
+                let replay = operators.view.replays(Some(replay), limit).await?.pop();
                 let reprocesses = replay.as_ref().is_some_and(ReplayStatus::reprocesses);
                 // The approver must not be the requester, and the starter must not be the approver.
                 let other_than = replay.and_then(|replay| match step {
@@ -123,6 +129,8 @@ impl Action for OperatorAction {
                 operators.seen(principal, event_id).await?;
                 Requirements::of_permissions(&[Permission::Control])
             }
+            // These control the outbox: they pause delivery, move pending events to the current
+            // partitions, freeze appends, and switch the publisher.
             Self::Pause { .. }
             | Self::Rebind { .. }
             | Self::Admission { .. }

@@ -1,4 +1,5 @@
-//! Audited access to event payloads.
+//! Audited access to event payloads, for a *principal*: an authenticated operator. An event is
+//! stored as its *envelope*, a JSON document that contains the payload.
 //!
 //! Invariant: every read of a payload is audited in the transaction that reads it.
 
@@ -16,7 +17,7 @@ const ACTION: &str = "read_payload";
 
 impl Operators {
     /// Returns an event with its payload, exactly as the writer serialized it.
-    /// The audit entry has the request id.
+    /// The audit entry has the request id `id`. A denial is audited too.
     ///
     /// # Errors
     /// [`Denial::Unknown`] also for an event that the principal may not see.
@@ -27,7 +28,8 @@ impl Operators {
         id: &CommandId,
         justification: Justification,
     ) -> Result<(EventDetails, String), Denial> {
-        let authorized = readable(principal, self.seen(principal, event_id).await);
+        let visible_event = self.seen(principal, event_id).await;
+        let authorized = require_payload_permission(principal, visible_event);
         let event = self.audit_denial(principal, ACTION, event_id.as_str(), authorized).await?;
         let details = json!({ "sensitivity": event.sensitivity });
         let entry = audit_entry(principal, event_id, id, justification, &details);
@@ -46,7 +48,8 @@ impl Operators {
         id: &CommandId,
         justification: Justification,
     ) -> Result<(ScheduledEvent, String), Denial> {
-        let authorized = readable(principal, self.scheduled_event(principal, event_id).await);
+        let authorized =
+            require_payload_permission(principal, self.scheduled_event(principal, event_id).await);
         let event = self.audit_denial(principal, ACTION, event_id.as_str(), authorized).await?;
         let details = json!({ "sensitivity": event.sensitivity, "scheduled": true });
         let entry = audit_entry(principal, event_id, id, justification, &details);
@@ -57,7 +60,10 @@ impl Operators {
 }
 
 /// Requires the payload permission, but reveals that only for an event that the principal may see.
-fn readable<T>(principal: &Principal, lookup: Result<T, Denial>) -> Result<T, Denial> {
+fn require_payload_permission<T>(
+    principal: &Principal,
+    lookup: Result<T, Denial>,
+) -> Result<T, Denial> {
     lookup.and_then(|event| {
         if principal.may(Permission::Payload) {
             Ok(event)

@@ -16,6 +16,9 @@ impl Operators {
         limit: u32,
     ) -> Result<SchedulePage, Denial> {
         may_read(principal)?;
+
+        // Without requested values, `narrowed` lists all that the principal may see, and is `None`
+        // if there is no restriction.
         filter.destinations = narrowed(&principal.destinations, None)
             .map(|all| all.iter().map(ToString::to_string).collect());
         filter.tenants = narrowed(&principal.tenants, None)

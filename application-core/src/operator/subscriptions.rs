@@ -156,6 +156,7 @@ impl Action for SubscriptionAction {
     type UseCases = Operators;
     type Refusal = Refusal;
 
+    /// The audit entry's action and subject.
     fn audited_as(&self, id: &CommandId) -> (String, String) {
         (self.name().to_owned(), self.subject(id).to_owned())
     }
@@ -166,14 +167,15 @@ impl Action for SubscriptionAction {
         principal: &Principal,
     ) -> Result<Requirements, Denial> {
         use Permission::{Destroy, Dispose, Read};
-        let unlimited = |permissions| Requirements::new(permissions, !principal.is_limited());
+        // Each of these actions needs a principal that covers all destinations and tenants.
+        let needs = |permissions| Requirements::new(permissions, !principal.is_limited());
         Ok(match self {
             Self::Select(selection) if selection.disposition().is_destructive() => {
-                unlimited(&[Read, Dispose, Destroy])
+                needs(&[Read, Dispose, Destroy])
             }
-            Self::Select(_) => unlimited(&[Read, Dispose]),
-            Self::Replay(request, _) if request.reprocess => unlimited(&[Dispose, Destroy]),
-            Self::Replay(..) => unlimited(&[Dispose]),
+            Self::Select(_) => needs(&[Read, Dispose]),
+            Self::Replay(request, _) if request.reprocess => needs(&[Dispose, Destroy]),
+            Self::Replay(..) => needs(&[Dispose]),
         })
     }
 

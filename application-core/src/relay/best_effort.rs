@@ -78,7 +78,8 @@ impl From<Result<i64, Failure>> for Outcome {
     }
 }
 
-/// Builds the record that the relay would send for this envelope.
+/// Builds the record that the relay would send for this envelope, which is an event's metadata and
+/// payload.
 ///
 /// # Errors
 /// The format is `record` and the payload does not describe one.
@@ -98,6 +99,7 @@ pub fn record(
 
     let bytes = envelope.write().into_bytes();
     let event = OutboxEvent {
+        // The event is in no outbox, so it has no position there.
         position: 0,
         event_id: envelope.event_id.to_owned(),
         key: key.as_str().to_owned(),

@@ -56,6 +56,7 @@ pub(super) fn validate(
         return Some(hold(FailureClass::InvalidContract, UNPINNED.to_owned()));
     }
 
+    // Without a wire format, the envelope itself is sent, and there is no record to build.
     let rendered = format.map(|format| render(&pending.event, &envelope, format));
     let (record, ordering_key) = match rendered {
         None => (None, None),
@@ -76,7 +77,9 @@ pub(super) fn validate(
         Some(Err(error)) => return Some(hold(FailureClass::InvalidPayload, error.to_string())),
     };
 
-    if ordering_key.unwrap_or_else(|| aggregate_key(&envelope)).as_str() != pending.event.key {
+    // A wire format may define the ordering key. Otherwise it derives from the aggregate.
+    let expected_key = ordering_key.unwrap_or_else(|| aggregate_key(&envelope));
+    if expected_key.as_str() != pending.event.key {
         let reason = "the stored ordering key does not match the envelope's aggregate";
         return Some(hold(FailureClass::RecordIntegrity, reason.to_owned()));
     }

@@ -103,7 +103,7 @@ impl ActiveLane {
     }
 
     /// Advances the state machine.
-    /// An illegal event fails the simulator and is ignored in a release build.
+    /// An illegal event panics in a debug build, and is ignored in a release build.
     pub(super) fn on(&mut self, event: LaneEvent) {
         let next = self.state.next(event);
         debug_assert!(next.is_ok(), "{event:?} in {:?}", self.state);
@@ -132,7 +132,8 @@ impl ActiveLane {
     /// Notes whether a fetch found a backlog. `None` means that it found no event.
     pub(super) fn fetched(&mut self, fetched: Option<&FetchedLane>) {
         let is_full = |fetched: &FetchedLane| {
-            fetched.events.len() >= self.batch_size() || !fetched.rest.is_empty()
+            let has_prefetched = !fetched.rest.is_empty();
+            fetched.events.len() >= self.batch_size() || has_prefetched
         };
         self.backlog = fetched.is_some_and(is_full);
     }
@@ -181,6 +182,7 @@ impl ActiveLane {
             // The revision lets the store check that the excluded positions are still these events.
             seen: self.latest_fetch.filter(|_| !excluded.is_empty()),
             records: self.pace.records().max(MIN_FETCH),
+            // `ahead` is how many events to prefetch, and `rest` returns those of the last fetch.
             // Only a lane that is already sending prefetches.
             ahead: if excluded.is_empty() {
                 0
@@ -246,7 +248,7 @@ impl ActiveLane {
         completed
     }
 
-    /// Counts a failure that involved no batch.
+    /// Counts a failure that involved no batch, and returns the backoff that it calls for.
     pub(super) fn fail(&mut self) -> Next {
         self.pace.wait()
     }
@@ -255,7 +257,8 @@ impl ActiveLane {
         self.backoff_until = Some(until);
     }
 
-    /// Marks the lane as stalled. Returns whether the cause has not been reported yet.
+    /// Marks the lane as stalled, with a backoff if `until` is set. Returns whether the cause has
+    /// not been reported yet.
     pub(super) fn stall(&mut self, until: Option<MonotonicInstant>, failure: &Failure) -> bool {
         self.backoff_until = until;
         self.reported_stall.replace(failure.class) != Some(failure.class)
@@ -279,6 +282,8 @@ fn saturating_u32(events: usize) -> u32 {
     u32::try_from(events).unwrap_or(u32::MAX)
 }
 
+/// The outcome as `Pace` needs it. `Short` leaves events unsent without an error, and `Refused`
+/// is the broker's rejection of a record. A failure that is `alone` affects only this lane.
 fn ending(end: &BatchOutcome) -> Ending {
     match end {
         BatchOutcome::Complete => Ending::Complete,

@@ -61,6 +61,7 @@ impl RelayBroker for LogProducer {
         lock(&self.routes).clone()
     }
 
+    /// A log has no topic settings that could differ from the destination's.
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
         TopicCheck::AsBound
     }

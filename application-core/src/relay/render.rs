@@ -39,7 +39,12 @@ pub(crate) fn render(
 ) -> Result<Rendered, RenderError> {
     // A real aggregate always has a tenant scope and a type, so these keys never equal an
     // aggregate's.
-    let ordering_key_of = |key: &str| Some(PartitionKey::derive("", envelope.destination, "", key));
+    let (no_tenant, no_aggregate_type) = ("", "");
+    let ordering_key_of = |key: &str| {
+        Some(PartitionKey::derive(no_tenant, envelope.destination, no_aggregate_type, key))
+    };
+
+    // The event type (contract) may declare that its records have a null value.
     let tombstone = format.contract.tombstone;
     let fields = metadata::of(envelope, format.contract.event_type.as_deref());
     let trace = metadata::present([
@@ -48,7 +53,9 @@ pub(crate) fn render(
     ]);
 
     let payload = || (!tombstone).then(|| envelope.payload.as_bytes().to_vec());
-    // A published layout wraps a base format, and adds the headers that the destination declares.
+
+    // `Format::Published` wraps a base format in a layout, which adds the headers that the
+    // destination declares and its registry schema.
     let (base, declared_headers) = match format.destination.format {
         Format::Published(layout) => {
             (layout.format, layout.headers.render(fields.iter().chain(&trace), envelope.payload)?)
@@ -102,6 +109,7 @@ pub(crate) fn render(
     headers.extend(declared_headers);
 
     let (key, ordering_key) = match format.destination.key {
+        // The record key is the event's stored ordering key, which is its aggregate's hash.
         KeySource::Hash => (event.key.as_str(), None),
         KeySource::AggregateId => {
             (&*envelope.aggregate_id, ordering_key_of(&envelope.aggregate_id))

@@ -86,12 +86,16 @@ pub struct Execution {
     pub attempt: u32,
     saved_state: String,
     changes: Mutex<Changes>,
+    /// The two ends of a cancellation token: aborting the first completes the second.
     cancel: AbortHandle,
     cancelled: Shared<Abortable<Pending<()>>>,
+    /// Set by [`Self::watch`].
     transaction: OnceLock<Box<dyn OwnedTransaction>>,
+    /// Set by [`Self::watch_calls`].
     calls_ended: OnceLock<Shared<BoxFuture<'static, ()>>>,
 }
 
+/// The updates and the new state that an attempt has recorded, and that are not saved yet.
 #[derive(Default)]
 pub(super) struct Changes {
     pub(super) updates: Vec<Report>,
@@ -176,12 +180,14 @@ impl Execution {
         self.calls_ended.get_or_init(|| ended.shared());
     }
 
+    /// Waits until no call that [`Self::watch_calls`] has declared is still running.
     pub(super) async fn calls_ended(&self) {
         if let Some(ended) = self.calls_ended.get() {
             ended.clone().await;
         }
     }
 
+    /// Whether the handler has itself committed the transaction given to [`Self::watch`].
     pub(super) async fn has_committed(&self) -> Result<bool, StoreError> {
         match self.transaction.get() {
             Some(transaction) => transaction.was_committed().await,

@@ -203,7 +203,8 @@ impl Host {
         }
         let (declared, _) = self.declared_session(principal, session)?;
         // Only the sequence of the last update is needed, so read the smallest page.
-        let (_, cursor) = self.updates(principal, session, 0, 1).await?;
+        let (after, limit) = (0, 1);
+        let (_, cursor) = self.updates(principal, session, after, limit).await?;
         Ok(View { session: declared.clone(), cursor, state: "{}".to_owned() })
     }
 

@@ -83,6 +83,7 @@ impl<'a> Request<'a> {
 
     /// Admits a command only while the host has this source.
     pub fn expect_source(&mut self, source: &str) {
+        // This is the inverse of `source_of`.
         let identity = source.strip_prefix(Host::UNIDENTIFIED).and_then(|id| id.strip_prefix(':'));
         self.expected_identity = identity.map(str::to_owned);
         self.expects_other_host = identity.is_none();
@@ -162,6 +163,8 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// The store's shortcut for a new command. Returns `None`, and changes nothing, unless the
+    /// command is new and its session has room and still matches `authorized`.
     async fn admit_new(
         &self,
         actors: &Actors,
@@ -261,6 +264,7 @@ impl<'a> Request<'a> {
     }
 }
 
+/// The source for a store's identity, which is a random id that changes if the store is recreated.
 pub(super) fn source_of(identity: Option<&str>) -> String {
     match identity {
         Some(identity) => format!("{}:{identity}", Host::UNIDENTIFIED),

@@ -1,5 +1,5 @@
 //! Runs the pending commands of sessions that the host declared at startup.
-//! Each session's `Profile` is the handler.
+//! A *session* is an ordered history of commands, and its `Profile` is their handler.
 //!
 //! Invariant: after its worker is lost, a command runs again only if it is idempotent. Otherwise
 //! its final outcome is `uncertain`. Saving an outcome is retried until the store responds.
@@ -41,6 +41,7 @@ impl Outcome {
         Self::Failed { code, message }
     }
 
+    /// The outcome in the form in which the store saves it.
     fn report(self) -> Report {
         let error = |code, message: &str| payload::permanent_error(code, message).to_string();
         let (kind, data) = match self {
@@ -64,7 +65,8 @@ impl Outcome {
     }
 }
 
-/// The effect has happened and cannot be rolled back, so numbers are converted instead of rejected.
+/// Encodes an output so that every client can decode it. The effect has happened and cannot be
+/// rolled back, so unsafe numbers are converted to strings instead of being rejected.
 fn portable(output: &str) -> Result<String, PayloadError> {
     let output = serde_json::from_str(&payload::quote_unsafe_numbers(output))
         .map_err(|_| PayloadError::NotJson)?;
@@ -87,7 +89,10 @@ impl Host {
         for (session, profile) in self.sessions.values() {
             let next = self.store.dispatch(&session.id, worker, lease).await?;
             let Some(next) = next else { continue };
-            let outcome = if next.again && !profile.is_repeatable(&next.command) {
+
+            // An earlier worker's lease on the command has expired.
+            let may_have_run = next.again;
+            let outcome = if may_have_run && !profile.is_repeatable(&next.command) {
                 Outcome::Uncertain("the worker crashed or timed out, so the command may or may not have run; check its effect before resubmitting".to_owned())
             } else {
                 match select(profile.perform(&next.command), timer.sleep(lease)).await {

@@ -3,7 +3,8 @@
 //!
 //! The *authority* is the system that publishes the outbox: the relay (`PollingV2`), Debezium
 //! (`Cdc`) or an earlier poller (`LegacyPolling`). Only the relay records proof of publication.
-//! `subject` is the store under test, and a `Worker` plays the relay.
+//! `subject` is the store under test, and a `Worker` plays the relay. `dispose` applies an
+//! operator's action to one event, and `perform` submits an action with an approval.
 
 use super::helpers::{
     Stored, Worker, action_context, command, commit_one, dispose, event_details, perform,
@@ -37,7 +38,9 @@ pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject
     let appended = event_details(subject, &first.id).await.created_at;
     assert_eq!((backlog.unresolved, backlog.oldest), (2, Some(appended)));
 
-    let page = subject.view().events(&Filter::default(), 0, NO_LIMIT).await.expect("a page");
+    let after_position = 0;
+    let page =
+        subject.view().events(&Filter::default(), after_position, NO_LIMIT).await.expect("a page");
     let listed: Vec<_> =
         page.events.iter().map(|event| (&event.event_id, event.delivery.state)).collect();
     assert_eq!(listed, [(&first.id, UNVERIFIED), (&second.id, UNVERIFIED)]);
@@ -51,9 +54,10 @@ pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject
 /// acknowledged.
 pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSubject) {
     let event = append_under(subject, Authority::Cdc).await;
-    let early = dispose(subject, &event, Disposition::Requeue).await;
-    assert_eq!(early, Err(Refusal::State(UNVERIFIED)));
+    let under_cdc = dispose(subject, &event, Disposition::Requeue).await;
+    assert_eq!(under_cdc, Err(Refusal::State(UNVERIFIED)));
 
+    // Once the relay is the authority, the requeue is allowed.
     let later = append_under(subject, Authority::PollingV2).await;
     let after = dispose(subject, &event, Disposition::Requeue).await.expect("requeued");
     assert_eq!(after.state, State::Ready);
@@ -61,21 +65,24 @@ pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSu
     assert_eq!(after.row_version, 1, "this is the event's first change");
     assert_eq!(run_retention(subject).await, 0);
 
-    // From here on it behaves like any pending event.
+    // Like any pending event, it leaves the relay's fetches while it is held.
     dispose(subject, &event, Disposition::Hold).await.expect("held");
     let worker = Worker::alone(subject).await;
     assert_eq!(positions(&worker.read(later.lane).await), [later.position]);
     dispose(subject, &event, Disposition::Requeue).await.expect("requeued");
 
+    // It is delivered ahead of the later event.
     let read = worker.read(later.lane).await;
     assert_eq!(positions(&read), [event.position, later.position]);
-    worker.deliver(1, &read, &positions(&read)).await;
+    let batch_number = 1;
+    worker.deliver(batch_number, &read, &positions(&read)).await;
     let sent = event_details(subject, &event.id).await;
     assert_eq!(
         (sent.delivery.state, sent.lane, sent.offset),
         (State::DeliveryRecorded, later.lane, Some(FIRST_OFFSET))
     );
 
+    // The delivery is recorded, so retention may now delete both events.
     let history = subject.view().history(&event.id).await.expect("history");
     assert_eq!(history.attempts.len(), 1);
     assert_eq!(run_retention(subject).await, 2);
@@ -95,6 +102,7 @@ pub async fn late_requeue_of_unverified_event_needs_approval(subject: &dyn Store
     perform(subject, &requeue).await.expect("approved");
     let read = Worker::alone(subject).await.read(later.lane).await;
     assert_eq!(positions(&read), [event.position, later.position]);
+    // Without a new start, the age would be twice the horizon.
     assert!(read.events[0].age < HORIZON / 4);
 }
 
@@ -103,16 +111,18 @@ pub async fn late_requeue_of_unverified_event_needs_approval(subject: &dyn Store
 pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn StoreSubject) {
     let event = append_under(subject, Authority::Cdc).await;
     append_under(subject, Authority::PollingV2).await;
+    let (no_canary_pause, no_rate_limit) = (0, 0);
     let select = |state| {
         OperatorAction::Select(Selection {
             filter: Filter { state, ..Filter::default() },
             disposition: Disposition::Requeue,
-            canary: 0,
-            rate: 0,
+            canary: no_canary_pause,
+            rate: no_rate_limit,
         })
     };
     assert_eq!(perform(subject, &select(None)).await.err(), Some(Refusal::NoEvent));
 
+    // A bulk action is selected under a command id, started by that id, and run by `advance`.
     let (bulk, step) = (command(), BulkStep::Apply);
     let selected =
         subject.operator().perform(&bulk, &action_context(), &select(Some(UNVERIFIED))).await;
@@ -123,7 +133,8 @@ pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn Sto
 }
 
 /// Switches the publication authority, then appends one event.
-/// All such events share an ordering key.
+/// All such events share an ordering key. The switch starts a new *epoch*, the period of one
+/// authority, and needs appends to be rejected (frozen) meanwhile.
 async fn append_under(subject: &dyn StoreSubject, authority: Authority) -> Stored {
     let (expected, wait) = (epoch(subject).await.number, Duration::from_secs(20));
     freeze(subject, wait).await.expect("frozen");

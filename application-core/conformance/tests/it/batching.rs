@@ -29,6 +29,7 @@ const FEW_LANES: usize = 16;
 const MANY_LANES: usize = FEW_LANES + 1;
 /// The batch limit of the test relay.
 const FULL_BATCH: usize = 10;
+const BURSTS: usize = 3;
 const SMALL_BURST: usize = 3;
 /// More events than two full batches hold.
 const BACKLOG: usize = 25;
@@ -71,7 +72,8 @@ impl RelayObserver for UnresponsiveBroker {
     fn observe(&self, _: Observation) {}
 }
 
-/// Grants only the store's last `lanes` lanes, which include those of the orders.
+/// Limits how many lanes the relay owns. It keeps the last `lanes` of the leased ones, because the
+/// events that the tests append go to one of those.
 struct LaneLimitedStore {
     inner: Arc<dyn RelayStore>,
     lanes: usize,
@@ -106,15 +108,18 @@ impl RelayStore for LaneLimitedStore {
     }
 }
 
-/// The batches in flight after three bursts of one aggregate's events.
+/// The size of each batch in flight after [`BURSTS`] commits, each with `burst` events of one
+/// aggregate. There are more bursts than the two batches that a lane may have in flight.
 fn batch_sizes_in_flight(lanes: usize, burst: usize) -> Vec<usize> {
     let (time, broker) = (Arc::new(ManualTime::default()), Arc::new(UnresponsiveBroker::default()));
-    let store = FakeStore::new(time.clone(), None);
-    let mut relay = relay(&time, broker.clone(), broker.clone());
+    let planted_bug = None;
+    let store = FakeStore::new(time.clone(), planted_bug);
+    let observer = broker.clone();
+    let mut relay = relay(&time, broker.clone(), observer);
     relay.store = Arc::new(LaneLimitedStore { inner: store.clone(), lanes });
 
     let mut run = pin!(relay.run(pending()));
-    for _ in 0..3 {
+    for _ in 0..BURSTS {
         let mut writer = store.begin();
         for _ in 0..burst {
             writer.append(&Append::order("order-1")).expect("appended");

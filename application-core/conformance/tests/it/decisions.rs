@@ -1,6 +1,10 @@
 //! A running relay must respect operator actions: a requeued event gets both of its attempts again,
 //! and an event that was held while its batch was being opened is not sent. The relay *opens* a
 //! batch in the store before sending it, and *settles* it there with the result.
+//!
+//! After a rejection, the relay checks the topic. `TopicCheck::AsBound` says that the topic is as
+//! configured, so the record is at fault. The second such rejection fails the event. `relay` builds
+//! a relay on fakes, whose store the tests replace, and which runs until the given future is ready.
 
 use crate::times::relay;
 use application_core::operator::ports::{
@@ -151,13 +155,13 @@ fn a_requeued_event_has_both_tries_again() {
         let Outcome::Failed { event_id } = outcomes.wait_for(1).await else {
             panic!("it is refused twice");
         };
-        let given_up = EventId::parse(event_id).expect("valid");
-        apply_operator_action(&store, &given_up, Disposition::Requeue).await;
+        let failed_event = EventId::parse(event_id).expect("valid");
+        apply_operator_action(&store, &failed_event, Disposition::Requeue).await;
     };
-    let settled = async {
+    let second_outcome = async {
         outcomes.wait_for(2).await;
     };
-    futures_executor::block_on(join(relay.run(settled), operator));
+    futures_executor::block_on(join(relay.run(second_outcome), operator));
     let outcomes = outcomes.0.lock().expect("one thread");
     assert!(matches!(outcomes[..], [Outcome::Failed { .. }, Outcome::Delivered]), "{outcomes:?}");
 }
@@ -225,7 +229,10 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
 
     // The relay runs one turn before it sees the stop signal, and finishes the work that it began.
     futures_executor::block_on(relay.run(std::future::ready(())));
+
+    // The relay repeats the write whose reply was lost, and then settles the batch unsent.
     assert_eq!(lossy_store.writes.load(Ordering::Relaxed), 3, "opened twice, and settled");
     assert_eq!(*outcomes.0.lock().expect("one thread"), Vec::<Outcome>::new());
-    assert_eq!(store.in_flight(), 0);
+    let open_batches = store.in_flight();
+    assert_eq!(open_batches, 0);
 }

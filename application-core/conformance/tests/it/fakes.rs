@@ -1,6 +1,7 @@
 //! The in-memory store, broker and inbox must pass the same conformance suites as the real
 //! adapters, because the simulations rely on them. Each `conformance::…!` macro generates one test
-//! per case of its suite.
+//! per case of its suite, which passes the case's name and function to the given runner. A
+//! `…Subject` trait is a suite's access to the implementation under test.
 
 use application_core::inbox::ports::{Consumer, EventLog, Inbox};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
@@ -17,9 +18,24 @@ use domain_core::lane::Lane;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The id of the event for which the inbox suite expects its handler to fail.
+const FAILING_EVENT_ID: &str = "bad";
+/// The number of seeds under which each broker case runs.
+const BROKER_SEEDS: u64 = 50;
+
+/// The in-memory store with its clock, for the store and inbox suites.
 struct Fake {
     time: Arc<ManualTime>,
     store: Arc<FakeStore>,
+}
+
+impl Fake {
+    fn new() -> Self {
+        let time = Arc::new(ManualTime::default());
+        let planted_bug = None;
+        let store = FakeStore::new(time.clone(), planted_bug);
+        Self { time, store }
+    }
 }
 
 #[async_trait::async_trait]
@@ -36,6 +52,7 @@ impl StoreSubject for Fake {
         self.store.as_ref()
     }
 
+    /// The fake has no process to restart, so this is the same store.
     async fn restarted(&self) -> Arc<dyn CommandStore> {
         self.store.clone()
     }
@@ -48,6 +65,7 @@ impl StoreSubject for Fake {
         Box::new(self.store.begin())
     }
 
+    /// Sets whether appends must, may or must not name a tenant.
     async fn publish(&self, tenants: TenantMode) {
         self.store.publish(tenants);
     }
@@ -56,6 +74,7 @@ impl StoreSubject for Fake {
         self.time.pass(time);
     }
 
+    /// The number of audited operator actions.
     async fn acts(&self) -> u64 {
         self.store.acts()
     }
@@ -69,14 +88,12 @@ impl StoreSubject for Fake {
     }
 }
 
-fn run(_: &str, case: StoreCase) {
-    let time = Arc::new(ManualTime::default());
-    let store = FakeStore::new(time.clone(), None);
-    futures_executor::block_on(case(&Fake { time, store }));
+fn run_store(_name: &str, case: StoreCase) {
+    futures_executor::block_on(case(&Fake::new()));
 }
 
-conformance::store!(run);
-conformance::event_log!(run);
+conformance::store!(run_store);
+conformance::event_log!(run_store);
 
 struct FakeCluster {
     cluster: Arc<Cluster>,
@@ -89,6 +106,7 @@ impl BrokerSubject for FakeCluster {
         &self.broker
     }
 
+    /// A lane is the part of the outbox that goes to one partition.
     fn lanes(&self) -> [Lane; 2] {
         [0, 1].map(|number| Lane {
             number,
@@ -97,6 +115,7 @@ impl BrokerSubject for FakeCluster {
         })
     }
 
+    /// The fake broker rejects every event that contains the text `UNACCEPTABLE`.
     fn refused_payload(&self) -> String {
         format!(r#"{{"{UNACCEPTABLE}":1}}"#)
     }
@@ -107,8 +126,8 @@ impl BrokerSubject for FakeCluster {
 }
 
 /// Runs a case under many seeds, with and without faults.
-fn run_broker(_: &str, case: BrokerCase) {
-    for seed in 0..50 {
+fn run_broker(_name: &str, case: BrokerCase) {
+    for seed in 0..BROKER_SEEDS {
         let cluster = Cluster::new(Arc::new(ManualTime::default()), seed);
         // The coprime moduli combine the fault rates in many ways. A rate of 0 disables its fault.
         cluster.set_faults(Faults {
@@ -117,7 +136,8 @@ fn run_broker(_: &str, case: BrokerCase) {
             full_one_in: seed % 3 * 10,
             ..Faults::default()
         });
-        let broker = FakeBroker::new(cluster.clone(), None);
+        let planted_bug = None;
+        let broker = FakeBroker::new(cluster.clone(), planted_bug);
         futures_executor::block_on(case(&FakeCluster { cluster, broker }));
     }
 }
@@ -138,6 +158,7 @@ impl InboxSubject for Fake {
         self.store.as_ref()
     }
 
+    /// Makes the handler succeed for every event. `bad` is the set of ids for which it fails.
     fn mend(&self) {
         self.store.inboxes.bad().clear();
     }
@@ -155,11 +176,10 @@ impl InboxSubject for Fake {
     }
 }
 
-fn run_inbox(_: &str, case: InboxCase) {
-    let time = Arc::new(ManualTime::default());
-    let store = FakeStore::new(time.clone(), None);
-    store.inboxes.bad().insert("bad".to_owned());
-    futures_executor::block_on(case(&Fake { time, store }));
+fn run_inbox(_name: &str, case: InboxCase) {
+    let fake = Fake::new();
+    fake.store.inboxes.bad().insert(FAILING_EVENT_ID.to_owned());
+    futures_executor::block_on(case(&fake));
 }
 
 conformance::inbox!(run_inbox);

@@ -1,6 +1,10 @@
 //! The relay must not lose, invent, strand or reorder an event in any seeded simulation run (a
 //! history). To show that the checks work, each test in `planted!` injects a bug, and expects the
 //! violation after `=>`.
+//!
+//! `play` runs one history from its `Plan`, in which `records` is the largest batch. The report has
+//! the first violation as its `finding`. The relay *opens* a batch in the store before sending it,
+//! and *settles* it with the result. It *parks* the events behind a failed one of their key.
 
 mod subscriptions;
 
@@ -11,6 +15,9 @@ use std::collections::BTreeMap;
 
 /// Every injected bug must be detected within this many histories.
 const SEEDS_FOR_A_BUG: u64 = 200;
+
+/// The number of histories in the main tests, unless the environment sets another.
+const DEFAULT_SEEDS: u64 = 250;
 
 /// A run with fewer histories than this need not reach every situation.
 const SEEDS_FOR_COVERAGE: usize = 100;
@@ -55,9 +62,9 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
 
 #[test]
 fn nothing_is_lost_invented_stuck_or_out_of_order() {
-    let histories = seeds(250).count();
+    let histories = seeds(DEFAULT_SEEDS).count();
     let mut covered = BTreeMap::new();
-    for seed in seeds(250) {
+    for seed in seeds(DEFAULT_SEEDS) {
         for (situation, times) in assert_passes(Plan::with_faults(seed)) {
             *covered.entry(situation).or_insert(0) += times;
         }
@@ -73,7 +80,7 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
 /// while its event fails elsewhere (rule S5 of `docs/internals/protocol.md`).
 #[test]
 fn invariants_hold_with_single_record_batches() {
-    for seed in seeds(250) {
+    for seed in seeds(DEFAULT_SEEDS) {
         assert_passes(Plan { records: 1, ..Plan::with_faults(seed) });
     }
 }
@@ -111,8 +118,10 @@ fn sends_every_event_once_without_faults() {
     for seed in 0..50 {
         let covered = assert_passes(Plan { fault_free: true, ..Plan::with_faults(seed) });
         assert_eq!(covered.get("repeated record"), None, "seed {seed}: {covered:?}");
-        // Fetches are bounded by the number of batches, plus an allowance for idle polls.
-        assert!(covered["reading"] < 3 * covered["window"] + 3_000, "seed {seed}: {covered:?}");
+
+        let (fetches, batches) = (covered["reading"], covered["window"]);
+        let allowance_for_idle_polls = 3_000;
+        assert!(fetches < 3 * batches + allowance_for_idle_polls, "seed {seed}: {covered:?}");
     }
 }
 
@@ -139,6 +148,7 @@ fn assert_passes(plan: Plan) -> BTreeMap<&'static str, u64> {
 /// Asserts that the simulation detects the bug by one of the expected symptoms.
 fn assert_detected(bug: Bug, expected: &[&str]) {
     for seed in 0..SEEDS_FOR_A_BUG {
+        // This bug exists only where a log in the database replaces the broker.
         let uses_log = bug == Bug::OverlapsLogBatches;
         let plan = Plan { bug: Some(bug), uses_log, ..Plan::with_faults(seed) };
         if let Some(finding) = play(plan).finding {

@@ -1,5 +1,8 @@
 //! A job that appends events wakes the relay, and an idle relay tells the store that it is idle.
 //! The relay starts with one pending event, and each of its cycles reads the store once.
+//!
+//! `run_watched` takes the polling mode, a watchdog's `Liveness` handle, the signal that an append
+//! raises, and a future that stops the relay. Only `Polling::Adaptive` reacts to the signal.
 
 use crate::times::{Counts, SlowBroker, relay};
 use application_core::clock::Timer;
@@ -70,8 +73,8 @@ impl RelayStore for RecordingStore {
 }
 
 impl RecordingStore {
-    /// Polls the relay a hundred times, and returns its reads.
-    fn reads_of(&self, mut relay: Pin<&mut impl Future>) -> Vec<&'static str> {
+    /// Polls the relay a hundred times, and returns the reads since the previous call.
+    fn run_and_take_reads(&self, mut relay: Pin<&mut impl Future>) -> Vec<&'static str> {
         for _ in 0..100 {
             assert!(relay.as_mut().now_or_never().is_none());
         }
@@ -95,12 +98,12 @@ fn wake_ups_start_one_cycle_unless_the_poll_interval_is_fixed() {
         let mut running = pin!(relay.run_watched(polling, &liveness, &appended, pending()));
 
         // The relay reads at startup, and then waits.
-        assert!(!store.reads_of(running.as_mut()).is_empty());
-        assert!(store.reads_of(running.as_mut()).is_empty());
+        assert!(!store.run_and_take_reads(running.as_mut()).is_empty());
+        assert!(store.run_and_take_reads(running.as_mut()).is_empty());
 
         appended.raise();
         appended.raise();
-        assert_eq!(store.reads_of(running).len(), cycles, "{polling:?}");
+        assert_eq!(store.run_and_take_reads(running).len(), cycles, "{polling:?}");
     }
 }
 
@@ -109,14 +112,15 @@ fn is_active_only_between_an_event_and_the_next_empty_fetch() {
     for polling in [Polling::Adaptive, Polling::Fixed] {
         let time = Arc::default();
         let (relay, store) = recorded_relay(&time);
-        let (liveness, never_raised) = Default::default();
+        let (liveness, never_raised) = (Liveness::default(), Signal::default());
         let mut running = pin!(relay.run_watched(polling, &liveness, &never_raised, pending()));
 
-        let mut reads = store.reads_of(running.as_mut());
+        let mut reads = store.run_and_take_reads(running.as_mut());
         reads.dedup();
         assert_eq!(reads, ["idle", "active", "idle"], "{polling:?}");
 
+        // Time alone does not make it active again.
         time.pass(Duration::from_mins(1));
-        assert_eq!(store.reads_of(running).last(), Some(&"idle"), "{polling:?}");
+        assert_eq!(store.run_and_take_reads(running).last(), Some(&"idle"), "{polling:?}");
     }
 }

@@ -19,6 +19,8 @@ const RETENTION_MS: u64 = 600_000;
 /// The retention period, and enough time for the next purge.
 const UNTIL_PURGED_MS: u64 = RETENTION_MS + 70_000;
 
+/// `rejection` uses the same key as `start`, and returns the error message. `notify` is another
+/// operation of the contract, and `site_input()` is the valid input for the site `hall 7`.
 #[test]
 fn a_key_names_one_operation_until_retention_ends() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
@@ -41,10 +43,13 @@ fn a_key_names_one_operation_until_retention_ends() {
     assert!(harness.call(async move |executor| executor.show(&id).await).unwrap().is_none());
 }
 
+/// The simulated stream never forgets a message id, so a reused key must get new message ids.
 #[test]
 fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
-    let record = || Invocation::new("sendRecord", "record", json!({"approvals": 1}));
+    // `sendRecord` publishes one message of the kind `record`.
+    let idempotency_key = "record";
+    let record = || Invocation::new("sendRecord", idempotency_key, json!({"approvals": 1}));
     for round in 1..=2 {
         let ids = [harness.start("inspect", site_input()), harness.try_start(record()).unwrap()];
         for id in ids {
@@ -64,6 +69,17 @@ fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
 #[test]
 fn invalid_invocations_are_rejected_and_leave_nothing() {
     let mut harness = ExecutorHarness::new(inspect(Mode::Quorum(Quorum::Count(3))));
+
+    check_invalid_names_and_inputs(&mut harness);
+    check_invalid_crews(&mut harness);
+    check_missing_prerequisites(&mut harness);
+
+    assert!(harness.published("ask").is_empty());
+    assert_eq!(lock(&harness.shared.checker).commits, 0);
+}
+
+/// Each case is an operation's name, its input, and the start of the expected error.
+fn check_invalid_names_and_inputs(harness: &mut ExecutorHarness) {
     let deeply_nested = (0..100).fold(json!(0), |inner, _| json!([inner]));
 
     for (name, input, expected) in [
@@ -97,8 +113,11 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
         let message = harness.rejection(name, input);
         assert!(message.starts_with(expected), "{message}");
     }
+}
 
-    // An audience may have at most 1,024 peers.
+/// Each case is the crew's peers, the revoked names, and the start of the expected error.
+fn check_invalid_crews(harness: &mut ExecutorHarness) {
+    // An audience, which is the set of peers that are asked, may have at most 1,024 of them.
     let many: Vec<_> = (0..1025).map(|n| format!("p{n}")).collect();
     for (crew, revoked, expected) in [
         // Neither a duplicate nor the sender, `planner`, counts towards the quorum of three.
@@ -118,7 +137,10 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
         let message = harness.rejection("inspect", site_input());
         assert!(message.starts_with(expected), "{message}");
     }
+}
 
+/// A valid invocation is rejected too if the executor cannot run it safely.
+fn check_missing_prerequisites(harness: &mut ExecutorHarness) {
     // The evidence of the peers' NATS permissions has expired.
     harness.set_crew(&CREW, &[]);
     harness.shared.attested.store(false, Relaxed);
@@ -132,7 +154,4 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
             .rejection("inspect", site_input())
             .starts_with("RUN_UNSUPPORTED: adapter version `accept.v1`")
     );
-
-    assert!(harness.published("ask").is_empty());
-    assert_eq!(lock(&harness.shared.checker).commits, 0);
 }

@@ -3,7 +3,8 @@
 //!
 //! The executors under test send requests to *peers*, which the test plays, on the subjects
 //! `crew.PEER.KIND`. A consumer is named after the kind that it reads. `shared.fault(n)` is true in
-//! `n` percent of calls while faults are enabled.
+//! `n` percent of calls while faults are enabled. `shared.bug` is a defect that a test plants, and
+//! that `shared.checker`, which records violated invariants, must then notice.
 
 use crate::harness::{Bug, Shared};
 use crate::scheduler::lock;
@@ -148,6 +149,7 @@ impl Transport for Client {
         Ok(Box::new(Reader { shared: self.0.clone(), kind, cursor, batch: Vec::new() }))
     }
 
+    /// Whether the consumer has acknowledged every message that was stored up to `time_ms`.
     async fn is_drained(&self, consumer: &Consumer, time_ms: u64) -> Result<bool, Cause> {
         self.0.reach_broker().await?;
         let pending = |message: &Message| {
@@ -164,6 +166,7 @@ impl Transport for Client {
         lock(&self.0.broker).reconnections
     }
 
+    /// Whether each peer pulls from its consumer, which has the peer's name.
     async fn are_pulling(&self, consumers: &[Consumer]) -> Result<Vec<bool>, Cause> {
         self.0.reach_broker().await?;
         let broker = lock(&self.0.broker);
@@ -178,7 +181,7 @@ impl Transport for Client {
 struct Reader {
     shared: Arc<Shared>,
     kind: String,
-    /// A Core subscription's position.
+    /// A Core subscription's next index in the broker's messages; `None` for a pull consumer.
     cursor: Option<usize>,
     /// The indexes of the delivered messages that await their acknowledgement.
     batch: Vec<usize>,

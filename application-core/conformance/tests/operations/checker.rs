@@ -4,7 +4,10 @@
 //! of a branch. A pipeline is an operation that runs steps in sequence.
 //!
 //! On the broker, an `ask` is a request, an `answer` is a peer's result, and a `notice` or `record`
-//! is the output of a pipeline's last step.
+//! is the output of a pipeline's last step. `require` records the named invariant as violated.
+//!
+//! A peer keeps its branch under a *lease*, which lasts while it pulls from its consumer. An *open*
+//! branch can still get a result, and an operation is *settled* once no work remains for it.
 
 use crate::broker::Message;
 use crate::contract::SETTLEMENT_MS;
@@ -82,6 +85,7 @@ impl Checker {
     fn check_branch_change(&mut self, old: &BranchView, new: &BranchView) {
         self.require(old.fence <= new.fence, "fences only grow");
 
+        // A dispatched branch reaches these states only when it is taken from its peer.
         let lost_lease = old.state == BranchState::Dispatched
             && matches!(
                 new.state,
@@ -129,18 +133,21 @@ impl Checker {
         };
 
         let by_peer = self.rule.unit == Unit::Peer;
-        let units = |wanted: &dyn Fn(BranchState) -> bool| {
+        let count_units = |wanted: &dyn Fn(BranchState) -> bool| {
             let branches = operation.branches.iter().filter(|branch| wanted(branch.state));
             branches
                 .map(|branch| if by_peer { &branch.peer } else { &branch.id })
                 .collect::<BTreeSet<_>>()
                 .len() as u64
         };
-        let (all, succeeded) = (units(&|_| true), units(&|state| state == BranchState::Succeeded));
+        let (all, succeeded) =
+            (count_units(&|_| true), count_units(&|state| state == BranchState::Succeeded));
 
-        let possible = units(&|state| state == BranchState::Succeeded || state.is_open());
+        // `possible` is the most units that could still succeed. `enough` says whether the
+        // completion rule is met with this many successes.
+        let possible = count_units(&|state| state == BranchState::Succeeded || state.is_open());
         let enough = |count: u64| match self.rule.mode {
-            CompletionMode::AllTerminal => units(&BranchState::is_open) == 0,
+            CompletionMode::AllTerminal => count_units(&BranchState::is_open) == 0,
             CompletionMode::FirstSuccess => count >= 1,
             CompletionMode::None | CompletionMode::AllSuccessful => count == all,
             CompletionMode::Quorum(Quorum::Count(needed)) => count >= needed,
@@ -149,6 +156,7 @@ impl Checker {
             }
         };
 
+        // Each outcome needs its own justification. `CompletionMode::None` awaits no results.
         let timed_out = operation.decided_ms >= operation.deadline_ms;
         let justified = match operation.outcome {
             None => !enough(succeeded),
@@ -173,6 +181,8 @@ impl Checker {
     /// Checks a finished history of durable operations.
     pub(crate) fn finished(&mut self, messages: &[Message]) {
         let parsed: Vec<_> = messages.iter().map(|message| (message, message.json())).collect();
+        // Identifies each request by its attempt, and each pipeline's output by the pipeline's id,
+        // which is its `run` field.
         let mut published_once = BTreeSet::new();
         for (message, value) in &parsed {
             match message.kind() {

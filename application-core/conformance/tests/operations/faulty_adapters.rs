@@ -17,6 +17,9 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+/// The number of the only executor process.
+const EXECUTOR: usize = 0;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     Panic,
@@ -52,6 +55,7 @@ impl Faulty {
         place == self.place && self.victim.get_or_init(|| id.clone()) == id
     }
 
+    /// Panics if this is the faulty place and the victim's operation.
     fn call(&self, place: &str, context: &Context) {
         assert!(!self.should_fail(place, context), "the adapter panics on purpose");
     }
@@ -99,7 +103,8 @@ impl LeaseRenewer for Faulty {
     }
 }
 
-/// Routes every kind of adapter through `faulty`.
+/// Routes every kind of adapter through `faulty`. The contract selects each by a name such as
+/// `count.v1`. All but `faulty.v1` and `same.v1` replace a working adapter of the harness.
 fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
     let adapters = &mut harness.setup.adapters;
     adapters.audiences.insert("directory.v1".into(), faulty.clone());
@@ -142,12 +147,14 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
     );
 
     let steps = harness.setup.contract.pipelines.get_mut("notify").expect("a pipeline");
+    // The step that publishes the notice passes its input through the transform.
     steps[1].input_adapter = Some(adapter("same.v1"));
 }
 
 /// Starts the pipeline, answers its request if one is published, and returns its state after `ms`.
 /// Returns `None` if the fault prevents the start.
 fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
+    // A request is published as an `ask`, and answered by its index among those.
     let asked = harness.published("ask").len();
     let id = match harness.try_start(Invocation::new("notify", key, site_input())) {
         Ok(id) => id,
@@ -164,26 +171,33 @@ fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
     Some(harness.show_after(ms, &id).state().to_owned())
 }
 
+/// Starts an executor whose adapters have this fault.
+fn start_executor(place: &'static str, fault: Fault) -> (ExecutorHarness, Arc<Faulty>) {
+    // Asking one peer at a time, under a lease, calls the selection and ownership adapters.
+    let interaction = inspect(CompletionMode::FirstSuccess).one_eligible().with(|interaction| {
+        if let Some(ownership) = &mut interaction.delivery.ownership {
+            ownership.adapter = adapter("faulty.v1");
+        }
+    });
+
+    let (seed, planted_bug) = (0, None);
+    let mut harness = ExecutorHarness::seeded(seed, planted_bug, interaction);
+    let faulty = Arc::new(Faulty {
+        directory: harness.directory.clone(),
+        place,
+        fault,
+        victim: OnceLock::new(),
+    });
+    install(&mut harness, &faulty);
+    harness.restart(EXECUTOR);
+    (harness, faulty)
+}
+
 #[test]
 fn a_faulty_adapter_affects_only_its_own_operation() {
     for (place, faults) in FAULTS {
         for &fault in faults {
-            let interaction =
-                inspect(CompletionMode::FirstSuccess).one_eligible().with(|interaction| {
-                    if let Some(ownership) = &mut interaction.delivery.ownership {
-                        ownership.adapter = adapter("faulty.v1");
-                    }
-                });
-
-            let mut harness = ExecutorHarness::seeded(0, None, interaction);
-            let faulty = Arc::new(Faulty {
-                directory: harness.directory.clone(),
-                place,
-                fault,
-                victim: OnceLock::new(),
-            });
-            install(&mut harness, &faulty);
-            harness.restart(0);
+            let (mut harness, faulty) = start_executor(place, fault);
 
             let victim = run(&mut harness, "victim", 1_000);
             assert!(faulty.victim.get().is_some(), "{place} was not called");
@@ -195,10 +209,11 @@ fn a_faulty_adapter_affects_only_its_own_operation() {
                 assert_eq!(victim.as_deref(), Some("FAILED"), "{place}");
             }
 
+            // Other operations succeed, first in the same process and then in a restarted one.
             for key in ["beside it", "after a restart"] {
                 let state = run(&mut harness, key, 35_000);
                 assert_eq!(state.as_deref(), Some("SUCCEEDED"), "{place}, {fault:?}, {key}");
-                harness.restart(0);
+                harness.restart(EXECUTOR);
             }
         }
     }

@@ -6,6 +6,10 @@
 //! `approve_request(n)` answers the `n`th published request (an `ask`), and `show_after(ms, id)`
 //! lets time pass and reads the operation. The number passed to `restart`, `kill` and `spawn` is an
 //! executor process; calls go to process 0. A *transform* plug-in computes a step's input.
+//!
+//! `start` always uses the same idempotency key, so repeating it returns the same operation. `wait`
+//! runs the operation to its end, and `rejection` returns the error of a start that must fail.
+//! `inspect(mode)` sets which results decide it: `TWO_THIRDS` needs two of the three approvals.
 
 use crate::contract::*;
 use crate::harness::{ExecutorHarness, site_input};
@@ -48,6 +52,7 @@ fn a_pipeline_passes_its_output_on_across_a_restart() {
     assert_eq!(harness.published("ask").len(), 3);
 }
 
+/// One approval by the deadline is only a partial result.
 #[test]
 fn a_partial_step_stops_the_pipeline() {
     let mut harness = ExecutorHarness::new(
@@ -110,12 +115,14 @@ fn a_transform_feeds_the_next_step_and_an_invalid_payload_fails_it() {
     }
 }
 
+/// `sendRecord` publishes to a JetStream stream, and `sendNotice` with Core NATS.
 #[test]
 fn a_jetstream_step_outlasts_an_outage_and_a_core_step_does_not() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     lock(&harness.shared.broker).down = true;
     let [stored, core] = ["sendRecord", "sendNotice"].map(|name| {
-        harness.try_start(Invocation::new(name, name, json!({"approvals": 1}))).unwrap()
+        let idempotency_key = name;
+        harness.try_start(Invocation::new(name, idempotency_key, json!({"approvals": 1}))).unwrap()
     });
     assert_eq!(
         [harness.show_after(5_000, &stored).state(), harness.wait(&core).state()],
@@ -129,6 +136,7 @@ fn a_jetstream_step_outlasts_an_outage_and_a_core_step_does_not() {
     );
 }
 
+/// With `cooperative`, each peer is sent a `cancel`. Approvals after that change nothing.
 #[test]
 fn cancelling_a_pipeline_cancels_its_interaction() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).cooperative());
@@ -143,6 +151,7 @@ fn cancelling_a_pipeline_cancels_its_interaction() {
     assert_eq!((harness.published("cancel").len(), harness.published("notice").len()), (3, 0));
 }
 
+/// With `in_memory`, `inspect` keeps no durable state, so its outcome dies with its process.
 #[test]
 fn an_in_memory_step_belongs_to_its_process_and_is_never_repeated() {
     for (killed, state) in [(false, "SUCCEEDED"), (true, "INDETERMINATE")] {
@@ -199,7 +208,9 @@ fn a_request_interrupted_by_a_crash_is_indeterminate() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     let executor = harness.executors[&0].clone();
     harness.scheduler.spawn(0, async move { drop(executor.start(&quote("key")).await) });
-    harness.pass(500);
+
+    // No peer replies, and the executor crashes while it still waits.
+    harness.pass(REPLY_TIMEOUT_MS / 2);
     harness.restart(0);
     let id = harness.try_start(quote("key")).unwrap();
     assert_eq!((harness.wait(&id).state(), harness.published("quote").len()), ("INDETERMINATE", 1));
@@ -225,12 +236,15 @@ fn a_reply_survives_a_short_store_outage() {
 #[test]
 fn a_stopping_executor_finishes_its_in_memory_step_and_leaves_the_next() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess).in_memory());
+
+    // Replace the running executor with one that is asked to stop after 500 ms.
     harness.scheduler.kill(0);
     let (executor, time) = (harness.executors[&0].clone(), harness.shared.time.clone());
     harness.scheduler.spawn(0, async move {
         executor.run_until(time.pass(500)).await;
     });
 
+    // The approval arrives after that request. It completes the first step, and no other starts.
     let id = harness.start("notify", site_input());
     harness.pass(2_000);
     harness.approve_request(0);
@@ -267,9 +281,11 @@ fn an_executor_without_the_transform_leaves_the_step_to_another() {
 fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
     let contract = &mut harness.setup.contract;
+    // Without a payload schema, `quote` accepts the payload below.
     contract.senders.get_mut("quote").unwrap().payloads.clear();
 
     // The request's payload reports the time, its own deadline, and the one that the transform saw.
+    // `StageInput` with an empty pointer is the step's whole input, which the transform returns.
     let bindings = Bindings {
         subject: [("peer".into(), Binding::Literal(json!("ada")))].into(),
         payload: [

@@ -3,7 +3,8 @@
 //! misbehave. `COUNTERSIGN_SIM_FIRST` and `COUNTERSIGN_SIM_SEEDS` select the histories.
 //!
 //! An operation sends a request (an `ask`, for one *branch*) to each peer of a crew, and its
-//! completion mode decides it from their answers. It is *settled* when no work remains.
+//! completion mode decides it from their answers. It is *settled* when no work remains. With a
+//! *lease*, a branch is retried if its peer stops pulling. `contract.rs` defines the operations.
 
 use crate::contract::*;
 use crate::harness::{Bug, CREW, ExecutorHarness, answer, site_input};
@@ -47,14 +48,17 @@ fn random_interaction(random: &Time) -> Interaction {
     let mut interaction = match random.below(4) {
         // Asking one peer at a time can never give two votes.
         0 if mode != two_votes => inspect(mode).one_eligible(),
+        // The caller lists the branches in the input.
         1 => inspect(mode).declared(),
         _ => inspect(mode),
     };
     if random.chance(50) {
-        interaction = interaction.leased(1 + random.below(3) as u32);
+        let max_attempts = 1 + random.below(3) as u32;
+        interaction = interaction.leased(max_attempts);
     }
 
     if random.chance(30) {
+        // Peers are sent a `cancel` for their open branches.
         interaction = interaction.cooperative();
     }
     if random.chance(30) {
@@ -75,6 +79,7 @@ struct History {
 impl History {
     /// Returns the violated invariants, and the operations in their final state.
     fn run(seed: u64, bug: Option<Bug>) -> (BTreeSet<&'static str>, Vec<Operation>) {
+        // The inverted seed keeps these draws independent of those of the run itself.
         let interaction = random_interaction(&Time::new(!seed));
         let mut input = site_input();
         if matches!(interaction.dispatch, Dispatch::Branches(_)) {
@@ -109,7 +114,7 @@ impl History {
         }
 
         for tick in 0..FAULTY_TICKS {
-            history.act(tick);
+            history.call_and_disrupt(tick);
             history.tick();
         }
         history.recover()
@@ -132,7 +137,7 @@ impl History {
     }
 
     /// Clients repeat their calls on any executor, and processes and peers come and go.
-    fn act(&mut self, tick: u64) {
+    fn call_and_disrupt(&mut self, tick: u64) {
         let (random, harness) = (self.harness.shared.time.clone(), &mut self.harness);
         let process = random.below(EXECUTORS as u64) as usize;
         let executor = harness.executors[&process].clone();
@@ -149,12 +154,16 @@ impl History {
         let has_reliable_peers = lock(&harness.shared.checker).has_reliable_peers;
         // Each range's width is that incident's chance in 200. `set_crew` revokes its second list.
         match random.below(200) {
+            // A crash, or a suspension as by SIGSTOP.
             0..6 => harness.restart(process),
             6..12 => harness.scheduler.freeze(process, random.below(3_000)),
+            // Peers stop pulling, or all return.
             12..20 if !has_reliable_peers => harness.set_offline(&[peer, CREW[0]]),
             20..24 => harness.set_offline(&[]),
+            // A peer's authorization is revoked, or all are restored.
             24 => harness.set_crew(&CREW, &[peer]),
             25..28 => harness.set_crew(&CREW, &[]),
+            // A client cancels its operation. `planner` is the executors' own name.
             28 => {
                 let id = operation_id("planner", &harness.setup.contract.digest, &invocation.key);
                 harness.scheduler.spawn(process, async move { drop(executor.cancel(&id).await) });
@@ -259,6 +268,7 @@ fn histories_keep_the_invariants() {
         }
     }
 
+    // A full run must reach every outcome, branch state and reason to ignore a peer's result.
     let outcomes = ["SUCCEEDED", "PARTIAL", "FAILED", "CANCELLED", "INDETERMINATE"];
     let branch_states = [
         "branch SUCCEEDED",

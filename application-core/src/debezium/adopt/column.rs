@@ -123,7 +123,8 @@ impl Representation {
 }
 
 impl Column {
-    /// The column without a converter, and the members of its Connect schema.
+    /// How the column's value becomes text before any Connect converter is applied, and the JSON
+    /// members of its Connect schema.
     pub(super) fn field(&self, time: TimeMode) -> Result<(Field, String), ColumnError> {
         let representation = self.representation(time)?;
         let default = self.default_value(representation.placeholder)?;
@@ -132,6 +133,8 @@ impl Column {
         let kind = representation.kind;
         let field = Field {
             kind,
+            // `digits` selects a variant of `kind`: nine make `Micros` count nanoseconds, and a
+            // `timestamptz` is written with its own precision.
             digits: match (time, kind) {
                 (TimeMode::Nanoseconds, Kind::Micros) => Some(NANOSECOND_DIGITS),
                 _ => self.has_time_zone().then_some(self.fraction_digits()),
@@ -151,6 +154,8 @@ impl Column {
         self.type_name == "timestamptz"
     }
 
+    /// The last argument of `plain` and `string` is the placeholder for a computed default.
+    /// `Kind::Zoned` is an ISO 8601 string in UTC.
     fn representation(&self, time: TimeMode) -> Result<Representation, ColumnError> {
         let (plain, string) = (Representation::plain, Representation::string);
         let since_epoch = Representation::since_epoch;

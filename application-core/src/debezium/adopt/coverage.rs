@@ -14,6 +14,7 @@ use crate::debezium::ports::connect::ConnectorConfig;
 use crate::store::StoreError;
 use serde::{Deserialize, Serialize};
 
+/// The connector's settings that select tables and logical decoding messages.
 pub(super) const TABLES: &str = "table.include.list";
 const MESSAGES: &str = "message.prefix.include.list";
 /// How many names a message lists.
@@ -53,6 +54,7 @@ impl TableLists {
         };
 
         let reader = Reader { replication, table: &plan.table, source, config };
+        // Both are other tables that the lists match. The `unread` ones are not in the publication.
         let Coverage { others, unread, .. } = reader.coverage().await?;
         let [schemas, tables] =
             ["schema", "table"].map(|kind| reader.filter(kind).unwrap_or_default());
@@ -112,12 +114,15 @@ impl Reader<'_> {
         Ok(gaps)
     }
 
-    /// What else the connector publishes, which stopping it would cut off.
+    /// What else the connector publishes, which stopping it would cut off. `has_message_topic` says
+    /// that it has written to its topic for logical decoding messages.
     pub(super) async fn extras(&self, has_message_topic: bool) -> Result<Vec<Remark>, StoreError> {
         let filters = ["schema", "table", "message.prefix"].map(|kind| self.filter(kind));
         let mut extras: Vec<_> = filters.into_iter().filter_map(Result::err).collect();
+
+        // `included` and `excluded` together are the names under which the table is published.
         let Coverage { included, excluded, mut others, .. } = self.coverage().await?;
-        others.retain(|name| !self.is_own_table(name));
+        others.retain(|name| !self.is_signal_or_heartbeat_table(name));
 
         if !others.is_empty() {
             let text = format!(
@@ -157,7 +162,7 @@ impl Reader<'_> {
     }
 
     /// Whether a table holds the connector's signals or heartbeats.
-    fn is_own_table(&self, name: &str) -> bool {
+    fn is_signal_or_heartbeat_table(&self, name: &str) -> bool {
         // The heartbeat's table is the first word after INSERT INTO or UPDATE.
         let query = self.setting("heartbeat.action.query").replace('"', "").replace('(', " ");
         let is_keyword =
@@ -188,6 +193,7 @@ impl Reader<'_> {
 
             match self.setting(&key) {
                 "" => Ok(None),
+                // Only the Connect worker can resolve a placeholder such as `${env:NAME}`.
                 list if has_reference(&key, list) => Err(Remark::unresolved(&key)),
                 list => any_of(list)
                     .map(Some)

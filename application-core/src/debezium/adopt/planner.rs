@@ -83,13 +83,15 @@ impl Planner<'_> {
     /// Plans an adoption.
     pub async fn plan(&self, mut request: Request) -> Result<Draft, PlanError> {
         let table = self.tables.describe(&request.table).await?;
-        if let Some(invalid) = request.topics.iter().find(|topic| !is_topic(topic)) {
+        if let Some(invalid) = request.topics.iter().find(|topic| !is_valid_topic_name(topic)) {
             return Err(PlanError::Topic(invalid.clone()));
         }
 
         let mut topics: BTreeSet<_> = request.topics.iter().cloned().collect();
+        // Without connector properties, an earlier plan is reused and only its topics change.
+        let has_properties = !request.config.0.is_empty();
         let (mut plan, remarks) = match request.previous.take() {
-            Some(plan) if request.config.0.is_empty() => (plan, Vec::new()),
+            Some(plan) if !has_properties => (plan, Vec::new()),
             previous => {
                 let table = table.ok_or_else(|| PlanError::NoTable(request.table.clone()))?;
                 let translation =
@@ -158,7 +160,7 @@ impl Planner<'_> {
         let prefix = &translation.topic_prefix;
         found.extend(active.filter(|topic| !is_connectors_own(topic, prefix)).cloned());
         found.extend(translation.constant_topic.clone());
-        found.retain(|topic| is_topic(topic));
+        found.retain(|topic| is_valid_topic_name(topic));
         Ok(found)
     }
 
@@ -174,13 +176,14 @@ impl Planner<'_> {
 
         let reader = Reader { replication: self.tables, table, source, config };
         let mut found = reader.gaps().await?;
+        // Only a real connector can publish anything else, and only its settings name a class.
         if config.get("connector.class").is_some() {
             let messages = format!("{}.message", translation.topic_prefix);
             found.extend(reader.extras(active_topics.contains(&messages)).await?);
         }
 
         // The translation checked only the text of the table list; use the database's
-        // answer instead.
+        // answer instead. Any other setting that has a remark already gets no second one.
         let remarks = &mut translation.remarks;
         remarks.retain(|remark| remark.setting != TABLES);
         found.retain(|new| remarks.iter().all(|old| old.setting != new.setting));
@@ -213,7 +216,7 @@ pub fn destination_of(contract: &str) -> &str {
     contract.strip_prefix(CONTRACT_PREFIX).unwrap_or(contract)
 }
 
-fn is_topic(name: &str) -> bool {
+fn is_valid_topic_name(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     (1..=MAX_TOPIC_BYTES).contains(&name.len()) && name.bytes().all(allowed)
 }

@@ -3,7 +3,11 @@
 //! rows, so that the import is complete.
 //!
 //! The rows are imported as events through a SQL view, which gives each row's record and status. A
-//! `Ticket` is the fencing token of the process that runs these steps (the cutover).
+//! `Ticket` is the fencing token of the process that runs these steps (the cutover). The *switch*
+//! is the step at which the relay starts to publish the table, which is then *adopted*.
+//!
+//! A step is called again until its outcome is `Done`. `NeedsPlatform` asks the operator for a
+//! change, and `locked` makes a step wait while another transaction keeps the table locked.
 //!
 //! Invariant: nothing that was imported is sent before the switch, and the table itself is never
 //! changed, so until then an abort leaves the poller exactly where it stopped.
@@ -195,6 +199,8 @@ impl Procedure for PollerTakeover {
                 ),
             });
         }
+
+        // Adds the checks that all handovers share, and fails if there is any problem.
         self.ports.check(&self.handover, SlotUse::NotRead, problems).await
     }
 

@@ -2,6 +2,11 @@
 //! it to the relay. A table with that trigger is *adopted*, and a row that cannot become an event
 //! is *quarantined*. A plan's `source` is its connector's slot and publication.
 //!
+//! A step is called again until its outcome is `Done`. `NeedsPlatform` asks the operator for a
+//! change, and `locked` makes a step wait while another transaction keeps the table locked. The
+//! steps from a `blocking` one to the point of no return share its time limit, and are undone
+//! after a failure. `cx.set` stores a value for later steps.
+//!
 //! Invariant: the connector starts at the WAL position where the trigger was removed, and only
 //! after the relay has delivered every earlier row.
 
@@ -18,6 +23,10 @@ use crate::debezium::ports::connect::{
 use serde_json::{Map, Value, json};
 
 const FAILED_EVENTS: &str = "the table's destinations have failed events; list them with `countersign events list`, and requeue or skip them";
+
+/// The setting name for `has_reference` where it does not matter. That function needs the name only
+/// to tell a topic replacement's `${group}` from a placeholder.
+const ANY_SETTING: &str = "";
 
 /// Returns a table to its connector, or only removes the trigger if it had none.
 pub struct Revert {
@@ -45,11 +54,12 @@ impl Revert {
             }
 
             let config = self.ports.config(&self.handover).await?;
+            let has_settings = !config.0.is_empty();
             match (replication.describe(name).await?, self.ports.connector(&self.handover)) {
                 (None, _) => problems.push(format!(
                     "no table is named {name} now; rename it back, or pass --without-connector"
                 )),
-                (Some(table), Some((connect, connector))) if !config.0.is_empty() => {
+                (Some(table), Some((connect, connector))) if has_settings => {
                     // Fails now if the offset could not be set later.
                     self.source_partition(connect, connector).await?;
                     problems.extend(missing_columns(&table, name, config));
@@ -69,7 +79,8 @@ impl Revert {
     ) -> Result<Map<String, Value>, StepError> {
         let config = self.ports.config(&self.handover).await?;
         let server = config.get("topic.prefix").or(config.get("database.server.name"));
-        if !server.is_some_and(|server| has_reference("topic.prefix", server)) {
+        let is_placeholder = server.is_some_and(|server| has_reference("topic.prefix", server));
+        if !is_placeholder {
             return Ok(Map::from_iter([("server".to_owned(), json!(server))]));
         }
 
@@ -81,6 +92,7 @@ impl Revert {
         }
     }
 
+    /// Checks the connector again, because this step cannot be undone, and removes the trigger.
     async fn remove_trigger(&self, cx: &Context<'_>) -> Result<Outcome, StepError> {
         let plan = &self.handover.plan;
         if let Some(Source { slot, .. }) = &plan.source {
@@ -109,6 +121,8 @@ impl Revert {
         Ok(Outcome::Done)
     }
 
+    /// Resumes the connector through Kafka Connect. If the plan has no address for it, asks the
+    /// operator to, and waits until the slot is in use.
     async fn start_connector(
         &self,
         source: &Source,
@@ -150,7 +164,7 @@ fn missing_columns(table: &Table, name: &str, config: ConnectorConfig) -> Vec<St
     for field in mapping.fields_mut() {
         let column = &field.column;
         // Only the Connect worker can resolve a name such as `${env:COLUMN}`.
-        let is_placeholder = has_reference("", column);
+        let is_placeholder = has_reference(ANY_SETTING, column);
         if !is_placeholder && table.columns.iter().all(|candidate| candidate.name != *column) {
             problems.push(format!(
                 "the connector reads column {column}, which {name} does not have; update its settings"

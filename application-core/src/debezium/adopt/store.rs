@@ -70,7 +70,8 @@ pub trait Quarantine: Send + Sync {
 /// Installs and removes the trigger. Every method MUST be idempotent.
 #[async_trait]
 pub trait Capture: Send + Sync {
-    /// Every reason why this database user cannot run the plan.
+    /// Every reason why this database user cannot run the plan. `reads_slot` says whether the
+    /// handover's remaining steps read the connector's replication slot.
     async fn obstacles(&self, plan: &Plan, reads_slot: bool) -> Result<Vec<String>, StoreError>;
 
     /// Whether a relay holds a lease.
@@ -198,14 +199,15 @@ pub struct Coverage {
 /// An operator's change to an adopted table that needs no new plan.
 #[async_trait]
 pub trait Repairs: Send + Sync {
-    /// Ends the finding about rows that were inserted without the trigger.
+    /// Clears the health warning about rows that were inserted without the trigger.
     async fn acknowledge_missed_rows(
         &self,
         table: &str,
         action: &ActionContext,
     ) -> Result<(), StoreError>;
 
-    /// Replaces the trigger with that of the mode `queue` or `inline`.
+    /// Replaces the trigger with that of another mode. In `queue` it queues each row for the relay
+    /// to release. In `inline` it appends the event during the writer's commit if it can.
     async fn set_capture_mode(
         &self,
         table: &str,

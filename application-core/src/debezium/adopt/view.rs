@@ -1,7 +1,8 @@
 //! Plans the takeover of an outbox table that an application polls.
-//! A SQL view gives each row's record and status.
+//! A SQL view gives each row's record and status. The result is a `Draft`: either a plan, which
+//! maps rows to records, or blocking remarks, each of which names the option at fault.
 
-use super::{Draft, PlanError, Planner, Remark, Request, View};
+use super::{Draft, PlanError, Planner, Remark, Request, Table, View};
 
 /// The view is planned like a table of Debezium's event router. These router settings give its
 /// columns their meaning, unless the request overrides them.
@@ -26,43 +27,12 @@ impl Planner<'_> {
             .await?
             .ok_or_else(|| PlanError::NoTable(view.name.clone()))?;
 
-        let type_in = |relation: &super::Table, name: &str| {
-            let column = relation.columns.iter().find(|column| column.name == name);
-            column.map(|column| column.type_name.clone())
-        };
         view.name.clone_from(&view_definition.name);
-        let has_row_id = type_in(&view_definition, "row_id").is_some();
+        let has_row_id = column_type(&view_definition, "row_id").is_some();
         view.row_column = String::from(if has_row_id { "row_id" } else { "id" });
 
-        let mut problems = Vec::new();
-        for (column, meaning) in [
-            ("status", "PENDING, FAILED, DEAD, PUBLISHED or IN_FLIGHT"),
-            ("sort_key", "the order in which the poller sends"),
-        ] {
-            if type_in(&view_definition, column).is_none() {
-                problems.push((
-                    "--view",
-                    format!("view {} needs a column {column}: {meaning}", view.name),
-                ));
-            }
-        }
-
-        let id_type = type_in(&table, &view.table_column);
-        if id_type.is_none() || id_type != type_in(&view_definition, &view.row_column) {
-            let text = format!(
-                "view {} needs a column id or row_id with the value and type of column {} of {}",
-                view.name, view.table_column, table.name
-            );
-            problems.push(("--id-column", text));
-        }
-
-        if !problems.is_empty() {
-            let remark = |(setting, text): (&str, String)| Remark {
-                setting: setting.to_owned(),
-                text,
-                blocking: true,
-            };
-            let remarks = problems.into_iter().map(remark).collect();
+        let remarks = check_view_columns(&table, &view, &view_definition);
+        if !remarks.is_empty() {
             return Ok(Draft { plan: None, remarks });
         }
 
@@ -80,4 +50,35 @@ impl Planner<'_> {
         }
         Ok(draft)
     }
+}
+
+/// A blocking remark for each column that the view needs and lacks.
+fn check_view_columns(table: &Table, view: &View, view_definition: &Table) -> Vec<Remark> {
+    let mut remarks = Vec::new();
+    for (column, meaning) in [
+        ("status", "PENDING, FAILED, DEAD, PUBLISHED or IN_FLIGHT"),
+        ("sort_key", "the order in which the poller sends"),
+    ] {
+        if column_type(view_definition, column).is_none() {
+            let text = format!("view {} needs a column {column}: {meaning}", view.name);
+            remarks.push(Remark::blocking("--view", text));
+        }
+    }
+
+    // The view's `row_column` identifies a row of the table by the value of its `table_column`.
+    let id_type = column_type(table, &view.table_column);
+    if id_type.is_none() || id_type != column_type(view_definition, &view.row_column) {
+        let text = format!(
+            "view {} needs a column id or row_id with the value and type of column {} of {}",
+            view.name, view.table_column, table.name
+        );
+        remarks.push(Remark::blocking("--id-column", text));
+    }
+    remarks
+}
+
+/// `None` if the table or view has no such column.
+fn column_type<'a>(relation: &'a Table, name: &str) -> Option<&'a str> {
+    let column = relation.columns.iter().find(|column| column.name == name)?;
+    Some(&column.type_name)
 }

@@ -154,6 +154,8 @@ pub(super) fn generate(
     }
     set("transforms", &transforms);
 
+    // The deployment's additions never replace a generated property. A secret's value is left out
+    // of `expected`, which the database stores.
     let pinned = config.0.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
     let mut expected: ExpectedConfig = pinned.collect();
     for (key, value) in &source.0 {
@@ -166,7 +168,8 @@ pub(super) fn generate(
     (config, expected)
 }
 
-/// The keys that are missing, changed or added.
+/// The keys that are missing, changed or added. A secret is expected as `None`, which matches any
+/// value.
 pub(super) fn differences<'a>(
     expected: &'a ExpectedConfig,
     live: &'a ConnectorConfig,

@@ -11,7 +11,8 @@ use crate::health::{About, Finding, Role};
 use domain_core::cdc::ConnectorRole;
 use domain_core::severity::code;
 
-/// All findings for a connector.
+/// All findings for a connector. A gap, or a removal in progress (`retiring`), hides an outage, lag
+/// and drift.
 pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> Vec<Finding> {
     let connector = &status.connector;
     let mut found = Vec::new();
@@ -78,7 +79,8 @@ pub(crate) fn unmonitored() -> Finding {
 }
 
 /// The findings that need an operator, one per code.
-/// An inactive production connector is expected to be stopped.
+/// An inactive production connector is expected to be stopped. A shadow's findings affect no
+/// production event, so they become one `CDC_SHADOW_FAILED`, except for retained WAL.
 pub(crate) fn alerts(status: CdcStatus) -> Vec<Finding> {
     let connector = status.connector;
     let mut alerts = Vec::<Finding>::new();
@@ -101,6 +103,7 @@ pub(crate) fn alerts(status: CdcStatus) -> Vec<Finding> {
     alerts
 }
 
+/// `stops` lists the roles of this process that the finding makes unready.
 fn finding(status: &CdcStatus, code: &'static str, text: &str) -> Finding {
     let connector = &status.connector;
     Finding {
@@ -114,6 +117,7 @@ fn finding(status: &CdcStatus, code: &'static str, text: &str) -> Finding {
     }
 }
 
+/// Why the connector is not streaming, or `None` if it is. `status.task` is Kafka Connect's answer.
 fn outage(status: &CdcStatus) -> Option<String> {
     Some(match (&status.task, status.failure()) {
         _ if status.is_streaming() => return None,

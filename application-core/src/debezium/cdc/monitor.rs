@@ -50,7 +50,9 @@ impl CdcMonitor {
         join_all(ConnectorRole::ALL.iter().map(watch).collect::<Vec<_>>()).await;
     }
 
-    /// Keeps checking the connector, and reports its findings.
+    /// Keeps checking the connector, and reports its findings: the conditions that operators see.
+    /// `job.call` shows the watchdog that the job is alive, and `job.check` records whether a round
+    /// has succeeded.
     async fn verify(&self, role: ConnectorRole, unreadable: &Unreadable) {
         let job = self.health.job("CDC monitoring", Some(self.observer.as_ref()));
         job.allow_long_calls();
@@ -85,6 +87,7 @@ impl CdcMonitor {
                 }
                 Err(error) => {
                     (self.measure)(role, None);
+                    // Kafka Connect's failures are part of a status, and do not count here.
                     if let CdcError::Store(error) = error {
                         job.check::<()>(Err(error));
                     }
@@ -103,7 +106,9 @@ impl CdcMonitor {
     }
 
     /// Connect never restarts a failed task, even if the cause was a passing outage. The task
-    /// resumes from its committed offset, so a restart skips nothing.
+    /// resumes from its committed offset, so a restart skips nothing. Returns whether Connect has
+    /// accepted a restart. A production connector is needed only while it is `active`, which means
+    /// that it publishes the outbox, and a `retiring` one is being removed.
     async fn restart_if_failed(&self, status: &CdcStatus) -> bool {
         let connector = &status.connector;
         let needed = connector.active || connector.role == ConnectorRole::Shadow;

@@ -47,6 +47,8 @@ impl Cdc {
         }
 
         blockers.extend(self.security_blockers(&config));
+
+        // Reading a topic's end offsets shows that it exists and may be read.
         let topics = self.routes(role, &survey).into_iter().map(|(topic, _)| topic);
         for topic in topics.chain([self.settings.heartbeat_topic.clone()]) {
             match self.topics.end_offsets(&topic).await {
@@ -99,7 +101,7 @@ impl Cdc {
             self.store.register(&new).await?;
         }
 
-        self.store.create_slot(&self.usable(role).await?).await?;
+        self.store.create_slot(&self.connector_without_gap(role).await?).await?;
         self.connector(role).await
     }
 
@@ -109,7 +111,7 @@ impl Cdc {
     /// [`CdcError::Blocked`] if it has a gap or the settings changed since it was prepared, or
     /// another [`CdcError`].
     pub async fn start(&self, role: ConnectorRole) -> Result<(), CdcError> {
-        let connector = self.with_slot(role).await?;
+        let connector = self.connector_with_intact_slot(role).await?;
         let (config, expected) = self.generate(role, &self.survey(role).await?)?;
         if expected != connector.config {
             return Err(blocked(
@@ -117,15 +119,16 @@ impl Cdc {
                  update`, or remove the connector",
             ));
         }
-        self.put(&connector, &config).await?;
+        self.put_config_if_changed(&connector, &config).await?;
         Ok(self.connect.apply(&connector.name, ConnectorAction::Resume).await?)
     }
 
     /// Applies the current settings to the connector, which also reverts changes made directly in
     /// Kafka Connect.
     pub async fn update(&self, role: ConnectorRole) -> Result<(), CdcError> {
-        let connector = self.with_slot(role).await?;
-        if connector.epoch.is_some() && !connector.active {
+        let connector = self.connector_with_intact_slot(role).await?;
+        let has_epoch_ended = connector.epoch.is_some() && !connector.active;
+        if has_epoch_ended {
             return Err(blocked("the connector's epoch has ended; run `countersign cdc remove`"));
         }
 
@@ -147,7 +150,7 @@ impl Cdc {
         }
 
         self.store.reconfigure(&connector, &expected, self.settings.policy).await?;
-        self.put(&connector, &config).await
+        self.put_config_if_changed(&connector, &config).await
     }
 
     /// Stops the connector's task. Its slot keeps retaining WAL.
@@ -182,7 +185,11 @@ impl Cdc {
         Ok(())
     }
 
-    async fn put(&self, connector: &Connector, config: &ConnectorConfig) -> Result<(), CdcError> {
+    async fn put_config_if_changed(
+        &self,
+        connector: &Connector,
+        config: &ConnectorConfig,
+    ) -> Result<(), CdcError> {
         // Even an unchanged configuration would restart the task.
         if self.connect.config(&connector.name).await?.as_ref() != Some(config) {
             self.connect.put_config(&connector.name, config).await?;
@@ -195,7 +202,8 @@ impl Cdc {
         Ok(self.store.survey(&settings.prefix, role, settings.policy).await?)
     }
 
-    async fn usable(&self, role: ConnectorRole) -> Result<Connector, CdcError> {
+    /// Fails for a connector that has ever had a gap, or is being removed.
+    async fn connector_without_gap(&self, role: ConnectorRole) -> Result<Connector, CdcError> {
         let connector = self.connector(role).await?;
         if connector.gap.is_some() || connector.retiring {
             return Err(blocked(format!(
@@ -208,9 +216,10 @@ impl Cdc {
 
     /// Requires an intact slot: Debezium would create a missing one at the current position, and
     /// skip earlier events.
-    async fn with_slot(&self, role: ConnectorRole) -> Result<Connector, CdcError> {
+    async fn connector_with_intact_slot(&self, role: ConnectorRole) -> Result<Connector, CdcError> {
+        // This records a missing or invalidated slot as a gap, which the next call rejects.
         self.verify(role).await?;
-        let connector = self.usable(role).await?;
+        let connector = self.connector_without_gap(role).await?;
         match connector.start_lsn {
             Some(_) => Ok(connector),
             None => Err(blocked("the connector's replication slot has not been created yet")),
@@ -227,7 +236,8 @@ impl Cdc {
         Ok(config::generate(&self.settings, source, role, &survey.name, &survey.routes))
     }
 
-    /// The topics that receive events, each with its destination.
+    /// The topics that receive events, each with its destination, which is the outbox's name for
+    /// it. A shadow has one topic for all destinations, which `None` stands for.
     fn routes(&self, role: ConnectorRole, survey: &Survey) -> Vec<(String, Option<String>)> {
         let route =
             |(destination, topic): &(String, String)| (topic.clone(), Some(destination.clone()));

@@ -96,6 +96,7 @@ impl<'a> Context<'a> {
         self.runner.timer.sleep(duration).await;
     }
 
+    /// Stores `text` as the progress, and shows `event` to the observer if the text is new.
     pub(super) async fn report(&self, text: &str, event: Event<'_>) -> Result<(), StepError> {
         self.check_interrupt()?;
         let mut cutover = self.cutover();
@@ -119,6 +120,8 @@ impl<'a> Context<'a> {
         self.undoing.store(true, Ordering::Relaxed);
     }
 
+    /// A copy of the cutover as it was last stored. Changing the copy has no effect until it is
+    /// saved.
     pub(super) fn cutover(&self) -> Cutover {
         let cutover = self.cutover.lock();
         cutover.unwrap_or_else(PoisonError::into_inner).clone()

@@ -91,6 +91,8 @@ impl<'a> Execution<'a> {
         self.cx.runner.observer.observe(event);
     }
 
+    /// Runs a step and records it as done. While writers are blocked, `blocked_until` replaces the
+    /// step's own timeout.
     async fn run_step(
         &self,
         index: usize,
@@ -136,7 +138,8 @@ impl<'a> Execution<'a> {
                 Direction::Undo => self.procedure.undo(step.name, self.cx).await,
             };
 
-            // The response to a commit may have been lost.
+            // The step at the point of no return may have committed although its response was lost.
+            // The reloaded cutover shows that, and the step then counts as done.
             if result.is_err()
                 && direction == Direction::Run
                 && step.point_of_no_return
@@ -175,9 +178,9 @@ impl<'a> Execution<'a> {
         let mut reason = error.to_string();
         // Reclaim first, so that a commit still in flight is either seen or fenced before anything
         // is undone.
+        let can_undo = self.cx.reclaim().await.is_ok() && !self.cx.cutover().committed;
         let force = false;
-        if self.cx.reclaim().await.is_ok()
-            && !self.cx.cutover().committed
+        if can_undo
             && let Some((blocking, _)) = self.blocking_step()
             && self.cx.cutover().done >= blocking
             && let Err((step, error)) = self.undo_to(blocking, force).await
@@ -221,6 +224,7 @@ impl<'a> Execution<'a> {
 
     async fn undo_step(&self, index: usize, force: bool) -> Result<(), StepError> {
         let step = &self.steps[index];
+        // Writers are still blocked while a step after the blocking one is undone.
         let timeout = match self.blocking_step() {
             Some((blocking, limit)) if blocking < index => limit,
             _ => step.timeout,

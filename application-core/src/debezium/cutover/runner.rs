@@ -131,6 +131,8 @@ impl Runner {
         procedure: &dyn Procedure,
         action: &ActionContext,
     ) -> Result<Cutover, Error> {
+        // An unfinished cutover prevents another, unless the new one supersedes it: that is the way
+        // back from one that can no longer be aborted.
         if let Some(other) = &current
             && !(procedure.supersedes(&other.kind)
                 && next_state(other, Transition::Supersede).is_ok())
@@ -153,6 +155,7 @@ impl Runner {
             point_of_no_return: step.point_of_no_return,
         };
 
+        // A superseded cutover passes on its freeze. `run` is the fencing token.
         let cutover = Cutover {
             id: latest.map_or(1, |latest| latest.id + 1),
             kind: procedure.kind().to_owned(),
@@ -191,7 +194,9 @@ impl Runner {
         action: &ActionContext,
     ) -> Result<Cutover, Error> {
         let state = next_state(&cutover, Transition::Approve)?;
-        if action.approval.is_none() && action.operator.is_person(&cutover.planned_by) {
+        let is_self_approval =
+            action.approval.is_none() && action.operator.is_person(&cutover.planned_by);
+        if is_self_approval {
             let subject = cutover.audit_subject();
             let planner = &cutover.planned_by;
             let entry = self_approval_entry(&action.operator, "approve_cutover", &subject, planner);

@@ -71,9 +71,9 @@ pub async fn sample_topic(
     let mut cursor = reader.read(topic, ReadFrom::Offsets(starts.collect())).await?;
     while let Some(records) = cursor.next_batch().await? {
         for record in records {
-            if outbox_record((&record, observed(&record)))
-                .is_some_and(|own| own.destination == destination)
-            {
+            // A record that an outbox has published names its destination.
+            let from_outbox = outbox_record((&record, observed(&record)));
+            if from_outbox.is_some_and(|own| own.destination == destination) {
                 return Ok(Vec::new());
             }
             sample.add(record);
@@ -122,6 +122,8 @@ impl Sample {
         warnings
     }
 
+    /// Warns if the configured partitioner would put sampled keys into other partitions than they
+    /// are in, and suggests the partitioners that fit better.
     fn partitioner_warning(&self, section: &str, configured: Partitioner) -> Option<Mismatch> {
         let keys_moved_by = |partitioner: Partitioner| {
             self.keys

@@ -27,6 +27,8 @@ impl Consume {
             return Ok(Vec::new());
         };
 
+        // `wait` reports the stall and backs off, for longer as `waited` grows. A refusal is not an
+        // outage, so it is not retried.
         let mut waited = 0;
         loop {
             let reason = match self.inbox.erased(records).await {

@@ -2,7 +2,9 @@
 //! in step with the inbox. Kafka's committed offsets are not rolled back by a restore, so they can
 //! be ahead of it.
 //!
-//! A *member* is one consumer process in the group, and a *replay* reads part of a topic again.
+//! A *subscription* is a named consumer of a topic, a *member* is one of its processes in the
+//! group, and a *replay* reads part of a topic again. A *stored* record waits in the database for a
+//! retry or an operator. To *pin* a setting is to store it, so that a later change is noticed.
 //!
 //! Invariant: an offset is committed to Kafka only after it is saved as a checkpoint, and a
 //! checkpoint is saved only in the database that holds the results of all records before it.
@@ -19,7 +21,7 @@ use std::time::Duration;
 /// It can be added to a rule, but not removed.
 pub const IGNORES_ID_HEADER: &str = " (ignores the id header)";
 
-/// Whether a subscription still has to resolve its `start`.
+/// Whether a subscription still has to turn its `start` setting into first offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartState {
     /// It has begun to read this topic, or one that this topic replaces.

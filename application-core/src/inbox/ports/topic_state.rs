@@ -1,4 +1,7 @@
 //! A subscription's stored position in its topic, and the reports by which members update it.
+//!
+//! A *subscription* is a named consumer, and a *member* is one of its processes. A *checkpoint* is
+//! the database's own copy of the committed offset. A *held* record waits for an operator.
 
 use domain_core::topic::{Commit, OffsetStamp};
 use std::collections::BTreeMap;
@@ -68,6 +71,7 @@ impl TopicState {
         let identity = &self.stamp.identity;
         let committed =
             commit.and_then(|commit| commit.offset_in(identity, self.reset_revision_of(partition)));
+        // `committed` is `None` too if the commit is from another topic or precedes the reset.
         committed
             .or_else(|| identity.topic_id.as_ref().and(self.partitions.get(&partition)?.checkpoint))
     }

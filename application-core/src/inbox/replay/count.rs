@@ -46,19 +46,24 @@ pub(super) async fn count(
     selector: Selector,
 ) -> Result<ReplayReport, ReplayError> {
     let topic = &replay.topic;
-    let requested = replay.selection.part;
+    let requested_offsets = replay.selection.part;
 
     let mut ranges = Vec::new();
-    let mut incomplete = Vec::new();
+    let mut incomplete_partitions = Vec::new();
+    // For each partition, `log` is its retained offsets, and `since` and `until` are the offsets of
+    // the requested times.
     for Bounds { log, since, until } in session.bounds().await? {
-        let mut range = requested.unwrap_or(log);
+        let mut range = requested_offsets.unwrap_or(log);
         if range.begin < log.begin {
             return Ok(truncated(topic, log.partition, log.begin, Stage::Counting));
         }
 
         // Only a record from before `since` would prove that none after it was deleted.
-        if requested.is_none() && log.begin > 0 && since.is_some_and(|since| since <= log.begin) {
-            incomplete.push(log.partition.to_string());
+        if requested_offsets.is_none()
+            && log.begin > 0
+            && since.is_some_and(|since| since <= log.begin)
+        {
+            incomplete_partitions.push(log.partition.to_string());
         }
 
         range.begin = range.begin.max(since.unwrap_or(log.begin));
@@ -68,11 +73,11 @@ pub(super) async fn count(
         }
     }
 
-    let warning = (!incomplete.is_empty()).then(|| {
+    let warning = (!incomplete_partitions.is_empty()).then(|| {
         format!(
             "the replay may be incomplete: {topic} has lost the first records of partition {}, \
              and some may have been written after the requested start time",
-            incomplete.join(", ")
+            incomplete_partitions.join(", ")
         )
     });
 
@@ -114,10 +119,13 @@ async fn scan(
         if ranges.is_empty() {
             return Ok(tally);
         }
-        let step = SCAN_OFFSETS / ranges.len() as i64;
+        let offsets_per_partition = SCAN_OFFSETS / ranges.len() as i64;
 
         let next = ranges.iter_mut().map(|range| {
-            let part = OffsetRange { end: range.end.min(range.begin + step.max(1)), ..*range };
+            let part = OffsetRange {
+                end: range.end.min(range.begin + offsets_per_partition.max(1)),
+                ..*range
+            };
             range.begin = part.end;
             part
         });
@@ -156,7 +164,7 @@ impl Tally {
     pub fn add(&mut self, record: Record) {
         let partition = record.partition;
         let offset = record.offset;
-        let value = Sha256Digest::of(&record.value);
+        let value_hash = Sha256Digest::of(&record.value);
         let Some(mut selected) = self.selector.select(record) else {
             return;
         };
@@ -171,7 +179,7 @@ impl Tally {
         });
         matches.range.end = offset + 1;
         matches.count += 1;
-        let link = [&matches.hash.as_bytes()[..], &offset.to_be_bytes(), value.as_bytes()];
+        let link = [&matches.hash.as_bytes()[..], &offset.to_be_bytes(), value_hash.as_bytes()];
         matches.hash = Sha256Digest::of(&link.concat());
     }
 

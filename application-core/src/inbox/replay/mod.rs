@@ -1,5 +1,8 @@
 //! Replays: a consumer processes part of a topic again, in a consumer group of its own.
 //!
+//! A requested replay is first *counted*, which fixes its offset ranges (its `parts`) and lets an
+//! operator review it. Once the operator has started it, the consumer's processes run it.
+//!
 //! Invariant: a replay processes the offset ranges that were counted, whichever members take part,
 //! and leaves the live group's offsets alone. It never guesses a replacement for offsets that the
 //! topic has lost.
@@ -153,6 +156,8 @@ impl Replays<'_> {
         }
     }
 
+    /// Reads the replay's ranges once more to count what became of its events, and reports that as
+    /// its result.
     async fn finish(&self, replay: &Replay, session: &dyn Session) -> Result<(), ReplayError> {
         let selector = self.selector(replay).await?;
         let result = count::result(self.store, session, replay, selector).await?;

@@ -1,4 +1,5 @@
-//! The records that a running replay processes, and its rate limit.
+//! The records that a running replay processes, and its rate limit. In a replay, a consumer reads
+//! part of a topic again. Its offset ranges were fixed earlier, when its events were *counted*.
 //!
 //! Invariant: counting and running select records by the same rule.
 
@@ -19,6 +20,7 @@ pub struct Plan {
     selector: Selector,
     /// The interval between records; `None` without a rate limit.
     interval: Option<Duration>,
+    /// When the rate limit allows the next record.
     next_slot: Mutex<MonotonicInstant>,
     clock: Arc<dyn Clock>,
 }
@@ -26,7 +28,9 @@ pub struct Plan {
 /// Decides which records of the ranges belong to a replay.
 pub(super) struct Selector {
     pub(super) selection: ReplaySelection,
+    /// Restricts the replay to one event type.
     pub(super) filter: Option<ContractFilter>,
+    /// Decodes a record.
     pub(super) reader: Arc<Reader>,
 }
 
@@ -92,6 +96,7 @@ impl Plan {
         }
 
         consume.take(records, &WithoutLookahead(source)).await?;
+        // The records that were not selected are finished too, so their offsets may be committed.
         source.passed(next);
         Ok(next >= self.end(partition))
     }

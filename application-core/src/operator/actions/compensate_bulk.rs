@@ -83,6 +83,8 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     success,
 };
 
+/// Describes the preview and the next steps. In the store's outcome, `scopes` counts aggregates,
+/// and `waiting` the events that are blocked (parked) behind the selected ones.
 fn success(contract: &str, outcome: &Value) -> String {
     let id = outcome["bulkId"].as_str().unwrap_or_default();
     let how = match outcome.get("toVersion") {

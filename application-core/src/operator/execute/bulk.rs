@@ -2,6 +2,9 @@
 //! records. A *disposition* is the action on an event, such as requeue or skip. To *compensate* an
 //! event is to replace it with a new one. A *held record* is one that a consumer could not apply.
 //!
+//! In the nested results, the outer error is the store's, and the inner one rejects the request. A
+//! successful `Applied` has the outcome as JSON, or `None` if that is just the action's arguments.
+//!
 //! Invariant: a batch commits with its progress and one audit entry per changed item, so work
 //! resumes after a crash with the next item.
 
@@ -36,6 +39,7 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
 
     let items = tx.next_items(&bulk, allowed).await?;
     let count = items.len();
+    // `done_to` is the position of the last processed item, after which the next call continues.
     let mut progress = BulkProgress {
         state: bulk.pace.after(allowed, count as u64),
         done_to: items.last().map_or(bulk.done_to, |(position, _)| *position),
@@ -84,6 +88,7 @@ pub(super) async fn select<T: BulkTransaction>(
         == (Disposition::Requeue, Some(FailureClass::InvalidPayload))
         && !tx.has_editable_schemas().await?
     {
+        // This refusal stands for a futile requeue, which `apply_item` explains too.
         return Ok(Err(Refusal::State(State::Hold)));
     }
 
@@ -105,6 +110,7 @@ pub(super) async fn step<T: BulkTransaction>(
     context: &ActionContext,
 ) -> Result<Applied, T::Error> {
     let Some(mut bulk) = tx.lock_bulk(id).await? else {
+        // The refusal carries the bulk action's state, and an unknown one has none.
         return Ok(Err(Refusal::Bulk(None)));
     };
 
@@ -120,6 +126,7 @@ pub(super) async fn step<T: BulkTransaction>(
         bulk.approver = None;
     }
 
+    // Both rules give the state after the step, or refuse the step.
     let after = match republish {
         Some(approval) => approval.after(step, &bulk, &context.operator),
         None => context.after(step, bulk.state, bulk.disposition, bulk.approver.as_deref()),
@@ -140,7 +147,7 @@ async fn apply_item<T: ActionTransaction>(
     let approved = bulk.audit.approval.is_some();
     let (applied, action) = match item {
         BulkItem::Event(request) if request.disposition == Disposition::Compensate => {
-            let applied = replace(tx, &bulk.id, request.clone()).await?;
+            let applied = compensate_event(tx, &bulk.id, request.clone()).await?;
             (applied.map(Some), OperatorAction::Dispose(request))
         }
         BulkItem::Event(request) => {
@@ -154,6 +161,7 @@ async fn apply_item<T: ActionTransaction>(
             (applied.map_err(explain), OperatorAction::Dispose(request))
         }
         BulkItem::HeldRecord(request) => {
+            // To resume a held record is to retry or skip it.
             let applied = tx.resume(&request, approved).await?;
             (applied.map_err(Into::into), OperatorAction::Resume(request))
         }
@@ -178,7 +186,7 @@ async fn apply_item<T: ActionTransaction>(
 
 /// Compensates an event that the preview found invalid or expired.
 /// If it was pending then, it may have failed since.
-async fn replace<T: ActionTransaction>(
+async fn compensate_event<T: ActionTransaction>(
     tx: &mut T,
     bulk: &CommandId,
     mut request: DispositionRequest,

@@ -94,6 +94,7 @@ impl Selection {
         outcome
     }
 
+    /// The arguments, as the request stores them.
     pub(super) fn facts(&self) -> Value {
         json!({
             "disposition": self.disposition.as_str(),
@@ -107,6 +108,9 @@ impl Selection {
 impl DispositionRequest {
     /// The event's status after the disposition.
     /// The caller checks that a compensating event exists.
+    ///
+    /// `approved` says that the request has an approval. `in_flight_until` is set while a relay may
+    /// be sending the event, and `horizon_passed` once it is past its requeue horizon.
     pub fn judge(
         &self,
         approved: bool,

@@ -1,4 +1,5 @@
-//! Filtered pages of held and retrying records.
+//! Filtered pages of the records that consumers could not apply. A *held* one waits for an
+//! operator, and a *retrying* one for the end of its backoff.
 
 use super::{HeldRecord, PendingRetry};
 use serde::Deserialize;

@@ -1,5 +1,10 @@
 //! The store's port for operator actions.
 //!
+//! A *bulk action* applies one action to many items, which its *preview* has selected. A
+//! *republish* is one that sends delivered events again. An event is *resolved* once it is
+//! delivered or an operator has settled it otherwise. Under the *two-person rule*, one operator
+//! approves a destructive action and another starts it.
+//!
 //! Invariant: an action, its audit entry and its outcome are one transaction. An in-flight batch is
 //! never overridden, and an action on an event names the generation and row version that the
 //! operator saw.
@@ -95,7 +100,7 @@ pub trait OperatorStore: Send + Sync {
     /// not started within the period is cancelled.
     async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError>;
 
-    /// Like [`perform`](Self::perform), for an action that has a descriptor.
+    /// Like [`perform`](Self::perform), for an action that `operator/actions/` describes.
     async fn invoke(
         &self,
         id: &CommandId,

@@ -1,5 +1,9 @@
 //! Operator views and actions for subscriptions.
 //!
+//! A *subscription* is a named consumer of a topic, and a *member* is one of its processes. A
+//! record that it cannot apply is *stored* in the database, where it is retried or *held* for an
+//! operator. A *replay* reads part of a topic again, and a *contract* is an event type.
+//!
 //! Invariant: an action is an idempotent command, committed together with its audit row.
 
 use super::records::{RecordPage, RecordSearch, VersionedRetry};
@@ -241,6 +245,7 @@ impl SubscriptionAction {
                 "records": selection.filter(),
             }),
             Self::Replay(request, filter) => {
+                // In the stored JSON, `scope` is the selection of records to replay.
                 let mut arguments = OperatorAction::Replay(request.clone()).facts();
                 arguments["scope"]["contract"] = filter.contract.as_str().into();
                 arguments["scope"]["payloadVersion"] = filter.version.into();

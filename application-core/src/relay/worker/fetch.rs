@@ -4,6 +4,10 @@
 //! ordering key is paused or has an earlier failed event. It is then *parked* (set aside), so that
 //! other keys continue. A *contract* is an event's versioned type, with its schema.
 //!
+//! A *cycle* is one round of the worker's loop. Its *routes* are the destinations and the cluster
+//! that it can send to. A fetch may *prefetch* references to further events, which are its `rest`.
+//! `liveness.call` awaits a call, and shows the watchdog that the worker is not hung.
+//!
 //! Invariant: nothing is sent here. Each decision is queued, and stored before it takes effect.
 
 use super::write::{FollowUp, Prepared};
@@ -51,6 +55,7 @@ impl Worker<'_> {
     pub(super) async fn fetch(&mut self) {
         let now = self.now();
         let relay = self.relay;
+        // The process's workers share the memory limit equally.
         let in_flight: usize = self.lanes.values().map(ActiveLane::bytes_in_flight).sum();
         if in_flight * usize::from(relay.workers.unsigned_abs()) >= MAX_BYTES_IN_FLIGHT {
             return;
@@ -62,6 +67,7 @@ impl Worker<'_> {
         }
 
         let routes = self.routes.clone();
+        // The store can make an empty fetch cheaper if it is told to expect one.
         let is_idle = self.in_flight.is_empty() && self.cadence.fast_polls.prefers_probe(now);
         let activity = if is_idle { Activity::Idle } else { Activity::Active };
         let fetch = self.liveness.call(relay.store.read(&requests, activity));
@@ -80,10 +86,10 @@ impl Worker<'_> {
         self.note_backlogs(&requests, &fetched);
 
         // Validation must not outlast the lease.
-        // Once `time` is spent, each remaining lane gets only `share`.
-        let time = VALIDATION_TIME.min(relay.settings.lease / 6);
-        let spent_at = cycle.fetched_at.plus(time);
-        let share = time / u32::try_from(fetched.len().max(1)).unwrap_or(u32::MAX);
+        // Once `validation_time` is spent, each remaining lane gets only `share`.
+        let validation_time = VALIDATION_TIME.min(relay.settings.lease / 6);
+        let spent_at = cycle.fetched_at.plus(validation_time);
+        let share = validation_time / u32::try_from(fetched.len().max(1)).unwrap_or(u32::MAX);
 
         for read in fetched {
             let deadline = spent_at.max(self.now().plus(share));
@@ -222,6 +228,7 @@ impl Worker<'_> {
                     let failed = FailedEvent { event, revision, failure };
                     self.queue_failure(id, failed, state);
                 }
+                // The cycle has failed enough events, or the contracts could not be refreshed.
                 Some(Err(_)) | None => {
                     deferred_keys.insert(event.key);
                 }

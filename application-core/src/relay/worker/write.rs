@@ -3,7 +3,9 @@
 //!
 //! A *lane* is the outbox's queue of pending events for one partition. `Open` records the intent to
 //! send a batch, `Settle` records its result, `Trouble` marks an event as failed, and `Park` sets
-//! events aside behind a failed one. A write is *fenced* if the worker has lost the lane's lease.
+//! events aside behind a failed one. A write is *fenced* if the worker has lost the lane's lease,
+//! and *stale* if the lane's *revision*, its version, has changed since the fetch. The *routes* are
+//! the destinations and the cluster that the worker can send to.
 //!
 //! Invariant: a write is retried unchanged until the store answers, so the outcome of a commit is
 //! never guessed.
@@ -81,6 +83,7 @@ impl Worker<'_> {
                 }
                 if written == WriteOutcome::Fenced {
                     lane.on(LaneEvent::LeaseLost);
+                    // Renew the lease at once, to learn which lanes the worker still has.
                     self.renew_at = None;
                     self.report(Observation::LeaseLapsed(id.0));
                 }
@@ -201,7 +204,7 @@ impl Worker<'_> {
 
         // After a repeated commit, another owner or an operator may have acted on the lane. After a
         // change of routes, the broker may be connected to a cluster that the store has not
-        // admitted. The batch is settled unsent.
+        // admitted. The batch then ends as `Short`, so it is settled unsent and fetched again.
         let published =
             if commit == Commit::Repeated || self.relay.broker.routes() != prepared.routes {
                 std::future::ready(PublishResult::nothing(BatchOutcome::Short)).boxed()

@@ -1,5 +1,10 @@
 //! The final check of a simulated relay run (a history). It compares the fake broker's log and the
 //! store with the events that the writers committed.
+//!
+//! `history.business` records what the application and its operators did: the `committed` events,
+//! and the ids of those that an operator abandoned (`disposed`). An event's `ordering_key` is an
+//! index into `ordering_keys()`. A *lane* is the part of the outbox that goes to one partition.
+//! With `plan.uses_log`, the relay publishes to a log in the store instead of the broker.
 
 use super::history::{Committed, History, order_key, ordering_keys};
 use application_core::inbox::ports::{EventLog as _, ReadLimit, Record};
@@ -37,7 +42,8 @@ fn check_published_records(history: &History) -> Result<HashSet<String>, String>
     let business = history.business.lock().expect("one thread");
     let known: HashMap<_, _> =
         business.committed.iter().map(|event| (event.event_id.as_str(), event)).collect();
-    let keys: Vec<_> = ordering_keys().iter().map(|ordering_key| order_key(ordering_key)).collect();
+    let record_keys: Vec<_> =
+        ordering_keys().iter().map(|aggregate_id| order_key(aggregate_id)).collect();
     let mut published_ids = HashSet::new();
     let mut latest_sequence_by_key = BTreeMap::new();
 
@@ -45,12 +51,13 @@ fn check_published_records(history: &History) -> Result<HashSet<String>, String>
         let Some(event) = known.get(event_id.as_str()) else {
             return Err(format!("{event_id} was never committed"));
         };
-        if key != keys[event.ordering_key].as_str() {
+        if key != record_keys[event.ordering_key].as_str() {
             return Err(format!("{event_id} has another key"));
         }
 
         let is_repeated = !published_ids.insert(event_id.clone());
         if is_repeated {
+            // Duplicates are allowed. The count shows the tests whether any occurred.
             history.env.count("repeated record");
         }
         // An event that an operator abandoned may arrive at any point, or not at all.
@@ -103,7 +110,8 @@ fn published(history: &History) -> Vec<(String, String)> {
     }
 
     let unlimited = ReadLimit { records: u32::MAX, bytes: usize::MAX };
-    let page = history.store.read("shop-events", 0, unlimited).now_or_never();
+    let first_offset = 0;
+    let page = history.store.read("shop-events", first_offset, unlimited).now_or_never();
     let records = page.expect("the fake never waits").expect("fake store call").records;
     let key = |record: &Record| {
         String::from_utf8_lossy(record.key.as_deref().expect("a key")).into_owned()

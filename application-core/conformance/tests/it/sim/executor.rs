@@ -146,6 +146,7 @@ impl Wake for Ready {
 /// All tasks of one history.
 pub(crate) struct Executor {
     pub(crate) env: Arc<SimEnv>,
+    /// A task's index is its id. Its entry is `None` once it has finished or was killed.
     tasks: Vec<Option<Task>>,
     polls_at_this_instant: u32,
 }
@@ -231,7 +232,7 @@ impl Executor {
         Ok(Some(number))
     }
 
-    /// Moves the clock to the next timer.
+    /// Moves the clock to the next timer, and wakes its task. Returns `false` if there is no timer.
     fn advance(&self) -> bool {
         let first = self.env.state().timers.pop_first();
         let Some(((due, _), waker)) = first else {

@@ -15,7 +15,13 @@ use crate::sim::liveness::{HOUR, MINUTE, SECOND, play};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The situations that a long run must include.
+/// The second argument of `play`, which says whether to print a run's last steps.
+const VERBOSE: bool = true;
+const QUIET: bool = false;
+
+/// The situations that a long run must include, by the labels under which the simulation notes
+/// them. A "leftover" is a request that was in flight when the breaker closed. A "hold" keeps a
+/// record for an operator, and an "early retry" is a retry of a record that an operator released.
 const REQUIRED_COVERAGE: [&str; 11] = [
     "dead-lettered probe",
     "early retry",
@@ -31,8 +37,7 @@ const REQUIRED_COVERAGE: [&str; 11] = [
 ];
 
 fn run_without_violation(plan: Plan) -> History {
-    let is_verbose = true;
-    let history = play(plan, is_verbose);
+    let history = play(plan, VERBOSE);
     assert_eq!(history.violation, None);
     history
 }
@@ -79,6 +84,7 @@ fn makes_progress_and_pages_only_while_stuck() {
     assert!(count < SEEDS_FOR_A_BUG || missing.is_empty(), "never met: {missing:?}");
 }
 
+/// During a database outage, one slow store call delays all others, which must not deadlock.
 #[test]
 fn resumes_after_store_calls_have_waited_for_each_other() {
     for seed in seeds(25) {
@@ -88,10 +94,11 @@ fn resumes_after_store_calls_have_waited_for_each_other() {
         plan.incidents.push((Duration::from_millis(seed % 25 * 40), Incident::DatabaseOutage));
         plan.incidents.sort_by_key(|(at, _)| *at);
 
-        assert_eq!(play(plan, false).violation, None, "seed {seed}");
+        assert_eq!(play(plan, QUIET).violation, None, "seed {seed}");
     }
 }
 
+/// Each planted bug must violate its liveness rule, whose name starts the violation's text.
 #[test]
 fn notices_each_missing_rule() {
     for (bug, rule) in [
@@ -105,7 +112,7 @@ fn notices_each_missing_rule() {
         (Bug::RefetchesStoredRecords, "Backoff"),
     ] {
         let found = (0..SEEDS_FOR_A_BUG).find(|seed| {
-            let history = play(Plan { bug: Some(bug), ..Plan::random(*seed) }, false);
+            let history = play(Plan { bug: Some(bug), ..Plan::random(*seed) }, QUIET);
             history.violation.is_some_and(|text| text.starts_with(rule))
         });
         println!("{bug:?}: seed {found:?}");
@@ -120,12 +127,13 @@ fn stays_on_one_key_and_doubles_the_wait_until_a_success() {
     let history = run_without_violation(Plan::of(events, HOUR));
 
     // The three rejected events of one key are dead-lettered first, after these waits in seconds.
-    let (first_event, _) = history.dead_letters[0];
-    let tolerance = 12;
+    // The first event of a key has the key's number.
+    let (first_key, _) = history.dead_letters[0];
+    let tolerance_seconds = 12;
     let mut previous = Duration::ZERO;
     for (&(event, at), wait) in history.dead_letters.iter().zip([30, 60, 120]) {
-        assert_eq!(event % keys, first_event);
-        assert!((wait..wait + tolerance).contains(&(at - previous).as_secs()), "{at:?}");
+        assert_eq!(event % keys, first_key);
+        assert!((wait..wait + tolerance_seconds).contains(&(at - previous).as_secs()), "{at:?}");
         previous = at;
     }
     // Each of the eight keys has three rejected events and two accepted ones.
@@ -152,7 +160,7 @@ fn gives_up_nothing_without_a_422_a_successor_or_a_dead_letter_topic() {
             run_without_violation(Plan { has_dead_letters, ..Plan::of(events, MINUTE * 10) });
         assert_eq!(history.accepted.len(), keys * events_per_key);
 
-        // No key was held for an operator either.
+        // No key was held for an operator either. A key's first stored record blocks the others.
         let (_, store_before_repair) = &history.samples[0];
         assert!(store_before_repair.keys.values().all(|rows| !rows[0].is_held()));
     }

@@ -2,7 +2,9 @@
 //! share.
 //!
 //! A cutover changes which of them publishes the outbox, and so starts a new *epoch*. A *freeze*
-//! rejects appends meanwhile. A *gap* means that the connector may have skipped events.
+//! rejects appends meanwhile. A *gap* means that the connector may have skipped events. A step is
+//! called again until its outcome is `Done`, and `cx.ticket()` is the running process's fencing
+//! token.
 //!
 //! Invariant: the epoch changes only while appends are frozen and the old publisher has drained or
 //! stopped, so each event has one publisher. A sentinel, which is a test event, then proves that
@@ -38,6 +40,7 @@ pub const SENTINEL_DESTINATION: &str = "countersign-cutover";
 /// The contract of sentinels, which the first cutover publishes.
 pub const SENTINEL_CONTRACT: &str = "countersign.cutover.sentinel";
 
+/// A cutover concerns the connector that can publish the outbox, and never a trial (shadow) one.
 const PRODUCTION: ConnectorRole = ConnectorRole::Production;
 /// The time limit of steps that wait for Kafka Connect or a backlog while appends continue.
 const CATCH_UP: Duration = Duration::from_secs(300);
@@ -108,6 +111,8 @@ impl Switch {
         Ok(Outcome::Done)
     }
 
+    /// Starts the epoch of `to`, with its first sentinel. The store declines while the relay still
+    /// has events to send.
     async fn switch(&self, cx: &Context<'_>, to: Authority) -> StepResult {
         let sentinel = first_sentinel(cx);
         let switch = self.store.switch(cx.ticket(), cx.action(), to, &sentinel);

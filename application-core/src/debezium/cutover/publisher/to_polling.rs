@@ -48,6 +48,7 @@ impl Procedure for ToPolling {
         let retire = slow("retire", "remove the connector, its slot and its publication");
 
         let mut steps = vec![Step::new("check", "check the preconditions")];
+        // A recovery removes the connector before its backfill. Otherwise that comes last.
         let mut final_step = None;
         if recover {
             steps.extend([
@@ -74,6 +75,7 @@ impl Procedure for ToPolling {
 
         let confirm = Step::new("confirm", "find the relay's sentinel in its topic");
         let unfreeze = Step::new("unfreeze", "accept appends again");
+        // Moving the Write ACLs can be slow, so appends resume before it.
         match self.0.options.connector_principal.as_deref() {
             None => steps.extend([confirm, unfreeze]),
             connector => {
@@ -92,6 +94,7 @@ impl Procedure for ToPolling {
         switch.check(Authority::Cdc).await?;
 
         let status = switch.cdc.verify(PRODUCTION).await?;
+        // Only a connector that a cutover has activated has an epoch.
         let status = status.filter(|status| status.connector.epoch.is_some());
 
         let unmanaged = "the CDC epoch was not started by `countersign cutover`; leave it with `countersign outbox epoch`, \
@@ -111,6 +114,8 @@ impl Procedure for ToPolling {
             });
         }
 
+        // With the connector's principal, the cutover moves the Write ACLs. Without it, the relay
+        // must have them already.
         if switch.options.connector_principal.is_some() {
             return switch.check_exclusive(RELAY).await;
         }
@@ -135,7 +140,7 @@ impl Procedure for ToPolling {
                 let sentinel = switch.append_sentinel(cx, step).await?;
                 switch.await_connector(cx, &sentinel).await
             }
-            "fence-connector" => self.fence(cx).await,
+            "fence-connector" => self.stop_for_recovery(cx).await,
             "compare" => {
                 let missing = switch.cdc.confirm(PRODUCTION).await?.missing;
                 cx.set("missing", &missing).await.map(|()| Outcome::Done)
@@ -169,7 +174,7 @@ impl ToPolling {
     /// That may have changed between runs.
     async fn freeze(&self, cx: &Context<'_>) -> StepResult {
         let ready = if self.0.options.recover {
-            self.fence(cx).await?
+            self.stop_for_recovery(cx).await?
         } else {
             self.0.start_connector().await?
         };
@@ -193,16 +198,18 @@ impl ToPolling {
 
     /// Stops the connector. If Connect is unreachable, an unused slot shows that the connector
     /// reads nothing.
-    async fn fence(&self, cx: &Context<'_>) -> StepResult {
+    async fn stop_for_recovery(&self, cx: &Context<'_>) -> StepResult {
         let Some(status) = self.0.cdc.verify(PRODUCTION).await? else {
             return Ok(Outcome::Done);
         };
 
+        // An abort restarts the connector only if it was running.
         if status.is_streaming() {
             cx.set("wasStreaming", &true).await?;
         }
 
         let in_use = status.connector.slot.is_some_and(|slot| slot.active);
+        // `task` is Kafka Connect's answer, which is an error if it is unreachable.
         match status.task {
             _ if status.is_stopped() => Ok(Outcome::Done),
             Ok(_) => self.0.stop_connector().await,
@@ -230,6 +237,8 @@ impl ToPolling {
             Err(CdcError::Connect(error)) => error,
             result => return Ok(result.map(|()| Outcome::Done)?),
         };
+
+        // `Unavailable` makes the runner call this step again. A recovery does not wait for that.
         let attempts = cx.get("deleteAttempts")?.unwrap_or(0) + 1;
         if !self.0.options.recover && attempts < DELETE_ATTEMPTS {
             cx.set("deleteAttempts", &attempts).await?;

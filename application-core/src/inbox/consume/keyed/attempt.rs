@@ -2,7 +2,10 @@
 //! If it fails, stores the record for a retry, holds it for an operator or dead-letters it.
 //!
 //! The *receiver* is the webhook or worker that gets the event. While it fails for many keys, the
-//! scheduler's circuit breaker is open. A key's *successor* is its next record.
+//! scheduler's circuit breaker is open. A key's *successor* is its next record. A `Reading` is a
+//! decoded record, a `Trouble` is a failure with its class, and a record's `scope` is its ordering
+//! key. `shared()` locks the state that all partitions share, including the facts from which
+//! `stall.rs` explains why a partition makes no progress.
 //!
 //! Invariant: a task finishes only after its record is applied, stored or acknowledged by the
 //! dead-letter topic.
@@ -20,6 +23,8 @@ use std::time::Duration;
 /// A receiver with the wrong secret responds with 400 or 401.
 const UNPROCESSABLE: u16 = 422;
 
+/// Whether the receiver has rejected the event itself. A worker's responses have no HTTP status, so
+/// they all carry `Response::WORKER`.
 fn is_poison(response: Option<&Response>) -> bool {
     response.is_some_and(|response| {
         matches!(response.status, UNPROCESSABLE | Response::WORKER)
@@ -31,6 +36,7 @@ impl Keyed {
     /// Runs a task, and reports its outcome to the scheduler.
     pub(super) async fn execute(&self, task: Task<Item>) -> Result<Ended, StoreError> {
         let (outcome, retry) = self.deliver(&task).await?;
+        // When to poll for stored records again. Finishing one may have unblocked its successor.
         let next_due = match (retry, task.entry.origin, outcome) {
             (Some(retry), ..) => retry.delay,
             (None, Origin::Stored, Outcome::Done) => BUSY_POLL,
@@ -40,6 +46,8 @@ impl Keyed {
         Ok(Ended { next_due, will_retry: retry.is_some() })
     }
 
+    /// Attempts a record, and stores or dead-letters it if that fails. Also returns any scheduled
+    /// retry. `Outcome::Full` means that the record had to be stored and found no room.
     async fn deliver(&self, task: &Task<Item>) -> Result<(Outcome, Option<Retry>), StoreError> {
         let record = task.entry.item.reading.record();
         let FailedAttempt { error, response } = match self.attempt(&task.entry.item.reading).await?
@@ -131,6 +139,7 @@ impl Keyed {
             shared.is_rejecting = kind == FailureKind::Rejected;
         }
 
+        // `unanswered` has the partitions whose last failure got no response and will be retried.
         if is_current && response.is_none() && verdict.retry.is_some() {
             shared.unanswered.insert(task.assignment());
         } else if is_current {
@@ -139,8 +148,9 @@ impl Keyed {
         verdict
     }
 
-    /// Notes whether skipping a rejected record could close the open circuit. The advice stays with
-    /// one key until that key has no later record.
+    /// Notes a rejected record as the *blocker* if skipping it could close the open circuit. The
+    /// stall's text then advises that skip. The advice stays with one key until that key has no
+    /// later record.
     async fn note_blocker(
         &self,
         task: &Task<Item>,
@@ -151,8 +161,9 @@ impl Keyed {
         let key = record.scope();
 
         let pause = self.shared().scheduler.pause(task.assignment(), self.now());
-        let has_other = self.shared().blocker.as_ref().is_some_and(|blocker| blocker.key != key);
-        if pause != Some(Pause::CircuitOpen) || has_other {
+        let other_key_is_blocker =
+            self.shared().blocker.as_ref().is_some_and(|blocker| blocker.key != key);
+        if pause != Some(Pause::CircuitOpen) || other_key_is_blocker {
             return Ok(());
         }
 
@@ -220,11 +231,14 @@ impl Keyed {
             return Ok(false);
         }
 
-        let (earlier, read_at) = item.failing_for;
-        let failing_for = task
-            .entry
-            .attempts
-            .map_or(Duration::ZERO, |_| earlier + self.now().saturating_sub(read_at));
+        // The store reported how long the record had been failing when it was read.
+        let (failing_when_read, read_at) = item.failing_for;
+        let has_failed_before = task.entry.attempts.is_some();
+        let failing_for = if has_failed_before {
+            failing_when_read + self.now().saturating_sub(read_at)
+        } else {
+            Duration::ZERO
+        };
         let is_sent = self.consume.dead_letter(topic, record, failure, failing_for).await;
         if is_sent {
             self.retry_store_call(record.partition, || self.retries.discard(record)).await?;

@@ -3,7 +3,9 @@
 //!
 //! `Run` is one partition's work. `Observation::Waits` reports a stall, and an empty
 //! `Observation::Applied` clears it. `Outstanding` is the store's answer to whether the partition
-//! has records awaiting a retry, and whether the receiver responded to their last attempts.
+//! has records awaiting a retry, and whether the receiver responded to their last attempts. The
+//! *receiver* is the webhook or worker that gets the events, and a `Pause` is the scheduler's
+//! reason for not sending to it. Times are durations since a fixed moment.
 //!
 //! Invariant: a receiver's stall is reported only while the partition has a record to send. The
 //! store is asked about that only during a stall, and the report stays if it does not answer.
@@ -23,14 +25,17 @@ use std::time::Duration;
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
 /// A store failure counts as over if it has not recurred for this long. The retried attempt cannot
 /// show that, because it may wait minutes for the receiver.
-const STORE_FAILS_WITHIN: Duration = Duration::from_secs(30);
+const STORE_RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Stall<'a> {
+    /// Whether the observer has been told of a stall, which must be cleared when it ends.
     pub(super) is_reported: bool,
     /// The store's last answer, unless a retry has been scheduled since.
     outstanding: Option<Outstanding>,
+    /// The running query for `outstanding`. Its success also shows that the store is available.
     query: Option<BoxFuture<'a, Result<Outstanding, StoreError>>>,
+    /// The earliest time of the next query.
     next_query: Duration,
 }
 
@@ -43,12 +48,14 @@ pub(super) struct Blocker {
 }
 
 impl Stall<'_> {
+    /// Forgets the store's answer and the running query, which the new retry has made outdated.
     pub(super) fn retry_scheduled(&mut self) {
         (self.outstanding, self.query) = (None, None);
     }
 }
 
 impl Run<'_> {
+    /// Reports the partition's stall or its end, and asks the store if that needs confirming.
     /// Returns when it must be called again, to check whether the store has recovered.
     pub(super) fn report_stall(
         &mut self,
@@ -56,7 +63,7 @@ impl Run<'_> {
         now: Duration,
     ) -> Option<Duration> {
         let keyed = self.keyed;
-        let store_check = self.poll_store_recovery(context, now);
+        let store_recovers_at = self.poll_store_recovery(context, now);
         let shared = keyed.shared();
         let pause = shared.scheduler.pause(self.assignment, now);
         let is_buffered = |origin| shared.scheduler.bytes(self.assignment, origin) > 0;
@@ -68,6 +75,7 @@ impl Run<'_> {
         let reason = match pause {
             Some(pause) => (has_records || outstanding != Outstanding::Nothing)
                 .then(|| explain(pause, &shared)),
+            // Without a pause, only a retry whose last attempt got no response is a stall.
             None => (outstanding == Outstanding::Unanswered
                 && shared.unanswered.contains(&self.assignment))
             .then(|| shared.last_failure.clone()),
@@ -77,7 +85,7 @@ impl Run<'_> {
         // Ask the store whether records are still waiting, because an operator may have held or
         // skipped them.
         let needs_confirmation = reason.is_some() && !has_records;
-        let is_store_check_due = store_check.is_some_and(|at| at <= now);
+        let is_store_check_due = store_recovers_at.is_some_and(|at| at <= now);
         if (needs_confirmation || is_store_check_due)
             && self.stall.query.is_none()
             && self.stall.next_query <= now
@@ -97,12 +105,16 @@ impl Run<'_> {
         }
 
         self.stall.is_reported = reason.is_some();
-        store_check.filter(|_| self.stall.query.is_none()).map(|at| at.max(self.stall.next_query))
+
+        // A running query wakes the partition by itself, so it needs no timer.
+        store_recovers_at
+            .filter(|_| self.stall.query.is_none())
+            .map(|at| at.max(self.stall.next_query))
     }
 
     /// Polls the running query, and clears a store failure if the query succeeds
-    /// [`STORE_FAILS_WITHIN`] or more after it. Returns the time from which a remaining failure can
-    /// be cleared.
+    /// [`STORE_RECOVERY_TIME`] or more after it. Returns the time from which a remaining failure
+    /// can be cleared.
     fn poll_store_recovery(
         &mut self,
         context: &mut Context<'_>,
@@ -110,20 +122,22 @@ impl Run<'_> {
     ) -> Option<Duration> {
         let keyed = self.keyed;
         let failed_at = keyed.shared().store_failed_at.get(&self.partition).copied();
-        let mut store_check = failed_at.map(|at| at + STORE_FAILS_WITHIN);
+        let mut store_recovers_at = failed_at.map(|at| at + STORE_RECOVERY_TIME);
 
         // A query is finished even if its stall has ended, because it may hold a connection.
         if let Some(query) = &mut self.stall.query
             && let Poll::Ready(answer) = query.poll_unpin(context)
         {
             (self.stall.outstanding, self.stall.query) = (answer.ok(), None);
-            if self.stall.outstanding.is_some() && store_check.take_if(|at| *at <= now).is_some() {
+            let has_succeeded = self.stall.outstanding.is_some();
+            if has_succeeded && store_recovers_at.is_some_and(|at| at <= now) {
+                store_recovers_at = None;
                 keyed.shared().store_failed_at.remove(&self.partition);
                 // Makes `report_stall` clear the store's failure, which an attempt reported.
                 self.stall.is_reported = true;
             }
         }
-        store_check
+        store_recovers_at
     }
 }
 

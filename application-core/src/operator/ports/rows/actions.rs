@@ -3,6 +3,9 @@
 //! Some columns have older names: `scopes` counts aggregates, `waiting` counts the events parked
 //! behind failed ones, `trouble` is a failure class, and `act` is an action's name. An audit row's
 //! `seal` is the hash that chains it to the previous row.
+//!
+//! A *session* is a numbered log of *updates* about its commands. A *bulk action* applies one
+//! *disposition*, such as requeue or skip, to many events or to consumers' *held* (failed) records.
 
 use super::{Decoded, Row, unknown};
 use crate::inbox::ports::Consumer;
@@ -25,7 +28,7 @@ pub fn receipt<'r>(row: impl Row<'r>) -> Decoded<Receipt> {
     Ok(if row.get("equal")? { Receipt::Duplicate(row.get("sequence")?) } else { Receipt::Conflict })
 }
 
-/// A command that a worker has leased.
+/// A command that a worker has leased. `again` says that an earlier worker's lease on it expired.
 pub fn dispatched<'r>(row: impl Row<'r>, session: &SessionId) -> Decoded<Dispatched> {
     Ok(Dispatched {
         command: Command {
@@ -115,7 +118,8 @@ pub fn bulk_counts<'r>(row: impl Row<'r>) -> Decoded<PreviewCounts> {
     })
 }
 
-/// A bulk action in progress.
+/// A bulk action in progress. `of_holds` says that its items are held records, `canary` is the
+/// number of items after which it pauses, and `done_to` is the last processed item's position.
 pub fn running_bulk<'r>(row: impl Row<'r>) -> Decoded<RunningBulk> {
     Ok(RunningBulk {
         id: row.id("bulk_id")?,
@@ -160,7 +164,8 @@ pub fn held_record<'r>(row: impl Row<'r>) -> Decoded<HeldRecord> {
     })
 }
 
-/// A held record.
+/// A held record. It is `released` once an operator has asked for a retry, and `behind` counts the
+/// later records of its key that it blocks.
 pub fn hold<'r>(row: impl Row<'r>) -> Decoded<Hold> {
     let class = row.variant("trouble", TroubleClass::from_name)?;
     Ok(Hold {

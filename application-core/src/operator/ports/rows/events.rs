@@ -72,7 +72,7 @@ pub fn page<'r>(rows: impl Iterator<Item = impl Row<'r>>, limit: u32) -> Decoded
     Ok(Page { events, next })
 }
 
-/// Groups of failed events.
+/// Groups of failed events. Every row repeats `more`, which says that the scan stopped early.
 pub fn groups<'r>(rows: impl Iterator<Item = impl Row<'r>>) -> Decoded<Groups> {
     let mut rows = rows.peekable();
     let more = rows.peek().map_or(Ok(false), |row| row.get("more"))?;
@@ -139,10 +139,10 @@ pub fn minutes<'r>(
 ) -> Decoded<[Minute; Minute::REPORTED]> {
     let mut minutes = [Minute::default(); Minute::REPORTED];
     for row in rows {
-        let ago: i32 = row.get("minute")?;
-        if let Some(minute) =
-            minutes.iter_mut().nth_back(usize::try_from(ago).unwrap_or(usize::MAX))
-        {
+        let minutes_ago: i32 = row.get("minute")?;
+        // A minute in the future, or before the reported ones, is ignored.
+        let index_from_end = usize::try_from(minutes_ago).unwrap_or(usize::MAX);
+        if let Some(minute) = minutes.iter_mut().nth_back(index_from_end) {
             let took: Option<i64> = row.get("took")?;
             minute.sent = row.count("sent")?;
             minute.took = took.map(|took| Duration::from_micros(took.max(0).unsigned_abs()));
@@ -160,7 +160,7 @@ pub fn epoch<'r>(row: impl Row<'r>) -> Decoded<Epoch> {
     })
 }
 
-/// The target of a pause.
+/// The target of a pause. The table `outbox_fence` has an older name for a pause.
 pub fn pause<'r>(row: impl Row<'r>) -> Decoded<PauseTarget> {
     let kind = row.text("kind")?;
     let name = row.text("name")?;

@@ -5,7 +5,11 @@
 //!
 //! A failed record is *stored* in the database with the later records of its key, as that key's
 //! `rows`; `rows[0]` is the one that blocks the others. It is retried, or *held* for an operator. A
-//! *streak* is a process's failures since its last success.
+//! *streak* is a process's failures since its last success. An event is named by its index in the
+//! plan, and key `k` belongs to partition `k % plan.partitions`.
+//!
+//! The simulation runs these checks every `CHECK_INTERVAL`. `state.require` records a violation,
+//! and `state.pending` has the time since which each rule has been waiting.
 
 use super::plan::{Bug, Failure, Plan};
 use super::state::{Process, State};
@@ -27,6 +31,11 @@ const LONGEST_DEAD_LETTER_WAIT: Duration = Duration::from_secs(310);
 /// The health report pages once this many keys have been stuck for `STUCK_PERIOD`.
 const MANY_KEYS: usize = 10;
 const STUCK_PERIOD: Duration = Duration::from_mins(15);
+/// How long the situations of [`Rule::NoIdleSlot`] and [`Rule::PagesEnd`] may last.
+const IDLE_SLOT_LIMIT: Duration = Duration::from_secs(15);
+const NEEDLESS_PAGE_LIMIT: Duration = Duration::from_secs(10);
+/// The only status after which the consumer may dead-letter a probe.
+const UNPROCESSABLE: Failure = Failure::Status(422);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
@@ -56,35 +65,39 @@ struct Check<'a> {
 struct NextRecord {
     due_at: Duration,
     /// Whether the consumer has the record in memory, or has room to load it.
-    is_at_hand: bool,
+    is_in_memory_or_loadable: bool,
     /// Whether the consumer could reach the record by reading past its full buffer.
     can_read_ahead: bool,
 }
 
 impl Check<'_> {
     /// Whether `at` was before the previous check.
-    fn is_past(&self, at: Duration) -> bool {
+    fn is_before_last_check(&self, at: Duration) -> bool {
         at + CHECK_INTERVAL < self.now
     }
 
     /// `None` if the key is held or finished.
     fn next_record(&self, key: usize, owner: &Process) -> Option<NextRecord> {
         let number = key % self.plan.partitions;
+        // A key's stored records come before those that are still in the topic.
         if let Some(rows) = self.state.store.keys.get(&key) {
             let due_at = rows[0].due_at()?;
             return Some(NextRecord {
                 due_at,
-                is_at_hand: self.can_load[number],
+                is_in_memory_or_loadable: self.can_load[number],
                 can_read_ahead: false,
             });
         }
 
         let partition = &self.state.partitions[number];
         let event = *self.state.unfinished[&key].first()?;
+        let is_fetched = partition.unread.front().is_none_or(|next| event < *next);
+        let has_storage_room = partition.overflow.is_empty();
+        let had_memory_since_last_check = self.is_before_last_check(owner.crowded_at);
         Some(NextRecord {
             due_at: self.plan.events[event].at,
-            is_at_hand: partition.unread.front().is_none_or(|next| event < *next),
-            can_read_ahead: partition.overflow.is_empty() && self.is_past(owner.crowded_at),
+            is_in_memory_or_loadable: is_fetched,
+            can_read_ahead: has_storage_room && had_memory_since_last_check,
         })
     }
 
@@ -97,11 +110,14 @@ impl Check<'_> {
 
         // The adaptive rate limit lasts a minute.
         let is_throttled = owner.throttled_at.is_some_and(|at| now < at + MINUTE + RETRY_AFTER);
-        if owner.slots.contains_key(&key) || !self.is_past(owner.busy_at) || is_throttled {
+        let is_in_flight = owner.slots.contains_key(&key);
+        let had_free_slot_since_last_check = self.is_before_last_check(owner.busy_at);
+        if is_in_flight || !had_free_slot_since_last_check || is_throttled {
             return;
         }
 
-        let Some(NextRecord { due_at, is_at_hand, can_read_ahead }) = self.next_record(key, owner)
+        let Some(NextRecord { due_at, is_in_memory_or_loadable, can_read_ahead }) =
+            self.next_record(key, owner)
         else {
             return;
         };
@@ -110,11 +126,18 @@ impl Check<'_> {
         }
 
         // Retries may use only half of the slots.
-        let is_eligible = !state.failed_keys.contains(&key) || self.is_past(owner.retries_busy_at);
-        if !owner.streak.may_open_breaker() && is_eligible && (is_at_hand || can_read_ahead) {
-            self.waiting.push((Rule::NoIdleSlot { key }, SECOND * 15));
+        let is_eligible =
+            !state.failed_keys.contains(&key) || self.is_before_last_check(owner.retries_busy_at);
+        if !owner.streak.may_open_breaker()
+            && is_eligible
+            && (is_in_memory_or_loadable || can_read_ahead)
+        {
+            self.waiting.push((Rule::NoIdleSlot { key }, IDLE_SLOT_LIMIT));
         }
-        if owner.streak.open_since.is_some() && is_at_hand {
+
+        // An open breaker may start one probe in each interval, so two intervals are allowed.
+        let is_breaker_open = owner.streak.open_since.is_some();
+        if is_breaker_open && is_in_memory_or_loadable {
             let interval = (plan.timeout / plan.concurrency as u32).max(PROBE_INTERVAL);
             self.waiting.push((Rule::Recovery { process: partition.process }, interval * 2));
         }
@@ -131,11 +154,12 @@ impl Check<'_> {
                 .filter(|rows| state.partitions[rows[0].partition].process == process)
         };
 
+        // An outage fails every request. Otherwise only an event that the plan has poisoned fails.
         let failure_of = |event: usize| state.outage.or(plan.events[event].poison);
         let is_blocked = keys().any(|rows| {
             let is_due =
                 rows[0].state == RecordState::Retrying && rows[0].retry_at < Some(now + SECOND * 2);
-            is_due && rows.len() > 1 && failure_of(rows[0].event) == Some(Failure::Status(422))
+            is_due && rows.len() > 1 && failure_of(rows[0].event) == Some(UNPROCESSABLE)
         });
 
         if plan.has_dead_letters && is_blocked {
@@ -158,6 +182,7 @@ impl Check<'_> {
         let has_work = partitions().any(|(number, one)| {
             one.fetched > 0 || state.store.outstanding(number) != Outstanding::Nothing
         });
+        // A key is suspicious if its failure cannot be put down to its event alone.
         let is_outage =
             owner.streak.suspicious_keys.len() >= BREAKER_KEYS || owner.streak.open_since.is_some();
         if is_outage && has_work && partitions().all(|(_, one)| one.stall.is_none()) {
@@ -181,11 +206,12 @@ impl Check<'_> {
         let is_receiver_unavailable = has_work && (owner.streak.may_open_breaker() || is_throttled);
         let lacks_response =
             outstanding == Outstanding::Unanswered && !owner.streak.keys.is_empty();
+        // `overflow` has the events that could not be stored.
         let is_storage_full = !partition.overflow.is_empty();
         let has_cause =
             is_recovering || is_receiver_unavailable || lacks_response || is_storage_full;
         if partition.stall.is_some() && !has_cause {
-            self.waiting.push((Rule::PagesEnd { partition: number }, SECOND * 10));
+            self.waiting.push((Rule::PagesEnd { partition: number }, NEEDLESS_PAGE_LIMIT));
         }
     }
 }
@@ -200,6 +226,8 @@ impl Simulation {
             return state.pending.clear();
         }
 
+        // Note which processes are out of slots or memory now, and which partitions have room for
+        // all the stored records that a poll would load.
         let processes = 0..state.processes.len();
         processes.clone().for_each(|process| state.note_limits(plan, process, now));
         let room = self.stored_memory().min(BUFFER_RECORDS).min(BUFFER_BYTES / self.record_size);
@@ -235,11 +263,12 @@ impl Simulation {
     /// Fewer keys must not.
     pub(super) fn check_health(&self) {
         let (plan, now, mut state) = self.parts();
+        // A stalled partition pages by itself, which the rules above check.
         if state.partitions.iter().any(|one| one.stall.is_some()) {
             return;
         }
 
-        // The product's verdict, from the modelled measurements.
+        // The product's verdict, from the modelled measurements. The planted bug hides held keys.
         let mut store = state.store.clone();
         store.keys.retain(|_, rows| !(plan.has(Bug::HeldKeysAreNotFailing) && rows[0].is_held()));
         let health: SubscriptionHealth =
@@ -263,6 +292,7 @@ impl Simulation {
             stuck().count() >= MANY_KEYS && recent.count() * 3 >= store.applied.len().max(1)
         });
 
+        // A page needs enough keys, and must name the retry command if they are all held.
         let (keys, are_held) = (failing().count(), failing().all(|rows| rows[0].is_held()));
         state.note_coverage("widespread holds", is_widespread && are_held);
         state.note_coverage("widespread retries", is_widespread && !are_held);

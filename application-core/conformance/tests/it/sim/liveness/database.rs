@@ -4,7 +4,8 @@
 //! Each key's stored records are its `rows`, of which `rows[0]` blocks the others. That one is
 //! `Retrying` until its next attempt is due, `Held` for an operator, or `Released` by one. An event
 //! is named by its index in the plan, which is also its offset. `note_coverage` records that a run
-//! has met a situation, and `note_change` wakes the idle polls.
+//! has met a situation, and `note_change` wakes the idle polls. `free_slot` ends an event's attempt
+//! for the concurrency limit, and `parts` returns the plan, the time and the locked state.
 
 use super::plan::Bug;
 use super::store::{RecordState, Row};
@@ -20,6 +21,9 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+/// How long the consumer polls normally after a change, so that it can notice the change.
+const NORMAL_POLLING_AFTER_CHANGE: Duration = SECOND.saturating_mul(3);
+
 impl Simulation {
     /// Waits for the lock that all store calls share, and fails if the call began during an outage.
     pub(super) async fn reach_database(&self) -> Result<(), StoreError> {
@@ -29,8 +33,9 @@ impl Simulation {
         };
         let is_down = !outage_left().is_zero();
 
-        let longest = || outage_left().min(self.plan.longest_store_delay);
-        self.store_lock.pass(&self.env, longest).await;
+        // Only during an outage does a call keep the lock, and never beyond the outage's end.
+        let longest_lock_time = || outage_left().min(self.plan.longest_store_delay);
+        self.store_lock.pass(&self.env, longest_lock_time).await;
 
         if is_down {
             return Err(StoreError::Unavailable("the database is down".into()));
@@ -73,12 +78,12 @@ impl Simulation {
     }
 
     /// Jumps over the polls that would find nothing, once the consumer has had a few seconds to
-    /// notice the last change.
+    /// notice the last change. Sleeps until the next change or `until`, or else for an hour.
     async fn skip_idle_polls(&self, partition: usize, until: Option<Duration>) {
         let mut sleep = self.env.sleep(until.map_or(HOUR, |at| at.saturating_sub(self.now())));
         poll_fn(|context| {
             let (_, now, mut state) = self.parts();
-            if now < state.changed_at + SECOND * 3 {
+            if now < state.changed_at + NORMAL_POLLING_AFTER_CHANGE {
                 return Poll::Ready(());
             }
             state.idle_polls.insert(partition, context.waker().clone());
@@ -117,6 +122,8 @@ impl RetryStore for Simulation {
             return Ok(HoldOutcome::Full);
         };
 
+        // The failure is always recorded, but it does not end an operator's hold. `is_held` is true
+        // for both `Held` and `Released`.
         row.first_failed.get_or_insert(now);
         (row.last_failed, row.last_status) = (now, response.map(|one| one.status));
         if !row.held_by_operator {
@@ -132,8 +139,8 @@ impl RetryStore for Simulation {
             }
         }
 
-        let is_early = row.state == RecordState::Released;
-        state.note_coverage("early retry", is_early);
+        let retries_released_record = row.state == RecordState::Released;
+        state.note_coverage("early retry", retries_released_record);
         Ok(HoldOutcome::Stored)
     }
 
@@ -186,6 +193,7 @@ impl RetryStore for Simulation {
 
     async fn outstanding(&self, _: &str, partition: i32) -> Result<Outstanding, StoreError> {
         self.reach_database().await?;
+        // The planted bug always reports a waiting record, so the consumer never ends its alert.
         let answer = if self.plan.has(Bug::PagesWithoutWork) {
             Outstanding::Unanswered
         } else {

@@ -4,6 +4,10 @@
 //!
 //! An event is named by its index in the plan, which is also its offset. A *stored* record waits in
 //! the database for a retry. To *read ahead* is to fetch past a full buffer to find other keys.
+//!
+//! A partition's `fetched` and `loaded` count its records in the consumer's memory that came from
+//! the topic and from the database. `state.require` records a violation unless its condition holds,
+//! and `plan.has` says whether a bug is planted, which the checks must then notice.
 
 use super::plan::Bug;
 use super::{BUFFER_RECORDS, Simulation};
@@ -36,6 +40,7 @@ impl PartitionFeed {
         let records = Vec::from_iter(events.map(|event| self.simulation.record(event)));
         partition.fetched += records.len();
         let process = partition.process;
+        // The liveness rules excuse a process that is out of memory, so they must learn of it.
         state.note_limits(plan, process, now);
         records
     }
@@ -78,12 +83,13 @@ impl Feed for PartitionFeed {
         records
     }
 
+    /// Commits `offset`, and checks that each event that it passes is finished or stored.
     fn finished(&self, offset: i64) {
         let (plan, _, mut state) = self.simulation.parts();
-        let before =
+        let previous_commit =
             std::mem::replace(&mut state.partitions[self.number].committed, offset as usize);
-        for event in
-            (before..offset as usize).filter(|event| plan.partition_of(*event) == self.number)
+        for event in (previous_commit..offset as usize)
+            .filter(|event| plan.partition_of(*event) == self.number)
         {
             let key = plan.events[event].key;
             let is_safe =
@@ -92,17 +98,18 @@ impl Feed for PartitionFeed {
         }
     }
 
+    /// How many more stored records the consumer may load into its memory.
     fn stored_room(&self) -> usize {
         let loaded = self.simulation.state().partitions[self.number].loaded;
         self.simulation.stored_memory().saturating_sub(loaded)
     }
 
-    /// Takes the bytes of the consumer's fetched and stored records. Returns whether the memory
+    /// Records how much memory the consumer's fetched and stored records use. Returns whether the
     /// budget keeps further records waiting, which is assumed once half of the share is used.
-    fn holds(&self, fetched: usize, stored: usize) -> bool {
+    fn holds(&self, fetched_bytes: usize, stored_bytes: usize) -> bool {
         let (plan, now, mut state) = self.simulation.parts();
         let (partition, size) = (&mut state.partitions[self.number], self.simulation.record_size);
-        (partition.fetched, partition.loaded) = (fetched / size, stored / size);
+        (partition.fetched, partition.loaded) = (fetched_bytes / size, stored_bytes / size);
         let has_more = partition.unread.front().is_some_and(|event| plan.events[*event].at <= now);
         has_more && partition.fetched * 2 >= self.fetch_share()
     }

@@ -49,13 +49,21 @@ pub(crate) enum Incident {
 /// A defect that the simulated ports make the consumer exhibit, and that the checks must notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bug {
+    /// A probe that gets a 422 is not dead-lettered.
     NeverGivesUpAProbe,
+    /// A probe that gets a 400 is dead-lettered too.
     GivesUpAnyRejectedProbe,
+    /// The consumer never fetches past a full buffer to find other keys.
     NeverReadsAhead,
+    /// The health report omits the keys that wait for an operator.
     HeldKeysAreNotFailing,
+    /// The store always reports records that await a retry, so a page does not end.
     PagesWithoutWork,
+    /// No further probe starts while one hangs.
     WaitsForAHungProbe,
+    /// A partition's new owner processes dead-lettered and skipped records again.
     ForgetsDeadLetters,
+    /// A partition's new owner processes stored records again, without their backoff.
     RefetchesStoredRecords,
 }
 
@@ -70,8 +78,11 @@ pub(crate) struct Plan {
     pub(crate) end: Duration,
     pub(crate) partitions: usize,
     pub(crate) processes: usize,
+    /// The requests that each process may have in flight.
     pub(crate) concurrency: usize,
+    /// How long the consumer waits for a response.
     pub(crate) timeout: Duration,
+    /// How long the receiver takes to respond.
     pub(crate) latency: Duration,
     pub(crate) has_dead_letters: bool,
     /// Whether the retry schedule is cut to three retries.
@@ -79,7 +90,7 @@ pub(crate) struct Plan {
     pub(crate) record_bytes: usize,
     /// The fetched records that fit into a process's memory.
     pub(crate) memory: usize,
-    /// The records that a partition may store.
+    /// The records that a partition may store in the database, for a retry or behind a failed one.
     pub(crate) storage: usize,
     /// How long a store call may hold the lock that all calls share, during a database outage.
     pub(crate) longest_store_delay: Duration,
@@ -170,6 +181,8 @@ fn traffic(env: &SimEnv) -> Vec<Event> {
     let backlog = if env.chance(8) { pick(env, &[100, 500, 1_000, 1_200]) } else { 0 };
     let busy = Event { key: 0, at: Duration::ZERO, poison: None };
     let mut events = vec![busy; backlog];
+
+    // Rarely, there are more keys than the buffer has room for.
     let (keys, rounds) = if env.chance(100) {
         (1_100, 1)
     } else {
@@ -203,7 +216,9 @@ fn traffic(env: &SimEnv) -> Vec<Event> {
 /// A series of receiver outages, with faults and operator actions at random times during and after.
 fn incidents(env: &SimEnv) -> Vec<(Duration, Incident)> {
     let (mut incidents, mut at) = (Vec::new(), SECOND * pick(env, &[0, 0, 10]));
-    for _ in 0..pick(env, &[0, 0, 0, 1, 2, 4]) {
+    // Each phase sets how the receiver fails, or rarely lets it recover, and lasts a random time.
+    let phases = pick(env, &[0, 0, 0, 1, 2, 4]);
+    for _ in 0..phases {
         let outage = (!env.chance(6)).then(|| random_failure(env));
         incidents.push((at, Incident::Outage(outage)));
         at +=
@@ -211,6 +226,8 @@ fn incidents(env: &SimEnv) -> Vec<(Duration, Incident)> {
     }
 
     incidents.push((at, Incident::Outage(None)));
+
+    // The other incidents occur up to five seconds or five minutes after the final recovery.
     let span_millis = at.as_millis() as u64 + pick(env, &[5_000, 300_000]);
     let records = pick(env, &[1, 3, usize::MAX]);
     let faults = [Incident::DatabaseOutage, Incident::Crash, Incident::Rebalance];

@@ -6,6 +6,10 @@
 //! its last success, and a *leftover* is a request that was in flight when the breaker closed.
 //! `state.pending` holds the liveness rules that wait for progress, which removes them, and
 //! `state.require` records a violation. An event is named by its index, which is also its offset.
+//!
+//! `state.store.keys` has each key's stored records, of which the first blocks the others. A `Held`
+//! one waits for an operator. `note_coverage` records that a run has met a situation, `note_change`
+//! wakes the idle polls, and `plan.has` says whether a bug is planted for the checks to notice.
 
 use super::checks::Rule;
 use super::plan::{Bug, Failure};
@@ -31,6 +35,7 @@ const INITIAL_DEAD_LETTERS: u64 = 4;
 const DEAD_LETTER_INTERVAL_SECONDS: u64 = 300;
 
 impl Simulation {
+    /// Starts an attempt, and checks that its key has no other and that the process has room.
     fn take_slot(&self, event: usize) {
         let (plan, now, mut state) = self.parts();
         let (key, owner) = (plan.events[event].key, state.owner(plan, event));
@@ -78,6 +83,7 @@ impl Simulation {
         let retry_at = state.store.keys.get(&key).and_then(|rows| rows[0].retry_at);
         state.require(retry_at <= Some(now), || format!("Backoff: event {event} was sent early"));
 
+        // Record the request, which is the progress that `Rule::Recovery` waits for.
         let consumer = &state.processes[process];
         let is_parallel = consumer.streak.open_since.is_some()
             && consumer.slots.values().filter(|slot| slot.is_retry).count() > 2;
@@ -85,12 +91,14 @@ impl Simulation {
         state.history.requests.push((event, now));
         state.pending.remove(&Rule::Recovery { process });
 
+        // Until the receiver is fixed, an outage fails every event, and poison only its own.
         let failure = state.outage.or(plan.events[event].poison).filter(|_| !state.is_fixed);
         self.env
             .note(|| format!("process {process} sends event {event} of key {key}: {failure:?}"));
         failure
     }
 
+    /// Finishes an accepted event, and ends its process's streak, which closes the breaker.
     fn record_success(&self, event: usize) {
         let (plan, now, mut state) = self.parts();
         let process = state.owner(plan, event);
@@ -109,12 +117,16 @@ impl Simulation {
         }
     }
 
+    /// Adds a failed request, which began at `started`, to its process's streak. The slot stays
+    /// taken until the consumer has stored or dead-lettered the record.
     fn record_failure(&self, event: usize, failure: Failure, started: Duration) {
         let (plan, now, mut state) = self.parts();
         let (key, process) = (plan.events[event].key, state.owner(plan, event));
         state.failed_keys.insert(key);
-        let is_untried = state.failed_events.insert(event);
-        if is_untried {
+        let is_first_failure = state.failed_events.insert(event);
+        // `Rule::Completion` waits for the consumer to get past a rejected event. Trying a new
+        // event counts as such progress, even if that fails too.
+        if is_first_failure {
             state.pending.remove(&Rule::Completion { process });
         }
 
@@ -132,7 +144,7 @@ impl Simulation {
         }
 
         // Shortly after a success, a failure is blamed on its event, and suggests no outage.
-        let trusted_for = if is_untried { SECOND } else { MINUTE };
+        let trusted_for = if is_first_failure { SECOND } else { MINUTE };
         if consumer.succeeded_at.is_none_or(|at| at + trusted_for < started) {
             consumer.streak.suspicious_keys.insert(key);
         }
@@ -247,6 +259,7 @@ impl DeadLetters for Simulation {
         state.history.dead_letters.push((event, now));
         state.pending.remove(&Rule::Completion { process });
 
+        // Only the dead letters of probes are limited: they need a 422, and must stay few.
         let consumer = &mut state.processes[process];
         if let (Some(failure), Some(since)) =
             (consumer.slots[&plan.events[event].key].failure_while_open, consumer.streak.open_since)
@@ -268,6 +281,8 @@ impl DeadLetters for Simulation {
 }
 
 impl Observer for Simulation {
+    /// Tracks each partition's stall, which any progress clears. Only the stall's text reveals that
+    /// the breaker is open.
     fn observe(&self, observation: Observation<'_>) {
         let (_, now, mut state) = self.parts();
         let (partition, reason) = match observation {

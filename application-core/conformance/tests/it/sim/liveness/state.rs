@@ -4,6 +4,7 @@
 //!
 //! Keys, partitions and processes are numbers, and an event is its index in the plan. A *slot* is
 //! one of a process's concurrent requests. A failed record is *stored* in the database for a retry.
+//! The *receiver* is the webhook endpoint, and the *plan* is a run's events and settings.
 
 use super::checks::Rule;
 use super::plan::{Failure, Plan};
@@ -22,7 +23,7 @@ pub(crate) struct History {
     pub(crate) requests: Vec<(usize, Duration)>,
     pub(crate) accepted: BTreeMap<usize, Duration>,
     pub(crate) dead_letters: Vec<(usize, Duration)>,
-    /// The situations that occurred.
+    /// The situations that occurred, by the names that the tests' coverage lists use.
     pub(crate) met: BTreeSet<&'static str>,
     /// The store at some times.
     pub(crate) samples: Vec<(Duration, Store)>,
@@ -36,6 +37,7 @@ pub(super) struct State {
     pub(super) unfinished: BTreeMap<usize, BTreeSet<usize>>,
     /// The events whose dead letter or skip the store has recorded.
     pub(super) decided: BTreeSet<usize>,
+    /// The events, and the keys, for which a request has ever failed.
     pub(super) failed_events: BTreeSet<usize>,
     pub(super) failed_keys: BTreeSet<usize>,
     pub(super) partitions: Vec<Partition>,
@@ -48,15 +50,19 @@ pub(super) struct State {
     pub(super) database_returns_at: Option<Duration>,
     /// Since when each rule has been waiting for something to happen.
     pub(super) pending: BTreeMap<Rule, Duration>,
+    /// When [`Self::note_change`] was last called.
     pub(super) changed_at: Duration,
-    /// Polls for stored records that sleep until the next change.
+    /// By partition, the polls for stored records that sleep until the next change.
     pub(super) idle_polls: BTreeMap<usize, Waker>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Partition {
+    /// The process that owns it.
     pub(super) process: usize,
+    /// The committed offset. An event's offset is its index in the plan.
     pub(super) committed: usize,
+    /// The events that the consumer has not fetched, including those that have yet to arrive.
     pub(super) unread: VecDeque<usize>,
     /// The number of records in memory that came from the topic.
     pub(super) fetched: usize,
@@ -94,6 +100,7 @@ pub(super) struct Streak {
     pub(super) was_gone: bool,
     /// When the process first reported an open circuit breaker.
     pub(super) open_since: Option<Duration>,
+    /// The number of events that failed and were dead-lettered while the breaker was open.
     pub(super) dead_letters: u64,
 }
 
@@ -102,6 +109,7 @@ pub(super) struct Slot {
     pub(super) is_retry: bool,
     /// Whether it was in flight when an open breaker closed.
     pub(super) is_leftover: bool,
+    /// How its request failed, if the breaker was open then.
     pub(super) failure_while_open: Option<Failure>,
 }
 
@@ -125,6 +133,7 @@ impl State {
         }
     }
 
+    /// Wakes the idle polls, because they may now find another result.
     pub(super) fn note_change(&mut self, now: Duration) {
         self.changed_at = now;
         std::mem::take(&mut self.idle_polls).into_values().for_each(Waker::wake);
@@ -140,6 +149,7 @@ impl State {
         self.unfinished.entry(key).or_default().remove(&event);
     }
 
+    /// Stores an event's record unless it is stored already.
     /// Returns the stored record, or `None` if the partition's storage is full.
     pub(super) fn insert(&mut self, plan: &Plan, event: usize, now: Duration) -> Option<&mut Row> {
         let (key, partition) = (plan.events[event].key, plan.partition_of(event));
@@ -155,6 +165,7 @@ impl State {
         self.store.keys.get_mut(&key)?.iter_mut().find(|row| row.event == event)
     }
 
+    /// Ends an event's attempt, and forgets that it found the storage full.
     pub(super) fn free_slot(&mut self, plan: &Plan, event: usize) {
         let owner = self.owner(plan, event);
         self.processes[owner].slots.remove(&plan.events[event].key);

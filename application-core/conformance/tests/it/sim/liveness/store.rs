@@ -13,6 +13,8 @@ use std::time::Duration;
 /// A *burst* is `BURST_KEYS` failing keys that first failed within `BURST_PERIOD`.
 const BURST_KEYS: usize = 10;
 const BURST_PERIOD: Duration = Duration::from_mins(15);
+/// Older failures are no longer part of a burst.
+const BURST_LOOKBACK: Duration = HOUR.saturating_mul(24);
 /// Throttling does not count as a failure.
 const TOO_MANY_REQUESTS: u16 = 429;
 
@@ -31,11 +33,14 @@ pub(crate) enum RecordState {
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Row {
+    /// The event's index in the simulation's plan.
     pub(crate) event: usize,
     pub(crate) partition: usize,
     pub(crate) state: RecordState,
+    /// Whether an operator stopped its retries, as opposed to its having run out of them.
     pub(crate) held_by_operator: bool,
     pub(crate) stored_at: Duration,
+    /// The end of its backoff, if a retry is scheduled.
     pub(crate) retry_at: Option<Duration>,
     pub(crate) attempts: u32,
     pub(crate) first_failed: Option<Duration>,
@@ -64,6 +69,7 @@ impl Row {
         matches!(self.state, RecordState::Retrying | RecordState::Released)
     }
 
+    /// Whether it counts as a failure in the health measurements.
     pub(super) fn is_failing(&self) -> bool {
         self.first_failed.is_some()
             && self.last_status != Some(TOO_MANY_REQUESTS)
@@ -106,6 +112,8 @@ impl Store {
         }
     }
 
+    /// Whether a partition has records that will be attempted again, and if so, whether the
+    /// receiver responded to the last attempt of each.
     pub(crate) fn outstanding(&self, partition: usize) -> Outstanding {
         let rows = || self.heads().filter(|row| row.partition == partition && row.is_outstanding());
         if rows().any(|row| row.last_status.is_none()) {
@@ -120,7 +128,7 @@ impl Store {
     /// The start of each burst of the last day.
     pub(super) fn bursts(&self, now: Duration) -> Vec<Duration> {
         let times = self.heads().filter(|row| row.is_failing()).filter_map(|row| row.first_failed);
-        let mut times = Vec::from_iter(times.filter(|at| now - *at < HOUR * 24));
+        let mut times = Vec::from_iter(times.filter(|at| now - *at < BURST_LOOKBACK));
         times.sort();
         let is_burst = |window: &&[Duration]| window[BURST_KEYS - 1] - window[0] <= BURST_PERIOD;
         times.windows(BURST_KEYS).filter(is_burst).map(|window| window[0]).collect()
@@ -142,12 +150,16 @@ impl Store {
         let age = |row: &Row| now - first_failed(row).max(self.unpaused_at);
 
         // "Recent" counts back from the last traffic, so that an idle topic keeps its verdict.
+        // A head without a retry may have been stored again by its hold, which is not traffic.
         let arrivals = stuck.iter().map(|rows| match rows[0].retry_at {
             Some(_) => rows[0].stored_at,
             None => rows[0].stored_at.min(first_failed(&rows[0])),
         });
         let last_traffic = arrivals.chain(self.applied.values().copied()).max().unwrap_or(now);
         let is_recent = |at: Duration| at + BURST_PERIOD > last_traffic;
+
+        // The records of failing keys are counted only once enough keys have failed for long enough
+        // to raise an alert. The health report compares their number with that of applied records.
         let keys_15m = count_failing(&|row| age(row) >= BURST_PERIOD);
         let recent_failing = failing()
             .flatten()
@@ -166,7 +178,7 @@ impl Store {
             "recent_failing": recent_failing,
             // The SQL stops counting once this exceeds three times `recent_failing`.
             "recent_applied": recent_applied.min(3 * recent_failing + 1),
-            // One member, which is not stalled.
+            // One entry for each consumer process. There is one, which is not stalled.
             "stalls": [null],
             "incidents": [],
         })

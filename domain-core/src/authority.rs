@@ -1,4 +1,5 @@
-//! The publication authority: the system that publishes appended events.
+//! The publication authority: the system that sends the outbox's events to the broker. An *epoch*
+//! is the period between two changes of authority.
 //!
 //! Invariant: one authority at a time; every switch begins the next epoch.
 

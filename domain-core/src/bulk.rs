@@ -1,8 +1,9 @@
 //! The states and pacing of a bulk action, which requeues, skips or otherwise acts on a fixed
 //! selection in batches.
 //!
+//! A *canary* is a trial run: with a canary of N, the action pauses after N events for review.
+//!
 //! Invariant: a preview changes no event.
-//! With a canary of N, the action pauses after N events for review.
 
 use crate::failure::named;
 use std::time::Duration;
@@ -56,7 +57,7 @@ impl BulkState {
 }
 
 /// The maximum idle time that the rate limit credits towards a burst.
-/// It exceeds the polling interval.
+/// It exceeds the interval at which running actions are polled, so polling does not lower the rate.
 pub const SAVED_UP: Duration = Duration::from_secs(2);
 
 /// The canary and rate limit of a running bulk action.
@@ -84,10 +85,10 @@ impl Pace {
         limit
     }
 
-    /// The state after a batch that asked for `part` events and processed `done`.
+    /// The state after a batch that asked for `requested` events and processed `done`.
     /// A short batch is the last.
-    pub fn after(&self, part: u64, done: u64) -> BulkState {
-        if done < part {
+    pub fn after(&self, requested: u64, done: u64) -> BulkState {
+        if done < requested {
             BulkState::Done
         } else if self.canary > 0 && self.canary <= done {
             BulkState::Paused
@@ -96,11 +97,15 @@ impl Pace {
         }
     }
 
-    /// The state of a republish, which resends delivered events, after a batch of `done` events. It
-    /// may be paused or cancelled already, because it finishes the ordering keys that it started.
+    /// The state of a republish, which resends delivered events, after a batch of `done` events.
+    /// `finished` says that no event is left.
+    ///
+    /// `state` may be paused or cancelled already, because a republish still sends the remaining
+    /// events of each ordering key that it has started.
     pub fn after_republish(&self, state: BulkState, done: u64, finished: bool) -> BulkState {
         match state {
             BulkState::Running | BulkState::Paused if finished => BulkState::Done,
+            // Only `finished` ends a republish. The batch counts as full, so the canary decides.
             BulkState::Running => self.after(done, done),
             other => other,
         }

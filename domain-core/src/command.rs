@@ -1,5 +1,9 @@
 //! Commands, their sessions, and the updates that record their progress.
-//! A profile here is a session's set of commands.
+//!
+//! A client submits *commands* to a *session*, such as one print job, and an *actor*, which is a
+//! set of handlers, executes them. The session's history is a sequence of *updates*: a command's
+//! *admission* when it is stored, its progress, and its *outcome*. A *profile* defines the commands
+//! that a session accepts.
 //!
 //! Invariant: a session's updates are numbered from 1 without a gap and never change. A command has
 //! one admission and at most one outcome, which is its last update.
@@ -32,8 +36,8 @@ impl UpdateKind {
         !matches!(self, Self::Accepted | Self::Application)
     }
 
-    /// The session capacity that the update uses.
-    /// An admission also reserves a slot for its outcome.
+    /// How much of [`Session::capacity`] the update uses. An admission takes one slot for itself
+    /// and reserves one for its outcome, so an outcome takes none and always fits.
     pub fn room(self) -> i64 {
         match self {
             Self::Accepted => 2,

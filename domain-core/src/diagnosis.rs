@@ -7,7 +7,8 @@
 
 use std::fmt;
 
-/// Ends a step's phrase, and opens the parenthesis.
+// A diagnosis reads `the connection to Kafka failed (address HOST:PORT: CAUSE). REMEDY`. These two
+// fragments mark the start of its parenthesis, for both writing and parsing.
 const FAILED: &str = " failed";
 const ADDRESS: &str = " (address ";
 /// Leaves room for the remedy in a [`Failure`](crate::failure::Failure)'s reason.

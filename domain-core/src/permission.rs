@@ -15,8 +15,8 @@ named!(
         /// Skip, compensate and accept events, and approve such bulk actions.
         /// Also requires [`Permission::Dispose`].
         Destroy = "outbox:disposition:destructive",
-        /// Pause aggregates and destinations, freeze appends, switch the epoch and place legal
-        /// holds.
+        /// Pause delivery, freeze appends, change the system that publishes the outbox, and exempt
+        /// events from retention (a legal hold).
         Control = "outbox:control",
         /// Read event payloads. Also requires [`Permission::Read`].
         Payload = "outbox:payload",

@@ -7,7 +7,7 @@ use crate::failure::named;
 use Severity::{Notice, Page, Ticket};
 
 named!(
-    /// How urgent a finding is if it lasts.
+    /// How urgent a problem is if it lasts.
     Severity {
         /// Events are missing or stalled, or appends fail.
         Page = "page",
@@ -29,8 +29,8 @@ macro_rules! codes {
             )+
         }
 
-        /// Every code. A failure class is a finding only when it stalls a partition; single failed
-        /// events are `TROUBLE`.
+        /// Every code. The code of a delivery failure, such as `RECORD_TOO_LARGE`, is reported as a
+        /// problem only when it stalls a partition. Single failed events are reported as `TROUBLE`.
         pub const SEVERITIES: &[(&str, Severity)] = &[$((code::$code, $severity)),+];
     };
 }

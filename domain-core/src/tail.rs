@@ -49,6 +49,7 @@ impl TailCursor {
         let open_end = (self.after + 1, i64::MAX);
         for (index, &(mut low, high)) in self.gaps.iter().chain([&open_end]).enumerate() {
             let is_open_end = index == self.gaps.len();
+            // An old gap can fill only while one of its writers is open.
             let may_fill = is_open_end || !poll.writers_ended;
 
             // Each position splits the range. The part before it is a gap if it may still fill.

@@ -61,6 +61,7 @@ struct Strict<'a> {
 }
 
 impl Strict<'_> {
+    /// The reader for the contents of an object or array, which has one level less.
     fn inside<E: de::Error>(self) -> Result<Self, E> {
         let Some(levels) = self.levels.checked_sub(1) else {
             self.is_too_deep.set(true);

@@ -104,6 +104,7 @@ pub fn sha256(document: &str) -> String {
 /// notation. Numbers are compared as doubles. `golden/README.md` specifies it for the other clients
 /// and the database.
 pub fn json_sha256(value: &Value) -> String {
+    // Each value is hashed after a letter for its type, so that different types never collide.
     let tagged = |tag: &str, bytes: &[u8]| hex_sha256(&[tag.as_bytes(), bytes].concat());
     match value {
         Value::Null => tagged("n", &[]),

@@ -1,4 +1,5 @@
-//! Describes schema violations by JSON Pointer and rule.
+//! Describes a payload's JSON Schema violations, each as a *finding* with its JSON Pointer and
+//! rule.
 //!
 //! Invariant: no description contains a payload value. The keys of a map are data too (an email
 //! address, an account number), so a name is shown only if the schema declares it or it looks like
@@ -19,7 +20,7 @@ const HIDDEN: &str = "*";
 /// Describes the violations of one schema.
 #[derive(Debug)]
 pub(crate) struct Describer {
-    /// The schema's property names, after [`fold`].
+    /// The schema's property names, after [`normalize_name`].
     declared: BTreeSet<String>,
 }
 
@@ -29,7 +30,7 @@ impl Describer {
         let mut pending = vec![schema];
         while let Some(value) = pending.pop() {
             let properties = value["properties"].as_object().into_iter().flatten();
-            declared.extend(properties.map(|(name, _)| fold(name)));
+            declared.extend(properties.map(|(name, _)| normalize_name(name)));
             pending.extend(value.as_array().into_iter().flatten());
             pending.extend(value.as_object().into_iter().flat_map(|object| object.values()));
         }
@@ -72,6 +73,7 @@ impl Describer {
         vec![explain_hidden(finding)]
     }
 
+    /// The finding for a validation that exceeded its step limit.
     pub(crate) fn too_complex(&self, error: &TooComplex) -> String {
         explain_hidden(match self.pointer(&error.pointer).as_str() {
             "" => format!("payload: {error}"),
@@ -79,8 +81,10 @@ impl Describer {
         })
     }
 
+    /// The finding for a property that the object at the pointer `parent` does not allow.
     fn unexpected(&self, parent: &str, name: &str) -> String {
-        // A closed object is not a map, so a word in any script is a field name.
+        // An object that forbids additional properties is not a map with data as its keys, so a
+        // word in any script is taken for a field name.
         let name = self.show(name, char::is_alphabetic);
         let level = if parent.is_empty() { " at the top" } else { "" };
         explain_hidden(format!(
@@ -99,14 +103,17 @@ impl Describer {
             .collect()
     }
 
-    /// The escaped name, or `*` if it may be payload data.
+    /// The escaped name, or `*` if it may be payload data. `is_letter` decides which letters an
+    /// identifier may have.
     fn show(&self, name: &str, is_letter: fn(char) -> bool) -> String {
         let legal = |character: char| {
             is_letter(character) || character.is_ascii_digit() || "_-$".contains(character)
         };
         let digits = name.bytes().filter(u8::is_ascii_digit).count();
         let identifier = digits <= MAXIMUM_NAME_DIGITS && name.chars().all(legal);
-        if name.len() <= MAXIMUM_NAME_BYTES && (identifier || self.declared.contains(&fold(name))) {
+        if name.len() <= MAXIMUM_NAME_BYTES
+            && (identifier || self.declared.contains(&normalize_name(name)))
+        {
             escape(name)
         } else {
             HIDDEN.to_owned()
@@ -125,6 +132,7 @@ fn closed_object<'p>(
     object.filter(|_| !owner.ends_with("/properties"))
 }
 
+/// Adds an explanation to a finding whose pointer has a hidden name.
 fn explain_hidden(finding: String) -> String {
     if finding.contains("/*/") || finding.contains("/*: ") {
         finding + " (* hides a name that may be payload data)"
@@ -135,7 +143,7 @@ fn explain_hidden(finding: String) -> String {
 
 /// Ignores case and punctuation, so that a misspelling such as `Order.ID` for `order_id` counts as
 /// declared.
-fn fold(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     let letters = name.chars().filter(|character| character.is_alphanumeric());
     letters.flat_map(char::to_lowercase).collect()
 }

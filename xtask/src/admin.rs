@@ -2,7 +2,12 @@
 //! `app-bootstrap/tests/faults/admin`. It applies a seeded sequence of administrative actions, such
 //! as backups and restores, to a running deployment.
 //!
-//! Invariant: each seed is a step of its own, so one failure neither hides nor stops the others.
+//! The product has *identity rules*, which notice a restored database or a replaced topic and keep
+//! it from losing events. *Reconciliation* is the second defence: it compares the outbox with the
+//! topics and consumers, and reports missing events.
+//!
+//! Invariant: each seed is a step (one test command) of its own, so one failure neither hides nor
+//! stops the others.
 
 use std::time::Duration;
 
@@ -33,6 +38,7 @@ impl Options {
     pub(crate) const RELEASE: Self =
         Self { actions: 25, seeds: 50, replay: None, without_rules: false };
 
+    /// One step for each seed, or with `--without-rules` a single one for those tests.
     pub(crate) fn steps(&self, first_seed: u64) -> Result<Vec<Step>> {
         if self.without_rules {
             let tests = "binary(faults) and test(/^admin::soak::reports_loss::/)";
@@ -45,6 +51,8 @@ impl Options {
     }
 
     fn step(&self, seed: u64) -> Result<Step> {
+        // The test gets ten minutes, plus 30 seconds for each action. The step's own deadline also
+        // allows for building it.
         let limit = Duration::from_mins(10 + self.actions / 2);
         let test = "binary(faults) and test(=admin::soak::runs_the_requested_actions)";
         let mut command = nextest::run_within(limit, test)?;

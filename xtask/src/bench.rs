@@ -48,7 +48,8 @@ impl Bench {
 
         let services = Services::for_benchmark()?;
 
-        // The server stops when this is dropped.
+        // Peers are the other products to compare with. The outbox's peer is Debezium, which needs
+        // a Kafka Connect worker. That server stops when `peer` is dropped.
         let mut peer = None;
         if self.peers && target != "outbox" {
             command.arg("--peers");

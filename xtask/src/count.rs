@@ -18,6 +18,7 @@ pub(crate) struct Count {
     pub(crate) skipped: Vec<String>,
     /// The first lines of each panic, for a reader who sees only the end of a long log.
     pub(crate) panics: Vec<String>,
+    /// How many further lines belong to the panic that is being read.
     panic_lines_left: usize,
     /// The time, binary and name of each test that nextest ran.
     times: Vec<(Duration, String)>,
@@ -47,7 +48,8 @@ impl Count {
         self.times.iter().rev().take(10).map(line).collect()
     }
 
-    /// Takes a line of output; `true` if it came from a test runner that counts.
+    /// Takes a line of output. Returns `true` for a nextest result or a harness's total, which
+    /// shows that the command reports its tests itself.
     pub(crate) fn read(&mut self, line: &str) -> bool {
         self.read_panic(line.trim_start());
         self.read_nextest(line).is_some() || self.read_harness(line)
@@ -66,6 +68,7 @@ impl Count {
     }
 
     /// Reads a line such as `PASS [ 0.012s] ( 3/80) package::binary module::test`.
+    /// Returns `None` for a line of another form.
     fn read_nextest(&mut self, line: &str) -> Option<()> {
         let (status, rest) = line.trim_start().split_once(" [")?;
         let (seconds, rest) = rest.split_once("s] (")?;
@@ -91,6 +94,8 @@ impl Count {
         Some(())
     }
 
+    /// Reads a line of Rust's own harness. The names come from `test NAME ... RESULT`, and the
+    /// numbers only from the line `test result: ...`, for which it returns `true`.
     fn read_harness(&mut self, line: &str) -> bool {
         match line.strip_prefix("test ").and_then(|rest| rest.split_once(" ... ")) {
             Some((name, "FAILED")) => self.failures.push(name.to_owned()),

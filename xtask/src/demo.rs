@@ -49,6 +49,7 @@ impl Demo {
             Self::Sessions => "examples/printing/demo.sh",
             Self::Nats => "examples/plant-workers/run.sh",
         };
+        // The folder with the built programs.
         let build = deployable::path()?.with_file_name("");
         let mut command = Command::new(root().join(script));
         command.arg(&build).env("PLANT_BUILD", &build).env("PATH", setup::path());
@@ -67,7 +68,8 @@ impl Demo {
             command.env("CONSOLE_PORT", console.to_string());
         }
         if self == Self::Nats {
-            // The script's default ports lie in the range from which the tests' servers get theirs.
+            // The script takes six consecutive ports. Its default ones could collide with those of
+            // a running test's servers, so reserve others.
             let [first, ..] = ports::reserve::<6>();
             command.env("PLANT_PORT", first.to_string());
         }

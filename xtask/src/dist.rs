@@ -9,13 +9,15 @@ use crate::services::Services;
 use crate::step::{LONG_LIMIT, Step};
 use crate::{cargo, root, run, setup};
 
-/// Packages `binary`, or else a stamped release of the checked-out commit.
+/// Packages `binary`, or else a release build of the checked-out commit, which is *stamped* with
+/// the commit whose tests passed. Returns whether the packages then install and run.
 pub(crate) fn build_and_check(binary: Option<PathBuf>) -> Result<bool> {
     setup::install(["deployment", "dist"])?;
     let mut check = script("check-dist.sh");
     let binary = if let Some(binary) = binary {
         std::path::absolute(binary).context("find the binary")?
     } else {
+        // A release is also checked with `cargo install` from Git.
         check.arg("--git");
         build_release()?
     };
@@ -40,6 +42,7 @@ fn script(name: &str) -> Command {
     Command::new(root().join("config/deploy").join(name))
 }
 
+/// Runs a command in the workspace, and fails with the message `failure` unless it succeeds.
 fn require(command: &mut Command, failure: &str) -> Result<()> {
     let status = command
         .current_dir(root())

@@ -4,6 +4,10 @@
 //! A *card* declares one capability of the binary, with the tests that prove it: its *scenarios*.
 //! The *stamp* is compiled into a release, and names the commit and sources that passed them.
 //!
+//! The *deployable* binary is a debug build with a release's features. Its `cards --json` gives the
+//! `scenarios`, its `identity` (the versions in [`QUALIFIED`]), and the hashes for the stamp. The
+//! *extended tier* is the test run that includes every scenario.
+//!
 //! Invariant: a result file exists only for a run in which every required scenario ran and nothing
 //! failed. It yields a stamp only for the unmodified commit that was tested.
 

@@ -1,5 +1,10 @@
 //! Services, tests and checks: `cargo xtask …`.
 //!
+//! A *suite* is one kind of check, such as the lints or the Rust tests. A *tier* is the set of
+//! tests for one occasion: by default, in CI or before a release. A *card* declares a capability of
+//! the binary, with the tests (*scenarios*) that a release must pass. A *stamp* records in a
+//! release which commit passed them.
+//!
 //! Invariant: every command exits with 0 on success, and otherwise prints the error and exits with
 //! another code.
 #![forbid(unsafe_code)]
@@ -215,6 +220,8 @@ fn perform(task: Task) -> Result<bool> {
             } else if release_tier {
                 Tier::Release
             } else if all || filter.is_some() || !binary.is_empty() {
+                // A test that is asked for by name or binary runs even if it is too slow for the
+                // default tier.
                 Tier::Ci
             } else {
                 Tier::Default

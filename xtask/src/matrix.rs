@@ -1,5 +1,7 @@
 //! `cargo xtask matrix`: the store and broker suites on every supported server version.
 //!
+//! A *leg* is one run of those tests on one pair of versions.
+//!
 //! Invariant: each leg starts its own servers, so it never reports on a version that it did not
 //! run.
 
@@ -37,6 +39,14 @@ pub(crate) struct Matrix {
     filter: Option<String>,
 }
 
+struct Leg<'a> {
+    name: String,
+    postgres: &'a str,
+    kafka: &'a str,
+    /// A nextest filterset.
+    tests: &'static str,
+}
+
 impl Matrix {
     /// Runs every leg and finishes the report; `false` when a test failed.
     pub(crate) fn run(mut self, mut report: Report) -> Result<bool> {
@@ -47,23 +57,25 @@ impl Matrix {
 
         let versions = self.postgres.iter().map(String::as_str);
         setup::install(versions.filter(|version| !LOCAL_POSTGRES.contains(version)))?;
-        let stores = self.postgres.iter().map(|version| {
-            (
-                format!("PostgreSQL {version}"),
-                version.as_str(),
-                KAFKA[0],
-                if version == "citus" { tiers::CITUS } else { STORE_TESTS },
-            )
+
+        let stores = self.postgres.iter().map(|version| Leg {
+            name: format!("PostgreSQL {version}"),
+            postgres: version.as_str(),
+            kafka: KAFKA[0],
+            tests: if version == "citus" { tiers::CITUS } else { STORE_TESTS },
+        });
+        let brokers = self.kafka.iter().map(|version| Leg {
+            name: format!("Kafka {version}"),
+            postgres: POSTGRES[0],
+            kafka: version.as_str(),
+            tests: BROKER_TESTS,
         });
 
-        let brokers = self.kafka.iter().map(|version| {
-            (format!("Kafka {version}"), POSTGRES[0], version.as_str(), BROKER_TESTS)
-        });
-        for (leg, postgres, kafka, tests) in stores.chain(brokers) {
+        for Leg { name, postgres, kafka, tests } in stores.chain(brokers) {
             let mut command = nextest::run_only(tests)?;
             command.args(&self.filter);
             let services = Services::with_versions(postgres, kafka)?;
-            report.run(vec![Step::new(leg, command).within(LONG_LIMIT)], services.variables());
+            report.run(vec![Step::new(name, command).within(LONG_LIMIT)], services.variables());
         }
         Ok(report.finish())
     }

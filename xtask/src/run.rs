@@ -48,6 +48,7 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
         return Ok(report);
     }
 
+    // The remaining suites need the servers.
     let Prepared { services, scenario_check, cards } = prepare(&mut report, &suites, selection)?;
     if suites.contains(&Suite::Rust) && selection.is_whole_tier() {
         report.check("every test is in a tier", || {
@@ -59,6 +60,8 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
         });
     }
 
+    // Suites that need the machine to themselves run at once. The others are collected as sequences
+    // of steps, which run side by side afterwards.
     let mut concurrent = Vec::new();
     for suite in suites {
         if let (Suite::Extended, Some(check)) = (suite, &scenario_check) {
@@ -70,6 +73,7 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
         match suite {
             Suite::Admin | Suite::Extended => report.run_each(steps, &services),
             _ if suite.runs_alone() => report.run(steps, services.variables()),
+            // Each client's step is independent of the others.
             Suite::Clients => concurrent.extend(steps.into_iter().map(|step| vec![step])),
             _ => concurrent.push(steps),
         }
@@ -101,7 +105,8 @@ fn run_static(report: &mut Report, suites: &[Suite], selection: &Selection) -> R
 /// What the suites that need servers run on.
 struct Prepared {
     services: Services,
-    /// In the extended tier, verifies that the tests which a release requires have passed.
+    /// With the `Extended` suite, verifies that the tests which a release requires (its
+    /// *scenarios*) have passed.
     scenario_check: Option<Check>,
     /// In other runs that build the deployable binary, its capabilities and their required tests.
     cards: Option<serde_json::Value>,

@@ -55,6 +55,7 @@ impl Server {
 
     /// Waits until it answers. The first start downloads it.
     pub(crate) fn wait(&mut self) -> Result<()> {
+        // The script writes its address to this file once the server answers.
         let file = self.folder.join("url");
         let deadline = Instant::now() + Duration::from_secs(600);
         while !file.exists() {

@@ -51,6 +51,8 @@ impl Step {
         Ok(())
     }
 
+    /// Runs the command with these environment variables, and passes each line of its output to
+    /// `show`. Returns its duration and its test results.
     pub(crate) fn run(
         &mut self,
         variables: &[(String, String)],
@@ -108,13 +110,15 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
     };
 
     let timed_out = lifeline.take().is_none();
-    // A process that has left the group can keep the pipe open.
+    // Read the remaining output, but not for long, because a process that has left the group can
+    // keep the pipe open.
     let until = Instant::now() + Duration::from_secs(5);
     let next = || output.recv_timeout(until.saturating_duration_since(Instant::now())).ok();
     std::iter::from_fn(next).for_each(read);
 
     if timed_out {
         count.failed += 1;
+        // The report appends "failed" to this text.
         count.failures.push(format!("timed out after {limit:?}: this step"));
         return Ok(count);
     }

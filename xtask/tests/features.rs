@@ -1,6 +1,6 @@
 //! Checks Cargo features. The README's demo and its test command must enable the same ones in their
 //! dependencies, so that those compile only once, and the demo must not enable the tests'
-//! `qualification` feature.
+//! `qualification` feature, which adds fault injection.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
+// The arguments with which `cargo tree` selects the demo's build and the test build.
 const DEMO: &str = "--edges normal,build";
 const TESTS: &str = "--edges normal,build,dev --workspace --exclude xtask --all-features";
 
@@ -32,6 +33,7 @@ fn root() -> &'static Path {
 #[test]
 fn the_tests_add_no_feature_to_the_demos_dependencies() {
     let (mut demo, tests) = (packages(DEMO), packages(TESTS));
+    // Compare only outside dependencies. The workspace's own crates are listed with their path.
     demo.retain(|package| !package.contains(root().to_str().unwrap()));
     assert!(demo.iter().any(|package| package.starts_with("sqlx v")));
     let recompiled: Vec<_> = demo.difference(&tests).collect();
@@ -55,13 +57,14 @@ fn the_demo_has_no_qualification_feature() {
     assert!(!packages(DEMO).iter().any(is_qualification));
 }
 
-/// The build script hashes the sources of a release for its stamp. It skips some folders, so it
-/// must list each crate in them that a release links.
+/// The build script hashes the sources of a release, to tie it to its test run (its *stamp*). It
+/// skips some folders, so its list `CRATES` must have each crate in them that a release links.
 #[test]
 fn the_release_stamp_covers_every_linked_crate() {
     let script = include_str!("../../app-bootstrap/build.rs");
-    let (start, skipped) =
-        (format!("({}/", root().display()), ["clients", "conformance", "examples", "xtask"]);
+    // A workspace crate is listed as `NAME VERSION (ROOT/PATH)`.
+    let start = format!("({}/", root().display());
+    let skipped = ["clients", "conformance", "examples", "xtask"];
     for package in packages(&format!("{DEMO} --no-default-features")) {
         if let Some((path, _)) =
             package.split_once(&start).and_then(|(_, rest)| rest.split_once(')'))

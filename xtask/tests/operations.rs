@@ -28,6 +28,7 @@ fn words(text: &str, belongs: impl Fn(char) -> bool) -> impl Iterator<Item = &st
     text.split(move |character| !belongs(character)).filter(|word| !word.is_empty())
 }
 
+/// Whether a word has the form of a code. The shortest code, `DOWN`, has four letters.
 fn is_code(word: &str) -> bool {
     word.len() > 3
         && word.chars().all(|character| character.is_ascii_uppercase() || character == '_')
@@ -56,6 +57,7 @@ fn metrics(text: &str) -> Words {
 #[test]
 fn every_code_has_one_section_and_a_file_that_links_to_it() {
     let index = read("runbooks/README.md");
+    // Each runbook, and each of its sections, is linked from the index.
     let mut covered = Words::new();
     for page in pages().into_iter().filter(|page| !is_code(page)) {
         let text = read(&format!("runbooks/{page}.md"));
@@ -107,6 +109,8 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     // The first rule pages for the codes that it lists. The second opens a ticket for all others
     // than those that it lists.
     const GENERATED: [&str; 2] = ["CountersignStandsStill", "CountersignOtherProblem"];
+
+    // The list of codes is sorted, and has every class of delivery failure.
     let listed = Vec::from_iter(SEVERITIES.iter().map(|(code, _)| *code));
     assert!(listed.is_sorted(), "domain-core/src/severity.rs must list the codes in order");
     for class in FailureClass::ALL {
@@ -118,15 +122,18 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     let (generated, written): (Vec<_>, Vec<_>) =
         rules.partition(|rule| GENERATED.iter().any(|name| rule.starts_with(name)));
 
-    let has_rule = check_written_rules(&written, &listed);
+    // A code that no handwritten rule names is left to the generated ones.
+    let codes_with_written_rule = check_written_rules(&written, &listed);
 
-    let needs_generated_rule =
-        |code: &str, severity| !has_rule.contains(code) && Severity::of(code) == severity;
+    let needs_generated_rule = |code: &str, severity| {
+        !codes_with_written_rule.contains(code) && Severity::of(code) == severity
+    };
     let mut paging_codes = listed.clone();
     paging_codes.retain(|code| needs_generated_rule(code, Severity::Page));
     let mut codes_without_ticket = listed;
     codes_without_ticket.retain(|code| !needs_generated_rule(code, Severity::Ticket));
 
+    // The file must equal its own text with the two lists filled in.
     let mut expected = alerts.clone();
     assert_eq!(generated.len(), GENERATED.len());
 
@@ -138,7 +145,7 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     }
 
     if std::env::var_os("COUNTERSIGN_UPDATE").is_some() {
-        // Other tests are reading the file.
+        // Replace the file atomically, because other tests are reading it.
         let draft = root().join(FILE).with_extension("new");
         std::fs::write(&draft, &expected).unwrap();
         std::fs::rename(draft, root().join(FILE)).unwrap();

@@ -30,6 +30,7 @@ fn has_test(file: &Path, name: &str) -> bool {
         .take_while(|line| line.starts_with("#[") || line.starts_with("///"));
     let is_test = |line: &&str| line.starts_with("#[test]") || line.starts_with("#[tokio::test");
 
+    // A shared suite's cases are plain functions, which its `mod.rs` lists as `SUITE::NAME,`.
     let is_case = || {
         let suite = file.file_stem().and_then(|stem| stem.to_str());
         let list = std::fs::read_to_string(file.with_file_name("mod.rs"));
@@ -63,7 +64,9 @@ fn value<'t>(text: &'t str, key: &str) -> Option<&'t str> {
     quoted(text.split_once(key)?.1).next()
 }
 
-/// Whether a test tier runs one of the card's scenarios with this version of its provider.
+/// Whether a test run covers one of the card's scenarios with this version of its provider. `card`
+/// is the card's YAML text. The versions are read from the files that pin them: the matrix of
+/// server versions, the download script and the lock file.
 fn is_tested(card: &str, provider: &str, version: &str) -> bool {
     match provider {
         "postgresql" => {
@@ -114,6 +117,8 @@ fn cards_claim_only_tested_versions() {
     }
 }
 
+/// A *tuple* is an allowed combination of cards, in `profile-compatibility.yaml`. Both files name a
+/// scenario as `"FILE::TEST"`.
 #[test]
 fn every_scenario_of_a_card_or_tuple_is_a_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

@@ -1,6 +1,9 @@
 //! Builds the report of `countersign status`: the deployment's components, and its problems with
 //! their next steps.
 //!
+//! A *finding* is a health problem with a stable code. A *principal* is the authenticated caller,
+//! who may be limited to some tenants or destinations (logical names of topics).
+//!
 //! Invariant: a problem is a finding of [`crate::health`]. Findings that the store can show are
 //! derived when the status is read, so they need no running relay. The others are those that the
 //! live relays have saved with [`report_findings`].
@@ -47,6 +50,9 @@ impl StatusReader {
     ) -> Result<Status, Denial> {
         may_read(principal)?;
         let mut snapshot = Snapshot::read(self).await?;
+
+        // The snapshot counts all failed events, so count again those that a limited principal may
+        // see. An unknown snapshot has no counts: a schema change kept its tables from being read.
         if principal.is_limited() && !snapshot.is_unknown() {
             let events =
                 self.operators.count_visible_failures(principal, &mut snapshot.outbox).await?;
@@ -61,10 +67,7 @@ impl StatusReader {
 }
 
 impl Status {
-    /// Hides data outside a restricted principal's destinations, including accounts (reconciliation
-    /// counts). It hides all subscriptions, adopted tables and paused aggregates, because those mix
-    /// destinations and tenants. It keeps the backlog's problems only if the principal has a part in
-    /// that backlog.
+    /// Hides the problems and the data outside a limited principal's destinations.
     fn limit_to(&mut self, principal: &Principal) {
         if !principal.is_limited() {
             return;
@@ -74,6 +77,9 @@ impl Status {
             LogicalDestinationId::parse(name.as_str())
                 .is_ok_and(|name| principal.destinations.covers(&name))
         };
+
+        // Backlog problems concern the whole outbox. They are shown only to a principal that has
+        // failed or pending events in it.
         let depth = &self.snapshot.deployment.depth;
         let has_backlog = !depth.failures.is_empty()
             || depth
@@ -81,6 +87,7 @@ impl Status {
                 .iter()
                 .any(|pending| pending.events > 0 && covers(&pending.destination));
         self.problems.retain(|Problem { finding, .. }| match finding.code.as_str() {
+            // These concern adopted tables, which are hidden below.
             code if code.starts_with("ADOPTION_") => false,
             code if code.starts_with("BACKLOG_") => has_backlog,
             _ => finding.subscription.is_none() && finding.destination.iter().all(covers),
@@ -94,13 +101,17 @@ impl Status {
             relay.destinations.retain(covers);
         }
 
+        // An account has the counts with which reconciliation compares the outbox and a topic.
+        snapshot.accounts.retain(|account| {
+            account.destination.as_ref().is_some_and(|name| covers_destination(principal, name))
+        });
+
+        // Adopted tables (applications' own outbox tables), subscriptions with their health, and
+        // paused aggregates mix destinations and tenants, so all of them are hidden.
         snapshot.deployment.adopted_tables.clear();
         snapshot.subscriptions.clear();
         snapshot.health.clear();
-        snapshot.accounts.retain(|account| {
-            (account.destination.as_ref()).is_some_and(|name| covers_destination(principal, name))
-        });
-        (snapshot.outbox.pauses).retain(|pause| !matches!(pause, PauseTarget::Aggregate(_)));
+        snapshot.outbox.pauses.retain(|pause| !matches!(pause, PauseTarget::Aggregate(_)));
     }
 }
 

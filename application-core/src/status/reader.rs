@@ -8,9 +8,10 @@ use std::sync::Arc;
 /// Reads the status of the deployment.
 #[derive(Clone)]
 pub struct StatusReader {
+    /// The operators' view of the outbox and of the subscriptions.
     pub operators: Operators,
     /// `None` for a store that does not record relays and destinations.
     pub store: Option<Arc<dyn StatusStore>>,
-    /// `None` for a store without reconciliation.
+    /// The results of comparing the outbox with its topics. `None` for a store that has none.
     pub reconciliation: Option<Arc<dyn ReconciliationStore>>,
 }

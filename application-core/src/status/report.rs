@@ -1,5 +1,5 @@
 //! Saves this process's health findings in the store, so that `countersign status` can show them
-//! from any host.
+//! from any host. A *finding* is a health problem with a stable code.
 
 use crate::clock::Timer;
 use crate::health::jobs::JobObserver;
@@ -22,23 +22,25 @@ pub async fn report_findings(
     timer: &dyn Timer,
     observer: &dyn JobObserver,
 ) {
+    // `job.check` reports a failure of this job itself, and returns `None` for it.
     let job = health.job("status report", Some(observer));
-    let mut saved = None;
-    let mut ticks_left = 0;
+    let mut saved_keys = None;
+    let mut ticks_until_refresh = 0;
     loop {
         let reasons = health.report().reasons;
+        // A change of text or age alone waits for the next refresh.
         let key =
             |Reason { finding, .. }: &Reason| (finding.code, finding.about.clone(), finding.stops);
-        let current = Some(reasons.iter().map(key).collect::<Vec<_>>());
-        if ticks_left == 0 || current != saved {
+        let current_keys = Some(reasons.iter().map(key).collect::<Vec<_>>());
+        if ticks_until_refresh == 0 || current_keys != saved_keys {
             let findings: Vec<_> = reasons.iter().map(storable).collect();
             let result = store.report(process, &findings).await;
             // After a failure nothing counts as saved, so the next tick tries again.
-            saved = job.check(result).and(current);
-            ticks_left = REFRESH_TICKS;
+            saved_keys = job.check(result).and(current_keys);
+            ticks_until_refresh = REFRESH_TICKS;
         }
 
-        ticks_left -= 1;
+        ticks_until_refresh -= 1;
         timer.sleep(TICK).await;
     }
 }

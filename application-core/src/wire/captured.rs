@@ -12,6 +12,10 @@ use domain_core::hashing::Sha256Digest;
 
 /// No JSON document starts with a NUL byte.
 const MAGIC: &[u8] = b"\0countersign.captured.v1\0";
+// The byte after `MAGIC`, which names the variant of `Content`.
+const ENVELOPE_TAG: u8 = b'E';
+const FOREIGN_TAG: u8 = b'F';
+const MALFORMED_TAG: u8 = b'M';
 /// The length that stands for a null.
 const NULL: u32 = u32::MAX;
 
@@ -29,7 +33,8 @@ pub const SCHEMA_TYPE_HEADER: &str = "countersign-schema-type";
 /// Present if the decoded value is a union's branch, in the form `{"TYPE": record}`.
 pub const UNION_HEADER: &str = "countersign-union";
 
-/// See [`Record::twin_hash`](crate::inbox::ports::Record::twin_hash).
+/// A hash that distinguishes *twins*: records with the same value and derived event id, but another
+/// key or event type. See [`Record::twin_hash`](crate::inbox::ports::Record::twin_hash).
 pub const TWIN_HASH_HEADER: &str = "countersign-twin-hash";
 
 /// The headers in which a consumer stores its own results.
@@ -80,9 +85,9 @@ impl<'a> Captured<'a> {
     /// follow, each after its 32-bit length. Numbers are big-endian.
     pub fn pack(&self) -> Vec<u8> {
         let (kind, content) = match self.content {
-            Content::Envelope(envelope) => (b'E', envelope),
-            Content::Foreign(payload) => (b'F', payload),
-            Content::Malformed(reason) => (b'M', reason.as_bytes()),
+            Content::Envelope(envelope) => (ENVELOPE_TAG, envelope),
+            Content::Foreign(payload) => (FOREIGN_TAG, payload),
+            Content::Malformed(reason) => (MALFORMED_TAG, reason.as_bytes()),
         };
 
         let mut packed = [
@@ -111,6 +116,7 @@ impl<'a> Captured<'a> {
         let (offset, rest) = rest.split_first_chunk()?;
         let (timestamp, mut rest) = rest.split_first_chunk()?;
 
+        // Read the length-prefixed parts. A null has the length `NULL`, and no bytes.
         let mut parts = Vec::new();
         while !rest.is_empty() {
             let (length, after) = rest.split_first_chunk()?;
@@ -120,6 +126,7 @@ impl<'a> Captured<'a> {
             rest = after;
         }
 
+        // The content and a header's name cannot be null, whereas the values can.
         let ([content, value], headers) = parts.split_first_chunk()?;
         let (header_pairs, _) = headers.as_chunks::<2>();
         Some(Self {
@@ -131,10 +138,10 @@ impl<'a> Captured<'a> {
                 .map(|[name, value]| Some(((*name)?, *value)))
                 .collect::<Option<_>>()?,
             value: *value,
-            content: match (kind, (*content)?) {
-                (b'E', envelope) => Content::Envelope(envelope),
-                (b'F', payload) => Content::Foreign(payload),
-                (b'M', reason) => Content::Malformed(std::str::from_utf8(reason).ok()?),
+            content: match (*kind, (*content)?) {
+                (ENVELOPE_TAG, envelope) => Content::Envelope(envelope),
+                (FOREIGN_TAG, payload) => Content::Foreign(payload),
+                (MALFORMED_TAG, reason) => Content::Malformed(std::str::from_utf8(reason).ok()?),
                 _ => return None,
             },
         })

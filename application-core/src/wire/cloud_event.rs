@@ -31,6 +31,7 @@ impl Captured<'_> {
     #[doc(hidden)]
     pub fn unframed_value(&self) -> Option<&[u8]> {
         match super::SchemaId::split(self) {
+            // The second part is empty if the id was at the start of the value, not in a header.
             Some((_, [body, []])) => Some(body),
             _ => self.value,
         }

@@ -15,13 +15,17 @@ pub fn unwrap_converter(document: &RawValue) -> &RawValue {
         payload: &'a RawValue,
     }
 
-    let wrapper = serde_json::from_str::<Wrapper<'_>>(document.get()).ok();
+    let Ok(Wrapper { schema, payload }) = serde_json::from_str::<Wrapper<'_>>(document.get())
+    else {
+        return document;
+    };
+
     // Serde would also read a struct from an array.
-    let wrapper =
-        wrapper.filter(|_| document.get().starts_with('{')).filter(|Wrapper { schema, .. }| {
-            schema.is_null() || schema["type"].is_string() && schema["optional"].is_boolean()
-        });
-    wrapper.map_or(document, |wrapper| wrapper.payload)
+    let is_object = document.get().starts_with('{');
+    // An application's own document may have the same two members, so check the schema's shape.
+    let is_connect_schema =
+        schema.is_null() || (schema["type"].is_string() && schema["optional"].is_boolean());
+    if is_object && is_connect_schema { payload } else { document }
 }
 
 /// A key or header without the quotes and schema that `JsonConverter` adds.

@@ -54,6 +54,7 @@ enum Converter {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Envelope {
+    /// The start of the struct's schema name, `NAMESPACE.ROUTE.Value`.
     namespace: String,
     fields: Vec<EnvelopeField>,
 }
@@ -64,6 +65,7 @@ struct EnvelopeField {
     name: String,
     /// Whether the value is a string, which the JSON converter quotes.
     string: bool,
+    /// The members of the field's Connect schema.
     schema: Option<String>,
 }
 
@@ -161,13 +163,17 @@ impl Encoding {
         });
 
         let fields: Vec<_> = std::iter::once(("payload", payload)).chain(additional).collect();
-        let schemas = fields.iter().map(|(name, field)| Some((*name, field.schema.clone()?)));
-        let name = format!("{}.{}.Value", envelope.namespace, self.route);
-        let schemas: Option<Vec<_>> = schemas.collect();
+        let schemas: Option<Vec<_>> =
+            fields.iter().map(|(name, field)| Some((*name, field.schema.clone()?))).collect();
         let values = fields.into_iter().map(|(name, field)| (name, field.text));
+
+        let schema_name = format!("{}.{}.Value", envelope.namespace, self.route);
+        let is_optional = false;
+        let as_json = self.converter == Converter::Json;
         Ok(Converted {
-            schema: schemas.map(|schemas| java::struct_schema(schemas, false, Some(&name))),
-            text: Some(java::struct_value(values, self.converter == Converter::Json)),
+            schema: schemas
+                .map(|schemas| java::struct_schema(schemas, is_optional, Some(&schema_name))),
+            text: Some(java::struct_value(values, as_json)),
         })
     }
 }

@@ -1,5 +1,5 @@
-//! A destination's wire format with its declared headers and registry schema, from which the relay
-//! renders records.
+//! The settings from which the relay renders an outbox event as a broker record: the format of the
+//! value, the extra headers, and the schema in a schema registry.
 
 use super::{Encoder, Format, HeaderSet};
 
@@ -9,6 +9,8 @@ use super::{Encoder, Format, HeaderSet};
 pub struct Layout {
     pub(crate) format: Format,
     pub(crate) headers: HeaderSet,
+    /// For a schema registry format: the id and the encoder of the schema that was stored (pinned)
+    /// for the event's type.
     pub(crate) schema: Option<(u32, Box<dyn Encoder>)>,
 }
 

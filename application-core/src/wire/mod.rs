@@ -64,8 +64,9 @@ pub enum Format {
     Protobuf,
     /// Like [`Self::Payload`], with a schema id before the value.
     JsonSchema,
-    /// A format with its declared headers and registry schema.
-    /// As a variant, it passes through store wrappers.
+    /// One of the other formats, with the extra headers and the registry schema that the database
+    /// has for it. It is a variant so that a wrapper around a store, which forwards only a
+    /// `Format`, forwards these settings too.
     #[doc(hidden)]
     Published(&'static Layout),
 }
@@ -99,7 +100,8 @@ pub struct ContractFormat {
     pub tombstone: bool,
 }
 
-/// The wire settings that accompany a [`Publication`](crate::relay::ports::Publication).
+/// The wire settings that accompany a [`Publication`](crate::relay::ports::Publication). To
+/// *publish* contracts and destinations is to store them in the database.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Formats {
     /// By destination. A destination that is absent keeps its published settings.

@@ -1,4 +1,6 @@
-//! The `record` format, whose payload spells out a whole Kafka record.
+//! Parses the payload of an outbox event in the `record` format: a JSON object that gives the key,
+//! value, headers and timestamp of the Kafka record to send. Its optional `encoding` names the
+//! Kafka Connect converter whose output the value must match.
 //!
 //! Invariant: nothing is added to the record, and an error never quotes the payload.
 
@@ -12,15 +14,15 @@ pub(crate) fn parse(payload: &str) -> Result<WireRecord, RenderError> {
     let mut members: Map<String, Value> = serde_json::from_str(payload).map_err(|_| {
         RenderError::Format("the payload of a `record` event must be a JSON object")
     })?;
-    let key: Option<String> = take(&mut members, "key", "a string or null")?;
-    let value = take(&mut members, "value", "a string or null")?;
-    let headers = take(&mut members, "headers", "an array of [name, string or null] pairs")?;
-    let timestamp: Option<i64> = take(&mut members, "timestamp", TIMESTAMP)?;
+    let key: Option<String> = take_member(&mut members, "key", "a string or null")?;
+    let value = take_member(&mut members, "value", "a string or null")?;
+    let headers = take_member(&mut members, "headers", "an array of [name, string or null] pairs")?;
+    let timestamp: Option<i64> = take_member(&mut members, "timestamp", TIMESTAMP_RULE)?;
     if timestamp.is_some_and(i64::is_negative) {
-        return Err(RenderError::at("/timestamp", format!("must be {TIMESTAMP}")));
+        return Err(RenderError::at("/timestamp", format!("must be {TIMESTAMP_RULE}")));
     }
 
-    let encoding: Option<Value> = take(&mut members, "encoding", "an object")?;
+    let encoding: Option<Value> = take_member(&mut members, "encoding", "an object")?;
     if !members.is_empty() {
         return Err(RenderError::Format(
             "the payload of a `record` event may have only the members key, value, \
@@ -36,9 +38,10 @@ pub(crate) fn parse(payload: &str) -> Result<WireRecord, RenderError> {
     })
 }
 
-const TIMESTAMP: &str = "a non-negative number of milliseconds since the Unix epoch";
+const TIMESTAMP_RULE: &str = "a non-negative number of milliseconds since the Unix epoch";
 
-fn take<T: DeserializeOwned>(
+/// Removes and deserializes a member. `rule` describes a valid value, for the error message.
+fn take_member<T: DeserializeOwned>(
     members: &mut Map<String, Value>,
     name: &str,
     rule: &str,

@@ -36,7 +36,7 @@ pub struct RegistrySchema {
     /// The full name of the event's record or message.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Replaces the subject that the destination would choose.
+    /// The schema's subject in the registry, if it differs from the default for its topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// The exact text.
@@ -44,7 +44,8 @@ pub struct RegistrySchema {
     /// The names of its direct references.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub imports: Vec<String>,
-    /// Its direct and indirect references. An unregistered one follows its own imports.
+    /// Its direct and indirect references. One that is not registered yet is listed after those
+    /// that it imports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub references: Vec<Reference>,
 }
@@ -64,7 +65,8 @@ pub struct Reference {
     pub registered: Option<(String, u32)>,
 }
 
-/// The registry id under which a contract version is sent.
+/// The registry schema that is fixed (pinned) for sending one version of a contract, which is an
+/// event type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchemaPin {
     /// The contract's id and version.
@@ -195,16 +197,24 @@ impl SchemaId {
         Self::unframe(key, record.header(KEY_SCHEMA_ID_HEADER))
     }
 
+    /// Reads the magic byte and the id from `header` if there is one, and otherwise from `bytes`.
     fn unframe<'a>(bytes: &'a [u8], header: Option<&'a [u8]>) -> Option<(Self, [&'a [u8]; 2])> {
-        let (prefix, rest) = header.map_or((bytes, None), |header| (header, Some(bytes)));
-        let (id, start) = match prefix.split_first()? {
-            (0, after) => after
-                .split_first_chunk()
-                .map(|(id, start)| (Self::Number(u32::from_be_bytes(*id)), start))?,
-            (1, after) => after.split_first_chunk().map(|(id, start)| (Self::Guid(*id), start))?,
+        let (framed, second_part): (&[u8], &[u8]) = match header {
+            Some(header) => (header, bytes),
+            None => (bytes, &[]),
+        };
+        let (id, first_part) = match framed.split_first()? {
+            (0, after_magic) => {
+                let (number, after_id) = after_magic.split_first_chunk()?;
+                (Self::Number(u32::from_be_bytes(*number)), after_id)
+            }
+            (1, after_magic) => {
+                let (guid, after_id) = after_magic.split_first_chunk()?;
+                (Self::Guid(*guid), after_id)
+            }
             _ => return None,
         };
-        Some((id, [start, rest.unwrap_or_default()]))
+        Some((id, [first_part, second_part]))
     }
 }
 

@@ -1,6 +1,8 @@
 //! The background jobs retry after failures, report each once, and complete a handover only when it
 //! is safe. A handover starts the use of added partitions, once each consumer group has read the
 //! old ones to their saved end offsets.
+//!
+//! A *refusal* is a permanent error of the store, here a missing privilege. An outage is transient.
 
 use crate::operate::MockStore;
 use crate::{refused, unavailable};
@@ -64,7 +66,7 @@ mock! {
     }
 }
 
-/// Every observation but the measurements.
+/// Records each observation of the jobs in its `Debug` form, except for the backlog measurements.
 #[derive(Default)]
 struct Log(Mutex<Vec<String>>);
 
@@ -77,11 +79,17 @@ impl JobObserver for Log {
     }
 }
 
+/// What the jobs reported.
+struct Reported {
+    /// The lines of the [`Log`].
+    log: Vec<String>,
+    /// The codes of the problems in the health report.
+    findings: Vec<&'static str>,
+}
+
 /// Runs the jobs on an empty store for five rounds. Each poll of their future is one round.
-/// Returns the observations, and the codes of the problems (findings) in the health report.
-fn run_five_rounds(
-    configure: impl FnOnce(&mut BackgroundJobs),
-) -> (Vec<String>, Vec<&'static str>) {
+/// `configure` puts a test's mocks in place. A job whose port stays `None` does not run.
+fn run_five_rounds(configure: impl FnOnce(&mut BackgroundJobs)) -> Reported {
     let time = Arc::new(ManualTime::default());
     let store = FakeStore::new(time.clone(), None);
     let health = Arc::new(HealthMonitor::new(time.clone()));
@@ -122,7 +130,7 @@ fn run_five_rounds(
 
     let reasons = health.report().reasons;
     let lines = log.0.lock().expect("the log").clone();
-    (lines, reasons.iter().map(|reason| reason.finding.code).collect())
+    Reported { log: lines, findings: reasons.iter().map(|reason| reason.finding.code).collect() }
 }
 
 #[test]
@@ -131,6 +139,8 @@ fn reports_each_series_of_refusals_once_and_keeps_going() {
     // series of refusals.
     let mut results =
         [Err(unavailable()), Err(refused()), Err(refused()), Ok(()), Err(refused())].into_iter();
+
+    // Only `maintain` is under test. The other jobs that use this port succeed and find nothing.
     let mut queue = MockQueue::new();
     queue.expect_index_history().returning(|| Ok(false));
     queue.expect_append_obstacles().returning(|| Ok(Vec::new()));
@@ -143,7 +153,7 @@ fn reports_each_series_of_refusals_once_and_keeps_going() {
         .times(5)
         .returning(move |_| results.next().unwrap());
 
-    let (log, _) = run_five_rounds(|jobs| jobs.queue = Some(Arc::new(queue)));
+    let Reported { log, .. } = run_five_rounds(|jobs| jobs.queue = Some(Arc::new(queue)));
     let line = r#"Refused { job: "queue maintenance", reason: "permission denied" }"#;
     assert_eq!(log, [line, line]);
 }
@@ -151,8 +161,9 @@ fn reports_each_series_of_refusals_once_and_keeps_going() {
 #[test]
 fn missing_operator_privileges_are_not_a_failure() {
     let mut store = MockStore::new();
+    // `advance` processes the next events of operators' bulk actions.
     store.expect_advance().times(5).returning(|_| Err(refused()));
-    let (log, findings) = run_five_rounds(|jobs| jobs.operator_store = Arc::new(store));
+    let Reported { log, findings } = run_five_rounds(|jobs| jobs.operator_store = Arc::new(store));
     assert_eq!(log, [r#"BulkActionsUnavailable("permission denied")"#]);
     assert!(findings.is_empty(), "{findings:?}");
 }
@@ -169,7 +180,7 @@ fn retention_continues_until_a_batch_is_short() {
             let removed = batches.next().unwrap_or(0);
             Ok(RetentionStep { removed, more: removed == u64::from(retention.limit) })
         });
-    let (log, _) = run_five_rounds(|jobs| jobs.store = Arc::new(store));
+    let Reported { log, .. } = run_five_rounds(|jobs| jobs.store = Arc::new(store));
     assert_eq!(log, ["Removed(10007)"]);
 }
 
@@ -201,6 +212,7 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
         // The mock returns the handover in every round, so it is completed in each of the five.
         store.expect_complete_handover().times(if completes { 5 } else { 0 }).returning(|_| Ok(()));
 
+        // The inspector stands for Kafka. `topics` pairs each logical destination with its topic.
         let mut inspector = MockInspector::new();
         inspector
             .expect_topics()
@@ -208,6 +220,7 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
 
         inspector.expect_identify().returning(|_| None);
         inspector.expect_group_offsets().returning(move |_, _, _| {
+            // The commit has none of Countersign's metadata, as when another client made it.
             let stamp = None;
             let offsets = PartitionOffsets {
                 start: 0,
@@ -217,7 +230,7 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
             Ok((TopicIdentity::default(), vec![offsets]))
         });
 
-        let (_, findings) = run_five_rounds(|jobs| {
+        let Reported { findings, .. } = run_five_rounds(|jobs| {
             jobs.topics =
                 Some(TopicWatch { store: Arc::new(store), inspector: Arc::new(inspector) });
         });

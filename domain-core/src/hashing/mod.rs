@@ -1,7 +1,7 @@
-//! The hashes of the protocol.
+//! SHA-256 hashes: of an event's JSON document, and of the key that orders an aggregate's events.
 //!
 //! Invariant: every input is domain-separated or length-prefixed, so that no two different inputs
-//! run together. The prefixes are normative.
+//! run together. Stored hashes depend on the prefixes, so those must never change.
 
 mod canonical;
 mod digest;

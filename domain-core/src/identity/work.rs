@@ -4,7 +4,8 @@
 
 use crate::hashing::Sha256Digest;
 
-/// The opaque token that fences one claim: 16 random bytes.
+/// 16 random bytes that identify the holder of a lease, so that the store can reject the writes of
+/// a worker that has lost it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ClaimToken([u8; 16]);
 

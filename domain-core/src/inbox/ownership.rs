@@ -17,12 +17,14 @@ pub struct Grant {
 /// The partitions of one topic that this consumer owns.
 #[derive(Debug, Default)]
 pub struct Ownership {
+    /// How many grants were issued, which is also the number of the latest one.
     grants: u64,
     owned: BTreeMap<i32, Progress>,
 }
 
 #[derive(Debug)]
 struct Progress {
+    /// The number of the partition's current grant.
     grant: u64,
     /// The offset after the last finished record.
     next: Option<i64>,
@@ -52,11 +54,11 @@ impl Ownership {
         let Some(progress) = progress.filter(|progress| progress.grant == grant.number) else {
             return false;
         };
-        let further = progress.next < Some(next);
-        if further {
+        let advances = progress.next < Some(next);
+        if advances {
             progress.next = Some(next);
         }
-        further
+        advances
     }
 
     /// The offset after the last finished record of an owned partition, if any has finished.

@@ -1,5 +1,9 @@
 //! The state machine of one branch of a NATS operation: a request to one peer, over one or more
 //! attempts.
+//!
+//! An *operation* asks several peers and gathers their results until a deadline. To *claim* a
+//! branch is to start an attempt, which expires with its lease. Each claim has a new fencing token
+//! (*fence*). A result must repeat it, so that a late result of an earlier attempt is ignored.
 
 /// The state of a branch. The first three are open; the others are terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +60,7 @@ pub enum BranchEvent {
         /// Whether it meets the success condition.
         successful: bool,
     },
-    /// The lease expired, or the verifier asked for another attempt.
+    /// The attempt's lease expired, or the check of its result asked for another attempt.
     Retry {
         /// The attempt limit.
         max_attempts: u32,

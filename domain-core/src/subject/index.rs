@@ -1,6 +1,7 @@
 //! A trie that finds overlapping NATS subject patterns without comparing every pair.
 //!
-//! Invariant: it finds exactly those for which `Pattern::meets` holds.
+//! Invariant: it finds exactly those for which `Pattern::meets` holds, which means that some
+//! subject matches both patterns.
 
 use super::pattern::{Pattern, Segment};
 use std::collections::HashMap;
@@ -42,11 +43,13 @@ impl<T: Clone> Index<T> {
         found
     }
 
+    /// Adds the values below this node whose remaining segments overlap `segments`.
     fn search(&self, segments: &[Segment], found: &mut Vec<T>) {
         let Some((first, rest)) = segments.split_first() else {
             found.extend_from_slice(&self.values_here);
             return;
         };
+        // `Rest` is the wildcard `>`, which matches one or more tokens. `Any` is `*`.
         if *first == Segment::Rest {
             self.literals.values().for_each(|node| node.collect_all(found));
             self.others.values().for_each(|node| node.collect_all(found));
@@ -72,6 +75,7 @@ impl<T: Clone> Index<T> {
                 .for_each(|(_, node)| node.search(rest, found)),
         }
 
+        // Descend into every other child, unless the two domains have no token in common.
         for (segment, node) in &self.others {
             match (segment, first) {
                 (Segment::Rest, _) => node.collect_all(found),
@@ -90,6 +94,7 @@ impl<T: Clone> Index<T> {
     }
 }
 
+/// The segment's token, if it allows exactly one.
 fn literal(segment: &Segment) -> Option<&str> {
     match segment {
         Segment::Token(domain) => domain.only(),

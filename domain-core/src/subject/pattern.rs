@@ -209,6 +209,7 @@ fn search_uncovered<'s>(
     }
 
     // Chooses `token` as the first token, and searches on among the subjects that match it.
+    // `literal` repeats the token if a subject names it. With `None`, only `*` matches it.
     let mut descend = |token: &str, literal: Option<&str>| {
         let suffixes = suffixes_after(subjects, literal);
 

@@ -31,6 +31,7 @@ fn placed() -> OrderPlaced {
     }
 }
 
+/// The URL of the pool's database, without sqlx's own connection parameters.
 fn url(pool: &PgPool) -> String {
     let mut url = pool.connect_options().to_url_lossy();
     url.set_query(None);
@@ -77,11 +78,15 @@ async fn tokio_postgres_commits_a_row_only_with_its_event(pool: PgPool) -> Resul
     Ok(())
 }
 
+/// With two crypto providers compiled in, rustls has no default until the application picks one.
 #[sqlx::test]
 async fn the_relay_starts_with_two_providers_and_leaves_the_choice_to_the_host(
     pool: PgPool,
 ) -> Result<(), Error> {
     prepare_database(&pool, "messaging/contracts").await?;
+
+    // Copy the example's configuration, with this test's database (whose URL is read from a secret
+    // file), broker and topic.
     let secret = std::env::current_dir()?.join("database");
     std::fs::write(&secret, url(&pool))?;
 
@@ -92,7 +97,7 @@ async fn the_relay_starts_with_two_providers_and_leaves_the_choice_to_the_host(
     std::fs::write("test.toml", profile)?;
 
     // The relay stops as soon as it has registered a worker, which proves that it started.
-    let has_lease = async {
+    let until_worker_registered = async {
         let mut poll = tokio::time::interval(Duration::from_millis(100));
         while !matches!(
             sqlx::query("TABLE countersign.outbox_worker").fetch_optional(&pool).await,
@@ -102,8 +107,11 @@ async fn the_relay_starts_with_two_providers_and_leaves_the_choice_to_the_host(
         }
     };
 
-    tokio::time::timeout(Duration::from_secs(120), countersign_relay::run("test.toml", has_lease))
-        .await??;
+    tokio::time::timeout(
+        Duration::from_secs(120),
+        countersign_relay::run("test.toml", until_worker_registered),
+    )
+    .await??;
 
     // Installing succeeds only if the relay has not installed a default provider itself.
     assert!(rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok());

@@ -1,4 +1,7 @@
-//! The business tables, and the transactions that change them.
+//! The sample application's business tables, and the transactions that change them.
+//!
+//! A *command* is one line of input. It changes a work log or a poster, and appends an event to the
+//! outbox. A consumer counts those events in `portfolio_activity`, the read model.
 //!
 //! Invariant: a command is executed once even if its line is repeated, and an event is applied once
 //! even if it is redelivered.
@@ -135,7 +138,8 @@ impl Business {
         with_pool!(self, pool => {
             let mut tx = pool.begin().await?;
 
-            // Record the command. If its event id is taken, it must be a repetition of that line.
+            // Record the command with the hash of its input line. If its event id is taken, the
+            // command must be a repetition of the same line.
             let recorded = sqlx::query("INSERT INTO portfolio_command VALUES ($1, $2) ON CONFLICT DO NOTHING")
                 .bind(&command.event_id)
                 .bind(&command.line)

@@ -71,6 +71,7 @@ impl Command {
         let event_id = take_string("eventId", Presence::Optional);
         let traceparent = take_string("traceparent", Presence::Optional);
 
+        // Collect every error instead of returning the first.
         let occurred_at = occurred_at
             .and_then(|text| parse_occurred_at(&text).map_err(|error| errors.push(error)).ok());
         let action = parse_action(kind.as_deref(), members)
@@ -88,7 +89,8 @@ impl Command {
         }
 
         if let Some(parent) = traceparent {
-            outbox = outbox.trace(parent, "");
+            let no_tracestate = "";
+            outbox = outbox.trace(parent, no_tracestate);
         }
         if let Some(at) = occurred_at {
             outbox = outbox.occurred_at(at);

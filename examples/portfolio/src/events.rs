@@ -65,7 +65,8 @@ pub fn contracts() -> Vec<contracts::Contract> {
 
 /// A subscription to all of the contracts.
 pub fn subscription() -> contracts::Subscription {
-    let mut subscription = contracts::Subscription::new(usize::MAX);
+    let no_size_limit = usize::MAX;
+    let mut subscription = contracts::Subscription::new(no_size_limit);
     for contract in contracts() {
         subscription.add_contract(&contract);
     }

@@ -4,6 +4,10 @@
 //! Invariant: a read is charged in proportion to its cost. It returns what the unwrapped value
 //! would, except while an error is built, and after the limit, when objects and arrays appear
 //! empty.
+//!
+//! `meter::read` charges steps for reading a value. `meter::descend` charges for entering members
+//! or items, and returns `false` once the limit hides them. `size` and `text_size` give the cost
+//! of a whole value and of a string.
 
 use super::{address_of, meter, size, text_size};
 use jsonschema::JsonType;
@@ -54,12 +58,14 @@ impl Json for Metered {
 }
 
 impl<'a> Instance<'a> {
+    /// The value, at the cost of one step.
     #[inline]
     fn read(self) -> &'a Value {
         meter::read(self.0, 1);
         self.0
     }
 
+    /// The value, at a cost that grows with its length if it is a string.
     #[inline]
     fn read_text(self) -> &'a Value {
         meter::read(self.0, self.0.as_str().map_or(1, text_size));

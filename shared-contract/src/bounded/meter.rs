@@ -25,6 +25,7 @@ thread_local! {
     static PHASE: Cell<Phase> = const { Cell::new(Phase::Deciding) };
     /// The address of the value that was read last.
     static POSITION: Cell<usize> = const { Cell::new(0) };
+    /// The steps that each error costs in the current pass.
     static ERROR_STEPS: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -44,12 +45,14 @@ pub(super) struct Exhausted {
 enum Phase {
     /// The pass builds no errors.
     Deciding,
+    /// The pass builds errors, and has none yet.
     BeforeFirstError,
+    /// It has an error, and may collect more for `STEPS_UNTIL_TRUNCATION`.
     Collecting,
+    /// Objects and arrays look empty, for at most `STEPS_AFTER_TRUNCATION`.
     Truncated,
-    Abandoned {
-        address: usize,
-    },
+    /// The steps ran out at the value with this memory address. The result is discarded.
+    Abandoned { address: usize },
 }
 
 /// The payload of the unwinding.
@@ -60,7 +63,8 @@ impl Meter {
         Self { steps, phase: Phase::Deciding, error_steps: 0 }
     }
 
-    /// Also limits the errors, whose pointers have at most this size.
+    /// Makes this a pass that builds errors. Each is charged for its JSON Pointer, which costs at
+    /// most `pointer_size` steps.
     pub(super) fn collecting(self, pointer_size: u64) -> Self {
         Self { phase: Phase::BeforeFirstError, error_steps: STEPS_PER_ERROR + pointer_size, ..self }
     }
@@ -72,6 +76,7 @@ impl Meter {
         ERROR_STEPS.set(self.error_steps);
         // A pass changes only its own context, which is dropped.
         match (catch_unwind(AssertUnwindSafe(pass)), PHASE.get()) {
+            // A real panic is passed on.
             (Err(panic), _) if !panic.is::<Abandon>() => resume_unwind(panic),
             (_, Phase::Abandoned { address }) => Err(Exhausted { address }),
             (Err(panic), _) => resume_unwind(panic),
@@ -107,12 +112,13 @@ pub(super) fn error(value: &Value) {
 fn spend(steps: u64) {
     match STEPS_LEFT.get().checked_sub(steps) {
         Some(left) => STEPS_LEFT.set(left),
-        None => end(),
+        None => on_steps_exhausted(),
     }
 }
 
+/// Moves on when the steps have run out: truncates a pass that has errors, and abandons any other.
 #[cold]
-fn end() {
+fn on_steps_exhausted() {
     match PHASE.get() {
         Phase::Collecting => {
             PHASE.set(Phase::Truncated);

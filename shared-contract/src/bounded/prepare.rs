@@ -13,8 +13,9 @@ const MAXIMUM_INLINED_SUBSCHEMAS: u64 = 100_000;
 
 pub(super) fn prepare(schema: &Value) -> Result<Value, ValidationError<'static>> {
     check_inlining(schema)?;
-    // Only reads are counted, so every definition must read its value.
-    // Any value has one of these types.
+
+    // The step limit counts only reads of the payload, so definitions that merely refer to each
+    // other would cost nothing. Give each a `type` that every value has, which makes it read.
     let any = json!(["null", "boolean", "number", "string", "array", "object"]);
 
     let mut schema = schema.clone();
@@ -27,6 +28,7 @@ pub(super) fn prepare(schema: &Value) -> Result<Value, ValidationError<'static>>
     Ok(schema)
 }
 
+/// Rejects a schema in which an `unevaluated*` keyword would inline too many subschemas.
 fn check_inlining(root: &Value) -> Result<(), ValidationError<'static>> {
     let mut sizes = HashMap::new();
     let mut pending = vec![root];
@@ -45,7 +47,8 @@ fn check_inlining(root: &Value) -> Result<(), ValidationError<'static>> {
     Ok(())
 }
 
-/// The number of subschemas that apply to the same value as `schema`.
+/// The number of subschemas that apply to the same value as `schema`. `sizes` caches that number
+/// for each `$ref` target, by its JSON Pointer.
 fn inlined_size<'s>(root: &'s Value, schema: &'s Value, sizes: &mut HashMap<&'s str, u64>) -> u64 {
     let single = ["if", "then", "else"].into_iter().filter_map(|keyword| schema.get(keyword));
     let lists = ["allOf", "anyOf", "oneOf", "dependentSchemas"].map(|keyword| &schema[keyword]);

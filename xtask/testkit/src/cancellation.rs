@@ -22,6 +22,7 @@ pub async fn at_each_message(
     mut operation: impl AsyncFnMut(&PgPool, usize),
 ) -> usize {
     let mut observer = database.connect().await.unwrap();
+    // `assert_clean` writes one row to this table after each attempt.
     let table = "CREATE TABLE IF NOT EXISTS later_write (); TRUNCATE later_write";
     observer.execute(table).await.unwrap();
 
@@ -31,6 +32,7 @@ pub async fn at_each_message(
     let mut messages = 0;
     loop {
         let pool = pool_behind(&proxy, database).await;
+        // The proxy stops forwarding after this many messages, and the operation is then dropped.
         proxy.start_outage_after(Outage::Frozen, messages);
         let finished = tokio::select! {
             result = timeout(LIMIT, operation(&pool, messages)) => result.map(|()| true).unwrap(),
@@ -58,6 +60,8 @@ async fn pool_behind(proxy: &TcpProxy, database: &PgConnectOptions) -> PgPool {
     pool
 }
 
+/// Asserts that the pool's connection has no leftovers, and that a write on it is committed, as
+/// seen from the separate connection `observer`.
 async fn assert_clean(pool: &PgPool, observer: &mut PgConnection, messages: usize) {
     let rows = pool.fetch_all(LEFTOVERS).await.unwrap();
     let leftovers: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();

@@ -62,9 +62,13 @@ impl Plant {
         })
     }
 
-    /// `[file, text]` writes a file, `[file, "->", target]` creates a symlink, and
-    /// `[file, old, new]` replaces text once. The texts `WATCHER` and `WORKFLOW` stand for those
-    /// constants.
+    /// Applies one edit to a file, which is named as for [`Self::path`]:
+    ///
+    /// - `[file, text]` writes the file.
+    /// - `[file, "->", target]` creates a symlink.
+    /// - `[file, old, new]` replaces the first occurrence of `old`.
+    ///
+    /// As `text` or `new`, the words `WATCHER` and `WORKFLOW` stand for those constants.
     pub fn edit(&self, edit: &[&str]) {
         let path = self.path(edit[0]);
         let expand = |text: &str| match text {
@@ -88,7 +92,8 @@ impl Plant {
         }
     }
 
-    /// Updates the digests with which documents pin each other, except those that are all zeros.
+    /// Updates the digests with which the applications' documents pin other files. A digest that is
+    /// all zeros stays, so that a test can have a wrong one.
     pub fn sign(&self) {
         for name in ["W", "P", "watcher/asyncapi/asyncapi.yaml"] {
             let Ok(mut text) = std::fs::read_to_string(self.path(name)) else {
@@ -115,11 +120,13 @@ impl Plant {
         }
     }
 
+    /// Writes the lock file through the product, or returns the problems that prevent it.
     pub fn lock(&self) -> Result<(), Vec<Finding>> {
         let locked = Bundle::read(self.folder()).and_then(|bundle| bundle.lock(None));
         locked.map(|_| ()).map_err(findings)
     }
 
+    /// Runs the product's check of the bundle, and returns its result or the problems found.
     pub fn check(&self, options: &Options<'_>) -> Result<Proof, Vec<Finding>> {
         let bundle = Bundle::read(self.folder()).map_err(findings)?;
         bundle.check(options).map_err(findings)

@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
+/// The pooler listens only on a Unix socket in its own folder, so this number merely names the
+/// socket, and tests cannot collide on it.
 const PORT: u16 = 6432;
 
 /// A stock `PgBouncer` in transaction mode, with two server connections.
@@ -21,6 +23,7 @@ impl Pooler {
         Self::with(server, "").await
     }
 
+    /// Like [`Self::start`], with further lines for the section `[pgbouncer]`.
     pub async fn with(server: &PgConnectOptions, more_settings: &str) -> Self {
         let folder = TempDir::new().expect("a folder");
         fs::set_permissions(&folder, Permissions::from_mode(0o777)).expect("open to the pooler");
@@ -49,10 +52,10 @@ impl Pooler {
         let process = command.arg(settings).stderr(Stdio::null()).spawn();
         let pooler =
             Self { folder, process: process.expect("these tests need pgbouncer and never skip") };
-        let (options, deadline) = (
-            pooler.options(server).extra_float_digits(None),
-            Instant::now() + Duration::from_secs(20),
-        );
+
+        // Wait until it accepts connections. It would reject sqlx's default startup parameter.
+        let options = pooler.options(server).extra_float_digits(None);
+        let deadline = Instant::now() + Duration::from_secs(20);
 
         while let Err(error) = options.connect().await {
             assert!(Instant::now() < deadline, "{error}");

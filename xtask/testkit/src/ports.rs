@@ -24,13 +24,15 @@ fn reserve_in<const N: usize>(range: &Range<u16>) -> [u16; N] {
         let first = usize::from(range.start) + random % (range.len() - N);
         let ports = std::array::from_fn(|index| u16::try_from(first + index).unwrap());
 
-        // Holding the UDP port of the same number is the reservation.
+        // Holding the UDP port of the same number is the reservation. The TCP port is bound only to
+        // check that it is free, and is released for the server.
         let claim = |port| {
             let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
             TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
             Some(claim)
         };
         if let Some(claims) = ports.map(claim).into_iter().collect::<Option<Vec<_>>>() {
+            // The sockets stay open until the process ends.
             claims.leak();
             return ports;
         }

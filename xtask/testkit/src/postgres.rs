@@ -113,7 +113,8 @@ pub async fn create_from_template(name: &str, key: impl Hash, fill: impl AsyncFn
     execute(&url(&server, name), NEW_STORE_ID).await;
 }
 
-/// Gives a copy of a template a store id of its own.
+/// Gives a copy of a template a store id of its own. That id identifies one outbox database. The
+/// replica role disables the table's triggers.
 pub const NEW_STORE_ID: &str =
     "SET session_replication_role = replica; UPDATE countersign.outbox_gate SET store_id = DEFAULT";
 

@@ -1,5 +1,8 @@
 //! A server that a test may stop, kill and start again.
 //!
+//! Each server is run by a script in `xtask/services`, which writes its address to the file `url`
+//! in the server's folder once it answers, and ends it when its standard input closes.
+//!
 //! Invariant: the server exits when its [`Server`] is dropped or the test process ends. Stopping,
 //! killing and suspending wait until the process has reached that state.
 
@@ -44,7 +47,8 @@ impl Server {
 
     /// Runs a Kafka broker with these settings, which include a listener on `port`.
     pub fn kafka_with(port: u16, properties: &str) -> Self {
-        Self::kafka_cluster(port, properties, "")
+        let default_cluster_id = "";
+        Self::kafka_cluster(port, properties, default_cluster_id)
     }
 
     /// Like [`Self::kafka_with`], with a cluster id other than that of the shared broker.
@@ -57,6 +61,7 @@ impl Server {
 
     /// Runs a Kafka broker whose cluster id differs from that of the shared brokers.
     pub fn other_kafka() -> Self {
+        // The id is `other-cluster-id` in base64.
         Self::start("kafka", &with_cluster_id("b3RoZXItY2x1c3Rlci1pZA"))
     }
 
@@ -166,7 +171,8 @@ impl Drop for Server {
 
 /// The arguments of `kafka.sh` for a single broker without a topic, in the cluster `id`.
 fn with_cluster_id(id: &str) -> [&str; 4] {
-    ["", "1", "", id]
+    let (no_topic, node_id, default_controller_port) = ("", "1", "");
+    [no_topic, node_id, default_controller_port, id]
 }
 
 /// An unused folder path. It is under `/var/tmp`, because PostgreSQL runs as another user.

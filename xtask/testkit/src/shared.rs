@@ -24,6 +24,7 @@ impl Shared {
     /// Joins the run's fixture of this name.
     /// If it is not running, `start` fills a new folder and starts its servers.
     pub fn open(name: &str, start: impl FnOnce(&Self)) -> Self {
+        // A run is identified by a process id. nextest starts one process for each test.
         let run = match std::env::var_os("NEXTEST") {
             Some(_) => parent_id(),
             None => std::process::id(),
@@ -32,6 +33,8 @@ impl Shared {
         // PostgreSQL runs as another user, who must be able to reach its folder. xtask removes
         // these by process id.
         let home = PathBuf::from(format!("/var/tmp/countersign-{run}-shared"));
+
+        // This file has the path of the fixture's folder. Its lock prevents two starts at once.
         let current = home.join(name);
         let _starting = crate::lock(&current);
         if let Some(running) = Self::join(fs::read_to_string(&current).unwrap().into())
@@ -47,6 +50,8 @@ impl Shared {
         let fifo = Command::new("mkfifo").arg(this.path("lifeline")).status();
         assert!(fifo.unwrap().success());
 
+        // The keeper holds the FIFO `lifeline` open. `ready` is written last, so that the next test
+        // repeats a start that has failed.
         let mut keeper = script("keep");
         keeper.arg(&this.folder).arg(run.to_string());
         detach(keeper.stdin(Stdio::null()), &this.path("keeper.log"));
@@ -56,6 +61,7 @@ impl Shared {
         this
     }
 
+    /// Registers as a user of the fixture in `folder`, or returns `None` if there is none.
     fn join(folder: PathBuf) -> Option<Self> {
         let users = File::open(folder.join("users")).ok()?;
         users.lock_shared().unwrap();

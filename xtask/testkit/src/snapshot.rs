@@ -30,8 +30,10 @@ impl Snapshot {
 
     pub async fn restore(self) {
         let Self { database, copy } = self;
-        // A physical restore keeps the object ids, whereas a template copy gets a new one.
-        // Record the copy's own ids, so that it is not taken for a clone.
+        // The product tells a clone from the original by `outbox_served_instance`, which has the
+        // server's start time and the object ids as `START/OIDS`. A physical restore keeps those
+        // ids, whereas a template copy gets a new one. Record the copy's own ids with another start
+        // time, so that it counts as the same database after a restart.
         let physical = "UPDATE countersign.outbox_served_instance SET instance = '0/' || countersign.database_objects()";
         execute(&crate::postgres::url(&server(), &copy), physical).await;
 

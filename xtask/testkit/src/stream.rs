@@ -49,6 +49,7 @@ impl Stream<'_> {
                 body: decode("data").unwrap(),
             }
         };
+        // A stream that never had a message reports 0 for both.
         (first.max(1)..=last).map(message).collect()
     }
 
@@ -57,6 +58,7 @@ impl Stream<'_> {
         messages.map(|message| message.headers["id"].clone()).collect()
     }
 
+    /// Sends `$JS.API.STREAM.ENDPOINT.NAME` for this stream, and asserts that it succeeds.
     #[track_caller]
     pub fn call(self, endpoint: &str, body: Value) -> Value {
         let response = self.0.answer(&format!("STREAM.{endpoint}.{}", self.1), &body);

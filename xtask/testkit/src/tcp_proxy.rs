@@ -34,6 +34,7 @@ struct Shared {
     outage: watch::Sender<Option<Outage>>,
     /// Notifies the open connections of a silent outage, however soon it ends.
     silenced: watch::Sender<()>,
+    /// An outage that starts with the first message for which its trigger is true.
     planned: Mutex<Option<(Outage, Trigger)>>,
     accepted: AtomicUsize,
 }
@@ -167,6 +168,7 @@ async fn forward(mut client: TcpStream, server: SocketAddr, shared: Arc<Shared>)
         copied = async { tokio::try_join!(requests, replies) } => return copied.map(drop),
     }
 
+    // A silenced connection stays open for ever, and forwards nothing.
     std::future::pending().await
 }
 

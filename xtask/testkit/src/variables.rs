@@ -12,7 +12,10 @@ pub fn of_running_services(workspace: &Path) -> Option<Vec<(String, String)>> {
     let folder = workspace.join("target/services");
     // The file is read first, because touching the lock would disturb a process that is starting.
     let exports = std::fs::read_to_string(folder.join("env")).ok()?;
+
+    // The services' process holds the lock, so they are running only if it cannot be taken.
     File::open(folder.join("lock")).ok()?.try_lock_shared().err()?;
+
     let variables = exports.lines().filter_map(|line| {
         let (name, value) = line.strip_prefix("export ")?.split_once('=')?;
         Some((name.to_owned(), value.trim_matches('\'').to_owned()))

@@ -53,6 +53,7 @@ pub(crate) fn build(files: &BTreeMap<String, String>) -> Graph {
 }
 
 /// The module that defines what `reference` names in `from`, unless that is in another crate.
+/// `visited` has the lookups so far, which ends a cycle of glob imports.
 fn resolve(
     modules: &BTreeMap<ItemPath, Module>,
     from: &[String],
@@ -84,6 +85,7 @@ fn resolve(
             follow(&child, rest)
         }
         _ if module.items.contains(name) => Some(from.to_vec()),
+        // The name is not defined here, so follow its `use` declaration, or else each glob import.
         _ => match module.bindings.get(name) {
             Some(path) => follow(from, &[path, rest].concat()),
             None => {
@@ -195,6 +197,7 @@ fn is_test_only(attribute: &Attribute) -> bool {
 
 /// The groups of two or more nodes that all reach each other.
 pub(crate) fn cycles(graph: &Graph) -> BTreeSet<BTreeSet<&str>> {
+    // The nodes that each node reaches, directly or not.
     let reach: BTreeMap<&str, BTreeSet<&str>> = (graph.keys())
         .map(|start| {
             let (mut seen, mut next) = (BTreeSet::new(), vec![start]);

@@ -38,7 +38,7 @@ pub(super) enum Expanded {
     WithoutSchema,
     /// It is valid JSON that no Connect schema describes.
     Verbatim,
-    /// It is a struct with this text and these schema members.
+    /// It is a struct with this text. `schema` is its schema's JSON without the outer braces.
     Struct { text: String, schema: String },
 }
 
@@ -71,13 +71,14 @@ struct Members<T> {
     indexes: HashMap<String, usize>,
 }
 
+/// Why a payload cannot be parsed.
 enum Unreadable {
     Invalid,
     TooDeep,
 }
 
 /// An array mixes types, or has no element that shows its type.
-struct NoSchema;
+struct CannotInfer;
 
 impl Expansion {
     /// Expands a payload for the JSON converter, or else for the string converter.
@@ -102,9 +103,9 @@ impl Expansion {
         };
 
         Ok(match self.schema(Some(&self.name), &node) {
-            Err(NoSchema) => Expanded::No,
+            Err(CannotInfer) => Expanded::No,
             Ok(None) => Expanded::WithoutSchema,
-            Ok(Some(schema)) => match (&node, write(&node, &schema, as_json)) {
+            Ok(Some(schema)) => match (&node, write_value(&node, &schema, as_json)) {
                 (Node::Object(_), Some(text)) => {
                     Expanded::Struct { text, schema: schema.members() }
                 }
@@ -115,9 +116,10 @@ impl Expansion {
 
     /// The schema of a value, or `None` if its member is dropped. `path` is the dotted path to the
     /// value, after which a struct is named.
-    fn schema(&self, path: Option<&str>, node: &Node) -> Result<Option<Schema>, NoSchema> {
+    fn schema(&self, path: Option<&str>, node: &Node) -> Result<Option<Schema>, CannotInfer> {
         let primitive = |name| Some(Schema::Primitive(name));
         Ok(match node {
+            // A null shows no type, so Debezium calls it `bytes`. An empty array gets strings.
             Node::Null => primitive("bytes").filter(|_| self.nulls),
             Node::Array(items) if items.is_empty() => {
                 self.empty_arrays.then(|| Schema::Array(Box::new(Schema::Primitive("string"))))
@@ -141,19 +143,19 @@ impl Expansion {
 
     /// The schema of an array's elements, which must all have one type apart from nulls. Objects
     /// with different fields are merged into one struct, which Debezium then marks as required.
-    fn item_schema(&self, path: Option<&str>, items: &[Node]) -> Result<Schema, NoSchema> {
+    fn item_schema(&self, path: Option<&str>, items: &[Node]) -> Result<Schema, CannotInfer> {
         let mut present = items.iter().filter(|item| !matches!(item, Node::Null));
         let first = present.next().unwrap_or(&Node::Null);
         if present.clone().any(|item| item.type_name() != first.type_name()) {
-            return Err(NoSchema);
+            return Err(CannotInfer);
         }
         if !matches!(first, Node::Object(_)) {
-            return self.schema(None, first)?.ok_or(NoSchema);
+            return self.schema(None, first)?.ok_or(CannotInfer);
         }
 
-        let mut merged = self.schema(path, first)?.ok_or(NoSchema)?;
+        let mut merged = self.schema(path, first)?.ok_or(CannotInfer)?;
         for item in present {
-            let schema = self.schema(path, item)?.ok_or(NoSchema)?;
+            let schema = self.schema(path, item)?.ok_or(CannotInfer)?;
             if schema != merged {
                 merged.merge(schema);
                 if let Schema::Struct { optional, .. } = &mut merged {
@@ -166,6 +168,7 @@ impl Expansion {
 }
 
 impl Node {
+    /// The name of the value's type in a Connect schema.
     fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -215,13 +218,13 @@ impl Schema {
 }
 
 /// The text of a value, or `None` if it does not fit the schema.
-fn write(node: &Node, schema: &Schema, as_json: bool) -> Option<String> {
+fn write_value(node: &Node, schema: &Schema, as_json: bool) -> Option<String> {
     Some(match (node, schema) {
         (Node::Null, Schema::Struct { optional: false, .. }) => return None,
         (Node::Null, _) => "null".to_owned(),
         (Node::Array(items), Schema::Array(schema)) => {
             let items: Option<Vec<_>> =
-                items.iter().map(|item| write(item, schema, as_json)).collect();
+                items.iter().map(|item| write_value(item, schema, as_json)).collect();
             format!("[{}]", items?.join(if as_json { "," } else { ", " }))
         }
         (Node::Object(members), Schema::Struct { fields, .. }) => {
@@ -229,12 +232,13 @@ fn write(node: &Node, schema: &Schema, as_json: bool) -> Option<String> {
             for (name, schema) in &fields.entries {
                 let value = match members.get(name) {
                     None | Some(Node::Null) => None,
-                    Some(member) => Some(write(member, schema, as_json)?),
+                    Some(member) => Some(write_value(member, schema, as_json)?),
                 };
                 values.push((name.as_str(), value));
             }
             java::struct_value(values.into_iter(), as_json)
         }
+        // The remaining arms write scalars, which must have exactly the schema's type.
         _ if *schema != Schema::Primitive(node.type_name()) => return None,
         (Node::Boolean(value), _) => value.to_string(),
         (Node::Integer(number), _) => number.to_string(),

@@ -32,10 +32,17 @@ pub(super) struct Breaker {
     /// An earlier one may predate the outage.
     last_success: Option<Duration>,
     last_opened: Duration,
-    /// The keys that failed since the last success, and when the first one did.
-    streak: Option<(Duration, BTreeSet<KeyId>)>,
+    streak: Option<Streak>,
     /// How often the circuit has closed after an outage.
     recoveries: u64,
+}
+
+/// The failures since the last success that are blamed on the receiver.
+#[derive(Debug)]
+struct Streak {
+    began: Duration,
+    /// At most `FAILING_KEYS` of the keys that failed.
+    keys: BTreeSet<KeyId>,
 }
 
 #[derive(Debug)]
@@ -97,6 +104,7 @@ impl Breaker {
         }
     }
 
+    /// Records the success of an attempt that began at `started`, and closes an open circuit.
     pub(super) fn succeeded(&mut self, started: Duration, now: Duration) {
         self.streak = None;
         if started >= self.last_opened {
@@ -117,6 +125,7 @@ impl Breaker {
         gone: bool,
         now: Duration,
     ) -> Option<Duration> {
+        // While there are untried events to probe with, no event needs to be dead-lettered.
         if let (Class::Untried, Some(impasse)) = (class, self.impasse()) {
             impasse.postpone(now);
         }
@@ -129,13 +138,14 @@ impl Breaker {
         let blames_receiver =
             class == Class::Untried || self.last_success.is_none_or(|at| at + HEALTHY_FOR < now);
         if blames_receiver {
-            let (_, keys) = self.streak.get_or_insert((now, BTreeSet::new()));
+            let Streak { keys, .. } =
+                self.streak.get_or_insert(Streak { began: now, keys: BTreeSet::new() });
             if keys.len() < FAILING_KEYS {
                 keys.insert(key.clone());
             }
         }
 
-        let (began, keys) = self.streak.as_ref()?;
+        let Streak { began, keys } = self.streak.as_ref()?;
         let should_open = keys.len() == FAILING_KEYS || (gone && blames_receiver);
         if now < at_least_until || !should_open {
             return None;
@@ -160,7 +170,8 @@ impl Breaker {
             let backoff = Duration::from_millis(
                 (first_millis << probes.failed.min(MAX_DOUBLINGS)).min(longest_millis),
             );
-            probes.next = probes.next.max(now.min(started + QUICK_PROBE) + backoff);
+            let backoff_start = now.min(started + QUICK_PROBE);
+            probes.next = probes.next.max(backoff_start + backoff);
             probes.failed = probes.failed.wrapping_add(1);
         }
     }

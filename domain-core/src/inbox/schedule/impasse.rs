@@ -13,6 +13,8 @@ use std::time::Duration;
 const FIRST_WAIT: Duration = Duration::from_secs(30);
 const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
+/// The wait until the next event may be given up. It restarts as long as there are *untried*
+/// events, which have had no attempt yet. Times are durations since any fixed origin.
 #[derive(Debug)]
 pub(super) struct Impasse {
     /// When the circuit opened, an untried event last failed, or an event was last given up.
@@ -44,6 +46,7 @@ impl Impasse {
         self.key.take_if(|_| is_reached)
     }
 
+    /// Records that an event of `key` was given up, and starts a longer wait.
     pub(super) fn given_up(&mut self, key: &KeyId, now: Duration) {
         self.since = now;
         self.wait = (self.wait * 2).min(LONGEST_WAIT);

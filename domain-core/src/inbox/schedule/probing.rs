@@ -1,8 +1,10 @@
 //! Schedules probes, the trial requests of an open circuit breaker: when one starts, which key it
 //! takes, and when its event is given up (dead-lettered) so that the key's next event can be tried.
 //!
-//! A request's `Class` is untried or retry, and each class is probed separately. The *impasse* is
-//! the wait after which an open circuit with no untried event gives one up.
+//! The scheduler buffers Kafka records by key, and sends them to a *receiver*, which is a handler
+//! or a webhook. A `Task` is one attempt. Its `Class` says whether it is the record's first
+//! (untried) or a retry, and each class is probed separately. The *impasse* is the wait after which
+//! an open circuit with no untried event gives one up. Times are durations since a fixed origin.
 //!
 //! Invariant: no probe is cancelled, or a slow receiver could never succeed.
 
@@ -24,7 +26,8 @@ impl<T> Scheduler<T> {
     /// Whether a later record of the task's key is buffered.
     pub fn has_successor(&self, task: &Task<T>) -> bool {
         let queues = self.keys.get(&task.key).into_iter().flat_map(|key| &key.queues);
-        // After a restart, a stored record and earlier ones may be fetched again.
+        // Compare offsets, because after a restart the buffer may also have the task's own record
+        // and earlier ones, fetched again from the broker.
         queues.flatten().any(|entry| entry.offset > task.entry.offset)
     }
 
@@ -46,24 +49,29 @@ impl<T> Scheduler<T> {
         true
     }
 
-    /// `None` if the class is not limited to probes.
+    /// The backoff state of the class's probes, or `None` if the class may run at full speed. That
+    /// is the case while the circuit is closed, and with one exception while it is open.
     ///
     /// Probes reach only buffered records, so a run of poison messages that fills the buffer would
     /// hide the healthy events behind it. A receiver that rejects is not overloaded, so such a run
-    /// is attempted once at full speed. The storage limit bounds these attempts.
+    /// is attempted once at full speed. Each failed record is stored in the database, so the limit
+    /// on stored records bounds these attempts.
     pub(super) fn probes(&self, class: Class) -> Option<Probes> {
-        let crowded = |partition: &Partition| {
+        let probes = self.breaker.probes(class)?;
+
+        let needs_draining = |partition: &Partition| {
             let (records, bytes) = partition.buffered[Origin::Fetched as usize];
-            partition.overflow.is_empty()
-                && (partition.is_crowded
-                    || records > BUFFER_RECORDS / 2
-                    || bytes > BUFFER_BYTES / 2)
+            // `overflow` has the records that found the database's storage full.
+            let can_store_failures = partition.overflow.is_empty();
+            // `is_crowded` says that the caller's memory limit keeps further records out.
+            let is_filling_up =
+                partition.is_crowded || records > BUFFER_RECORDS / 2 || bytes > BUFFER_BYTES / 2;
+            can_store_failures && is_filling_up
         };
-        self.breaker.probes(class).filter(|_| {
-            class == Class::Retry
-                || self.last_failure != Some(FailureKind::Rejected)
-                || !self.partitions.values().any(crowded)
-        })
+        let runs_at_full_speed = class == Class::Untried
+            && self.last_failure == Some(FailureKind::Rejected)
+            && self.partitions.values().any(needs_draining);
+        (!runs_at_full_speed).then_some(probes)
     }
 
     /// The index of the next probe among the ready keys of its class.
@@ -75,6 +83,7 @@ impl<T> Scheduler<T> {
             Class::Untried if probes.failed.is_multiple_of(2) => ready - 1,
             // `draw` returns a random number.
             Class::Untried => self.draw() as usize % ready,
+            // Stay on the key whose event was last given up, or else take the first key.
             Class::Retry => self
                 .breaker
                 .impasse()
@@ -85,10 +94,12 @@ impl<T> Scheduler<T> {
     }
 
     /// When a probe may start beside the requests in flight.
-    /// At this pace the free slots last until the first times out.
+    /// Probes are spread evenly over the attempt timeout, so that hanging requests cannot use up
+    /// the concurrency limit before the first of them times out.
     pub(super) fn next_parallel_probe(&self) -> Duration {
         let slots = u32::try_from(self.concurrency()).unwrap_or(u32::MAX);
         let interval = self.policy.attempt_timeout.unwrap_or_default() / slots;
+        // `starts` has the start times of a partition's tasks in flight, in order.
         let starts = self.partitions.values().filter_map(|partition| partition.starts.back());
         let newest = starts.max().copied().unwrap_or_default();
         newest.saturating_add(interval.max(HANGS_AFTER))

@@ -8,6 +8,9 @@
 //! Invariant: only successes raise the limit, and it is reduced only if the receiver has accepted
 //! something since the previous reduction. A receiver that throttles everything is left to the
 //! circuit breaker.
+//!
+//! The *receiver* is a handler or webhook, and a *task* is one request to it for a Kafka record.
+//! Times are durations since any fixed origin.
 
 use super::task::KeyId;
 use super::throttled_keys::ThrottledKeys;
@@ -91,12 +94,14 @@ impl AdaptiveRate {
         blocking.map_or(Duration::ZERO, |started| *started + LONGEST_STALL)
     }
 
+    /// Records the end of the task that began at `started`, whatever its result.
     pub(super) fn finished(&mut self, started: Duration) {
         if let Ok(index) = self.in_flight.binary_search(&started) {
             self.in_flight.remove(index);
         }
     }
 
+    /// Records a task's start. It also forgets stalled tasks, and lifts a limit that has expired.
     pub(super) fn started(&mut self, now: Duration) {
         let old = self.in_flight.partition_point(|at| *at + LONGEST_STALL <= now);
         self.in_flight.drain(..old);
@@ -104,6 +109,7 @@ impl AdaptiveRate {
         self.limit.take_if(|limit| limit.reduced_at + LIFTED_AFTER <= now);
     }
 
+    /// Records a success: updates the latency and the recent responses, and raises the limit.
     pub(super) fn succeeded(&mut self, key: &KeyId, started: Duration, now: Duration) {
         self.keys.accepted(key);
         let took = now.saturating_sub(started);
@@ -137,7 +143,8 @@ impl AdaptiveRate {
         }
     }
 
-    /// Records a throttled request. `pause` is its `Retry-After`, or zero.
+    /// Records a throttled request, and returns its presumed cause.
+    /// `pause` is its `Retry-After`, or zero.
     pub(super) fn throttled(
         &mut self,
         key: &KeyId,
@@ -169,6 +176,8 @@ impl AdaptiveRate {
             return;
         }
 
+        // The successes of one window estimate the receiver's capacity. The clamp keeps a single
+        // poor window from lowering the limit by more than two reductions.
         let accepted = self.successes.len() as f64;
         let sustainable = self.limit.map_or(accepted, |limit| {
             accepted.clamp(limit.per_second * DECREASE, limit.per_second)

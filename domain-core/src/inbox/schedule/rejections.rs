@@ -1,8 +1,8 @@
-//! Tells whether the receiver's rejections can be trusted.
+//! Tells whether the rejections of a receiver (a handler or webhook) can be trusted.
 //!
 //! A poison message is rejected every time. If the receiver accepts an event that it had rejected,
 //! as when only some of its replicas are broken, its rejections are no reason to give an event up
-//! early.
+//! (dead-letter it) early. Times are durations since any fixed origin.
 
 use super::task::KeyId;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ const TRACKED_KEYS: usize = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
     /// The offset of each key's first event, if that was rejected and will be retried.
-    /// An operator may skip it meanwhile.
+    /// An operator may skip it meanwhile, so the key's next success may be of another offset.
     pending: BTreeMap<KeyId, i64>,
     distrusted_until: Duration,
 }
@@ -37,6 +37,7 @@ impl Rejections {
         self.pending.remove(key);
     }
 
+    /// Records a success. If the same event was rejected before, rejections become distrusted.
     pub(super) fn accepted(&mut self, key: &KeyId, offset: i64, now: Duration) {
         if self.pending.remove(key) == Some(offset) {
             self.distrusted_until = now + DISTRUST_FOR;

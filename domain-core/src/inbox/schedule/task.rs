@@ -1,4 +1,7 @@
 //! The inputs and results of the scheduler that delivers a subscription's keys in parallel.
+//!
+//! The scheduler sends Kafka records to a *receiver*, which is a handler or a webhook. A failed
+//! record is *stored* in the database for its retries, so that the consumer's offset can move on.
 
 use super::Retry;
 use std::time::Duration;
@@ -20,7 +23,7 @@ pub(super) enum Class {
 /// Where a record was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// From the database. Its offset has passed already.
+    /// From the database. The consumer's offset is already past it.
     Stored,
     /// From the broker.
     Fetched,
@@ -58,7 +61,7 @@ pub struct Task<T> {
 /// The decision about a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
-    /// `None` if the event is to be held or dead-lettered.
+    /// `None` if the event is to be held for an operator, or dead-lettered.
     pub retry: Option<Retry>,
     /// Set if the circuit has just opened: the receiver has been failing for this long.
     pub outage: Option<Duration>,

@@ -17,7 +17,8 @@ use std::path::PathBuf;
 pub struct Configuration {
     /// The brokers, the login and the request timeout.
     pub connection: Connection,
-    /// The folder of locked contracts that the event types were compiled against.
+    /// The folder with the contracts and their lock file, which the event types were compiled
+    /// against.
     pub contracts: PathBuf,
     /// The destinations that may be published to.
     pub destinations: Vec<Destination>,
@@ -26,7 +27,7 @@ pub struct Configuration {
 }
 
 /// A destination and its topic.
-/// If the relay sends to it too, use the values from the relay's profile.
+/// If the outbox relay sends to it too, use the values from its profile, `countersign.toml`.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Destination {
@@ -169,6 +170,7 @@ impl Configuration {
             connection: self.connection,
             destinations,
             buffer_bytes: kafka::Configuration::BUFFER_BYTES,
+            // No provisioning evidence is checked against the cluster.
             evidence: None,
         };
         options.compression = self.compression;

@@ -79,9 +79,12 @@ pub enum Error {
 #[derive(Clone)]
 pub struct BestEffort(Option<Arc<Enabled>>);
 
+/// The state of a publisher that is not disabled.
 struct Enabled {
     kafka: Kafka,
+    /// The topic settings of each contract, which is a versioned event type with a JSON Schema.
     routes: Routes,
+    /// The attempts by destination and outcome.
     outcomes: Family<[(&'static str, String); 2], Counter>,
     registry: Registry,
 }
@@ -149,6 +152,8 @@ impl BestEffort {
         let contract = E::contract();
         let version = contract.version().unsigned_abs();
         let route = enabled.route(contract)?;
+
+        // Validate the payload, and then the metadata.
         let (payload, schema_sha256) = contract.payload(event).map_err(invalid)?;
         if Some(schema_sha256) != route.schema_identity.as_deref() {
             return Err(unusable(
@@ -162,6 +167,8 @@ impl BestEffort {
         let metadata = normalized.as_ref().unwrap_or(metadata);
         metadata.check(route.tenants).map_err(invalid)?;
 
+        // Build the record as the outbox would: the envelope is the JSON document with the metadata
+        // and the payload. Best-effort events are unordered, so their sequence and index are 0.
         let event_id =
             metadata.event_id.clone().unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
         let occurred_at = now_in_envelope_format()?;

@@ -62,6 +62,9 @@ async fn main() {
     let has_flag = |word: &str| std::env::args().any(|argument| argument == word);
     let quick = has_flag("--quick");
     let events = if quick { 2_000 } else { 100_000 };
+
+    // The fixture is a new topic and database. Its handler inserts a row into the table `effect`
+    // for each event, and `order` sends one event of an aggregate.
     let fixture = ConsumerFixture::new().await;
     for sequence in 1..=events / AGGREGATES {
         for aggregate in 0..AGGREGATES {
@@ -151,6 +154,7 @@ async fn await_rate(events: u32, count_applied: impl Fn() -> u64) -> f64 {
     }
 }
 
+/// The rate of Countersign's deduplicating consumer, with up to `batch` events per transaction.
 async fn inbox(fixture: &ConsumerFixture, events: u32, round: u32, batch: usize) -> f64 {
     let mut configuration = fixture.configuration();
     // A new group reads the topic from its start.
@@ -225,7 +229,8 @@ fn spawn_bare_consumer(
 
             let mut tx = pool.begin().await.unwrap();
             for event in &batch {
-                // The same statement as in the fixture's handler.
+                // The same statement as in the fixture's handler. The table `bad`, in which tests
+                // list the events that must fail, is empty here.
                 let insert = "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
                  WHERE NOT EXISTS (SELECT FROM bad WHERE event_id = $1)";
                 let insert = sqlx::query(insert)

@@ -1,4 +1,7 @@
 //! A consumer's handlers, adapted to the signature that the inbox calls.
+//!
+//! The inbox deduplicates events. It passes a [`Handler`] its transaction and a `Raw` event, whose
+//! payload is still JSON, and gets the transaction back. A *contract* is a versioned event type.
 
 use crate::{Error, Received, Transaction};
 use application_core::SendHandler;
@@ -106,6 +109,7 @@ impl Registered {
             async move {
                 match handler.start(&mut tx, event).await {
                     Ok(()) => Ok(tx),
+                    // The error is adjusted if the handler has ended the transaction.
                     Err(error) => Err(guard::explain_failure(&mut tx, error).await),
                 }
             }

@@ -1,5 +1,6 @@
-//! Suggests what a misspelled contract or version was meant to be. `golden/hints.json` has the
-//! texts that all the libraries share.
+//! Suggests what a misspelled contract (event type) or version was meant to be, from the names of
+//! the schema files, `NAME.vVERSION.schema.json`. `golden/hints.json` has the texts that the client
+//! libraries of all languages share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,13 +32,16 @@ fn parse(file: &str) -> Option<(String, u32)> {
 
 /// The Levenshtein distance. Every user compiles this crate, so it takes no dependency for that.
 fn edit_distance(left: &str, right: &str) -> usize {
+    // `row[n]` is the distance between the part of `left` read so far and `n` bytes of `right`.
     let mut row = Vec::from_iter(0..=right.len());
     for character in left.bytes() {
         let previous = row.clone();
         row[0] += 1;
         for (index, other) in right.bytes().enumerate() {
             let replaced = previous[index] + usize::from(character != other);
-            row[index + 1] = replaced.min(row[index].min(previous[index + 1]) + 1);
+            let inserted = row[index] + 1;
+            let deleted = previous[index + 1] + 1;
+            row[index + 1] = replaced.min(inserted).min(deleted);
         }
     }
     row[right.len()]

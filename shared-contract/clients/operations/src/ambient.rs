@@ -1,5 +1,6 @@
 //! Implements the NATS executor's `Clock`, `Timer` and `Observer` traits with the system clock,
-//! tokio and `tracing`.
+//! tokio and `tracing`. The executor runs *operations*, which send requests to *peers* over NATS
+//! and gather their results.
 
 use application_core::clock::{Clock, Timer};
 use application_core::error_chain;
@@ -36,7 +37,7 @@ impl Timer for ProcessTime {
     }
 }
 
-/// The wall clock, which sets the in-memory store's clock once.
+/// The wall clock in Unix milliseconds. The in-memory store reads it once, as its starting time.
 pub(crate) fn epoch_ms() -> u64 {
     let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
@@ -46,7 +47,8 @@ pub(crate) fn epoch_ms() -> u64 {
 #[derive(Default)]
 pub(crate) struct Log {
     failures: Recent,
-    /// Separate, so that a faulty peer cannot crowd out the failures.
+    /// The messages about invalid or ignored results. They have their own limit, so that a faulty
+    /// peer cannot crowd out the executor's failures.
     results: Recent,
 }
 

@@ -1,6 +1,9 @@
 //! Verifies and holds the *evidence*: a signed statement that NATS permissions let only the right
 //! peer publish to each result subject. Without it, any client could answer for any peer. It can be
 //! replaced while the executor runs.
+//!
+//! The *executor* runs *operations*, which send requests to *peers* over NATS, and count the peers'
+//! results as votes.
 
 use application_core::nats::Error;
 use application_core::nats::ports::Evidence;
@@ -41,6 +44,7 @@ pub enum Attestation {
 pub(crate) struct CurrentEvidence {
     /// The application's loaded contracts, which say what the evidence must cover.
     runtime: Runtime,
+    /// The prefix of this connection's NATS reply subjects, against which evidence is verified.
     inbox_prefix: Option<String>,
     state: RwLock<State>,
 }
@@ -67,6 +71,7 @@ impl CurrentEvidence {
         current
     }
 
+    /// Verifies an attestation and puts the result in force, even if it is invalid.
     pub(crate) fn replace(&self, attestation: &Attestation) {
         let state = match attestation {
             Attestation::Missing => State::Without(WithoutEvidence::Refuse),
@@ -116,7 +121,9 @@ impl CurrentEvidence {
             return Ok(None);
         }
 
-        self.request_reply("", now_ms).map_err(Error::Evidence)?;
+        // This check fails for missing, invalid or expired evidence, whichever operation it names.
+        let any_operation = "";
+        self.request_reply(any_operation, now_ms).map_err(Error::Evidence)?;
         let State::Verified(evidence) = &*self.state.read().unwrap_or_else(PoisonError::into_inner)
         else {
             return Ok(None);

@@ -4,7 +4,8 @@
 //!
 //! A *bundle* is a directory of AsyncAPI contracts. An *operation* is one run of an interaction or
 //! a pipeline: it sends requests to *peers* and gathers their results. *Evidence* is a signed
-//! statement that NATS permissions keep one peer from answering for another.
+//! statement that NATS permissions keep one peer from answering for another. An *adapter* is a
+//! named function that a contract refers to, for example to select peers or to combine results.
 //!
 //! ```no_run
 //! use countersign_operations::{Attestation, Config, Invocation, Operations, Store};
@@ -193,6 +194,7 @@ impl Operations {
             connection.check_version().map_err(OpenError::ServerVersion)?;
         }
 
+        // Take what the executor needs from the bundle, before `runtime` moves into the evidence.
         let contract = runtime.contract().clone();
         let schemas = runtime.schemas();
         let mismatches = runtime.aggregation_mismatches().clone();
@@ -225,18 +227,21 @@ impl Operations {
         let built_in_aggregators = setup.adapters.aggregators.clone();
         customize(&mut setup);
 
-        // An interaction cannot run if the built-in aggregator of its results does not fit its
-        // schemas. The application may have replaced that aggregator with one that does.
-        let mut executor = Executor::new(setup.clone());
-        for (name, reason) in &mismatches {
+        // An aggregator combines the peers' results into one value. `mismatches` has each
+        // interaction whose schemas the built-in aggregator does not fit, with the reason. Such an
+        // interaction cannot run, unless `customize` has replaced that aggregator.
+        let uses_built_in_aggregator = |name: &String| {
             let interaction = setup.contract.interactions.get(name);
             let aggregator = interaction
                 .and_then(|interaction| interaction.aggregation.as_ref())
                 .and_then(|aggregation| setup.adapters.aggregators.get(&aggregation.version));
-            let is_built_in = aggregator.is_some_and(|aggregator| {
+            aggregator.is_some_and(|aggregator| {
                 built_in_aggregators.values().any(|built_in| Arc::ptr_eq(built_in, aggregator))
-            });
-            if is_built_in {
+            })
+        };
+        let mut executor = Executor::new(setup.clone());
+        for (name, reason) in &mismatches {
+            if uses_built_in_aggregator(name) {
                 executor.set_unrunnable(name, reason);
             }
         }

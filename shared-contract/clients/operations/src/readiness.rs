@@ -3,6 +3,10 @@
 //!
 //! An operation sends requests to *peers* over NATS, and reads their results. Each peer reads its
 //! requests through a JetStream consumer of its own, and the executor has result consumers.
+//!
+//! The `Contract` describes this traffic. Its *interactions* are the kinds of operation, its
+//! *senders* publish, and its *receivers* read. An `Address` is a channel's subject template, such
+//! as `crew.{peer}.ask`, in which each parameter has a *domain* of allowed values.
 
 use application_core::Cause;
 use application_core::nats::definition::{Address, Consumer, Contract, Receiver, Token};
@@ -117,6 +121,7 @@ impl State {
         let next = consumers.iter().cycle().skip(start);
         for consumer in next.take(PEERS_PER_CHECK.min(consumers.len())) {
             self.position += 1;
+            // A failed lookup proves nothing, so the earlier results stand.
             let Ok(presence) = connection.presence(consumer).await else {
                 break;
             };
@@ -181,6 +186,7 @@ async fn check_subjects(connection: &Connection, contract: &Contract) -> Result<
             continue;
         };
 
+        // A stream that copies from other streams need not list the consumed subjects itself.
         let consumed = channels.consumed.iter().filter(|_| !capture.copies);
         for address in channels.acknowledged.iter().chain(consumed) {
             if let Some(subject) = missed_subject(address, &capture.subjects) {
@@ -234,7 +240,7 @@ fn missed_subject(address: &Address, subjects: &[String]) -> Option<String> {
     pattern.ok()?.missed_by(subjects)
 }
 
-/// The operations that receive the results and cancellation results of durable interactions.
+/// The receivers of the results and cancellation results of durable interactions.
 fn result_receivers(contract: &Contract) -> impl Iterator<Item = &Receiver> {
     let interactions = contract.interactions.values();
     interactions
@@ -247,7 +253,7 @@ fn result_receivers(contract: &Contract) -> impl Iterator<Item = &Receiver> {
         })
 }
 
-/// The request consumers of the groups' members, and of the peers that the contract lists as
+/// The request consumers of the configured `peers`, and of the peers that the contract lists as
 /// the values of a subject parameter.
 fn peer_consumers(contract: &Contract, peers: &BTreeSet<String>) -> BTreeSet<Consumer> {
     let mut consumers = BTreeSet::new();
@@ -264,6 +270,7 @@ fn peer_consumers(contract: &Contract, peers: &BTreeSet<String>) -> BTreeSet<Con
         let filter = request.address.filter();
         let peers =
             listed.flatten().chain(peers).filter(|peer| domain_core::subject::is_token(peer));
+        // The filter has `*` for each parameter. `of` names the consumer of one peer's subject.
         consumers.extend(peers.map(|peer| consumer.of(&filter.replace('*', peer))));
     }
     consumers

@@ -42,8 +42,9 @@ pub enum Error {
     Panicked,
 }
 
-/// Runs a profile until `stop` completes, and then waits up to 25 seconds for the batches in
-/// flight. Dropping the future stops the relay in the same way, in the background.
+/// Runs a profile (a configuration file) until `stop` completes, and then waits up to 25 seconds
+/// for the batches in flight. Dropping the future stops the relay in the same way, in the
+/// background.
 ///
 /// The relay has its own threads, so a handler that blocks your runtime does not delay events.
 ///
@@ -52,6 +53,7 @@ pub enum Error {
 /// for it to end.
 pub async fn run(profile: impl Into<PathBuf>, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let profile = profile.into();
+    // Nothing is sent on this channel. Dropping `running` tells the relay to stop.
     let (running, stopped) = watch::channel(());
     let (report, mut ended) = oneshot::channel();
     let serve = move || -> Result<(), Error> {
@@ -73,5 +75,6 @@ pub async fn run(profile: impl Into<PathBuf>, stop: impl Future<Output = ()>) ->
             ended.await
         }
     };
+    // The thread drops `report` without a result only if it panics.
     result.unwrap_or(Err(Error::Panicked))
 }

@@ -31,6 +31,8 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
         default(info);
     }));
 
+    // `TestApp` is a directory with a `countersign.toml`, for a new database and topic. The relay
+    // runs in this process, so it reads the database's URL from a file instead of the environment.
     let app = TestApp::ready().await;
     let secret = app.path().join("database");
     std::fs::write(&secret, &app.url).unwrap();
@@ -55,7 +57,7 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
     query_column(&app, schedule).await;
     app.records(4).await;
 
-    // The reconciliation job creates this row.
+    // The job that compares the outbox with its topic runs too, because it creates this row.
     await_row_count(&app, "outbox_account", 1).await;
 
     // A graceful stop gives up the worker's lease.
@@ -84,7 +86,8 @@ async fn a_stuck_job_is_an_error_that_its_host_survives() {
         return;
     }
 
-    // Only the qualification build can inject faults. The limits shorten the watchdog's wait.
+    // Only a build with test hooks (the qualification build) reads the fault file. The two limits
+    // shorten the time after which the watchdog reports a job as stuck.
     testkit::require_qualification();
     let app = TestApp::ready().await;
     let mut host = Command::new(std::env::current_exe().unwrap());

@@ -1,4 +1,5 @@
-//! Compares an application's contracts with the published ones.
+//! Compares an application's contracts (versioned event types with a JSON Schema) with those that
+//! are *published*, which means stored in the database.
 
 use crate::{Contract, Outbox, hint};
 use shared_contract::findings::Findings;
@@ -48,6 +49,9 @@ impl Outbox {
                 .fetch_one(database)
                 .await
                 .map_err(CheckError::Database)?;
-        Findings(findings.lines().map(str::to_owned).collect()).or(()).map_err(CheckError::Mismatch)
+
+        // The function returns one line for each mismatch.
+        let findings = Findings(findings.lines().map(str::to_owned).collect());
+        if findings.0.is_empty() { Ok(()) } else { Err(CheckError::Mismatch(findings)) }
     }
 }

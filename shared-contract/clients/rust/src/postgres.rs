@@ -18,7 +18,8 @@ const UNIQUE_VIOLATION: &str = "23505";
 const APPEND: &str = "SELECT countersign.append($1, $2, $3, $4, $5, $6, $7, \
      timestamptz 'epoch' + $8::bigint * interval '1 microsecond', $9, $10, $11, $12, $13, $14)";
 
-/// Times are converted as in `APPEND`, and `$2` holds those of the events in `$1`.
+/// `$1` is a JSON array of events, and `$2` has their times in the same order, in microseconds
+/// since the Unix epoch. The statement adds each time to its event as `occurred_at`.
 const APPEND_MANY: &str = "SELECT countersign.append_many(coalesce(json_agg(event || jsonb_build_object( \
          'occurred_at', timestamptz 'epoch' + ($2::bigint[])[place] * interval '1 microsecond') ORDER BY place), '[]')) \
      FROM jsonb_array_elements($1::text::jsonb) WITH ORDINALITY AS batch (event, place)";
@@ -49,6 +50,7 @@ impl Handle for sqlx::Transaction<'_, Postgres> {
     }
 }
 
+/// Implements [`Writer`] for each [`Handle`].
 macro_rules! writer {
     ($($connection:ty)*) => {$(
         impl Writer for $connection {
@@ -114,8 +116,8 @@ async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Re
     query.execute(connection).await.map(drop).map_err(|error| {
         // The message says which event of the batch was rejected, and the detail says why.
         let message = error.as_database_error().map(DatabaseError::message);
-        let position = message.unwrap_or_default().to_owned();
-        refusal(error).prefixed(position)
+        let which_event = message.unwrap_or_default().to_owned();
+        refusal(error).prefixed(which_event)
     })
 }
 

@@ -5,6 +5,9 @@
 //! the transaction from committing. That needs `PRAGMA foreign_keys`, which `sqlx` enables; without
 //! it every append is rejected.
 //!
+//! A *contract* is a versioned event type, which must be *published* (stored in this database). A
+//! *finding* is one reason for rejecting an event.
+//!
 //! A transaction that reads before it writes should begin with `BEGIN IMMEDIATE`.
 
 use crate::statement::epoch_micros;
@@ -34,6 +37,7 @@ const CONTRACT: &str = "SELECT c.destination, c.aggregate_type, c.schema_sha256,
      FROM pragma_foreign_keys LEFT JOIN outbox_contract c ON c.contract_id = $1 AND c.payload_version = $2 \
      LEFT JOIN outbox_destination d ON d.destination = c.destination";
 /// `lane` is the relay's queue for the event. `vouched` means that the payload was validated.
+/// `partition_key_text` is the aggregate's ordering key, and the view `outbox_clock` has the time.
 const APPEND: &str = "INSERT INTO outbox_event (position, aggregate_sequence, created_at, aggregate_event_index, lane, \
          payload_version, vouched, contract_id, event_id, partition_key_text, traceparent, tracestate, \
          envelope_sha256, envelope_bytes) \
@@ -80,8 +84,9 @@ async fn insert_guard(connection: &mut SqliteConnection) -> Result<i64, sqlx::Er
 /// (the JSON document with the payload and its metadata), and inserts it.
 async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result<(), Error> {
     let occurred_at = event.occurred_at.map(|at| epoch_micros(at).div_euclid(1000));
-    let gate = sqlx::query(ALLOCATE_POSITION).bind(occurred_at).fetch_one(&mut *connection).await?;
-    if gate.try_get("frozen")? {
+    let control_row =
+        sqlx::query(ALLOCATE_POSITION).bind(occurred_at).fetch_one(&mut *connection).await?;
+    if control_row.try_get("frozen")? {
         return Err(Error::Frozen);
     }
 
@@ -99,7 +104,7 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         return Err(Error::Refused(Findings(findings)));
     }
 
-    let position = gate.try_get("position")?;
+    let position = control_row.try_get("position")?;
     let aggregate_type = published.try_get("aggregate_type")?;
     let envelope = Envelope {
         event_id: event.event_id,
@@ -110,27 +115,30 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         aggregate_id: event.aggregate_id.into(),
         sequence: event.sequence.unwrap_or(position),
         index: event.index,
-        occurred_at: gate.try_get("occurred_at")?,
+        occurred_at: control_row.try_get("occurred_at")?,
         correlation_id: event.correlation_id.unwrap_or(event.event_id),
         causation_id: event.causation_id,
         tenant_id: event.tenant_id,
         payload: event.payload,
     };
 
+    // All events of an aggregate get the same key. Those without a tenant hash a reserved name.
     let scope = event.tenant_id.unwrap_or(SYSTEM_SCOPE);
     let key = PartitionKey::derive(scope, destination, aggregate_type, event.aggregate_id);
     let document = envelope.write().into_bytes();
     check_size(&document, published.try_get("maximum_envelope_bytes")?)?;
 
     let (traceparent, tracestate) = trace::normalize(event.traceparent, event.tracestate);
+    // SQLite has one lane. An event joins it only if the relay is the system that publishes.
+    let lane = control_row.try_get::<bool, _>("ours")?.then_some(0);
+    let is_payload_validated = event.schema_sha256.is_some();
     let insert = sqlx::query(APPEND)
         .bind(position)
         .bind(envelope.sequence)
         .bind(event.index)
-        // An event goes to lane 0 if the relay publishes, and otherwise to none.
-        .bind(gate.try_get::<bool, _>("ours")?.then_some(0))
+        .bind(lane)
         .bind(version)
-        .bind(event.schema_sha256.is_some())
+        .bind(is_payload_validated)
         .bind(id)
         .bind(event.event_id)
         .bind(key.as_str())
@@ -186,10 +194,10 @@ fn validate(
     let payload = json::read(event.payload.as_bytes(), usize::MAX);
     // Whether each rule is met, and its finding if it is not.
     let rules = [
-        (published.try_get("foreign_keys")?, CONNECTION),
-        (payload.is_ok_and(|payload| payload.is_object()), PAYLOAD),
-        (occurred_at.is_none_or(|at| YEARS.contains(&at)), OCCURRED_AT),
-        (matches_published_schema(event, published)?, SCHEMA),
+        (published.try_get("foreign_keys")?, FOREIGN_KEYS_FINDING),
+        (payload.is_ok_and(|payload| payload.is_object()), PAYLOAD_FINDING),
+        (occurred_at.is_none_or(|at| YEARS.contains(&at)), YEAR_FINDING),
+        (matches_published_schema(event, published)?, SCHEMA_FINDING),
     ];
 
     let tenants: Option<&str> = published.try_get("tenants")?;
@@ -226,11 +234,11 @@ fn matches_published_schema(
     })
 }
 
-const CONNECTION: &str = "connection: foreign keys must be enabled (PRAGMA foreign_keys = ON), or the transaction \
+const FOREIGN_KEYS_FINDING: &str = "connection: foreign keys must be enabled (PRAGMA foreign_keys = ON), or the transaction \
     could commit after a rejected event";
-const PAYLOAD: &str = "payload: must be a well-formed JSON object without duplicate keys, NUL characters or unpaired surrogates";
-const OCCURRED_AT: &str = "occurred_at: the year must be between 1 and 9999";
-const SCHEMA: &str = "schema_sha256: does not match the published schema";
+const PAYLOAD_FINDING: &str = "payload: must be a well-formed JSON object without duplicate keys, NUL characters or unpaired surrogates";
+const YEAR_FINDING: &str = "occurred_at: the year must be between 1 and 9999";
+const SCHEMA_FINDING: &str = "schema_sha256: does not match the published schema";
 
 fn field_error<T>(field: &str, parsed: Result<T, IdentityError>) -> Option<String> {
     parsed.err().map(|error| format!("{field}: {error}"))

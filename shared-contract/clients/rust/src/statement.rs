@@ -5,12 +5,15 @@ use serde_json::Value;
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+/// `$1` is a JSON object with the [`arguments`], and with `occurred_at` in microseconds since the
+/// Unix epoch.
 const APPEND: &str = "SELECT countersign.append(contract, aggregate_id, payload, sequence, event_index, version, event_id, \
          timestamptz 'epoch' + occurred_at * interval '1 microsecond', correlation_id, causation_id, traceparent, tracestate, \
          tenant_id, schema_sha256) \
      FROM json_to_record($1::text::json) AS event (contract text, aggregate_id text, payload text, sequence bigint, \
          event_index integer, version integer, event_id text, occurred_at bigint, correlation_id text, causation_id text, \
          traceparent text, tracestate text, tenant_id text, schema_sha256 text)";
+/// Always fails, which aborts the transaction. `$1` is the reason.
 pub(crate) const REFUSE: &str = "SELECT countersign.refuse($1::text)";
 
 /// An append that any PostgreSQL driver can run: one SQL statement with one text parameter.
@@ -35,7 +38,9 @@ pub(crate) const REFUSE: &str = "SELECT countersign.refuse($1::text)";
 #[derive(Clone)]
 #[must_use = "nothing is appended until the statement is run"]
 pub struct Statement {
+    /// The event as JSON, or the reasons for its rejection.
     parameter: String,
+    /// An error if the event is invalid, which selects `REFUSE` instead of `APPEND`.
     event_id: Result<String, Findings>,
 }
 

@@ -1,4 +1,7 @@
 //! A command as its handler sees it.
+//!
+//! A client submits a command to a *session*, which has a JSON state and a history of *updates*.
+//! The service *admits* the command by saving it, runs its handler, and records the *outcome*.
 
 use crate::{Error, InvalidOutput, Principal};
 use application_core::sessions::Execution;
@@ -79,6 +82,7 @@ impl<Input> Command<Input> {
     }
 }
 
+/// Serializes a handler's value. `what` names it in the error, which never quotes the value.
 pub(crate) fn to_value(what: &str, value: impl Serialize) -> Result<Value, InvalidOutput> {
     let value = serde_json::to_value(value);
     value.map_err(|_| InvalidOutput::new(format!("{what}: it cannot be serialized as JSON")))

@@ -28,7 +28,9 @@ const CONNECTIONS: u32 = 8;
 /// A service's sessions. Clones share their connections.
 #[derive(Clone)]
 pub struct Service {
+    /// Answers clients' requests, and saves (admits) their commands.
     host: Host,
+    /// Runs the saved commands.
     worker: Worker,
     limits: SessionLimits,
 }
@@ -134,6 +136,9 @@ impl Builder {
     /// Lists every invalid actor and setting.
     pub fn build(self) -> Result<Service, ConfigurationError> {
         let mut findings = self.check_settings();
+
+        // `register` validates an actor, adds its handlers to `handlers` for the worker, and
+        // returns the part that the host needs. `calls` tracks the handlers that are running.
         let mut handlers = BTreeMap::new();
         let calls = RunningCalls::default();
         let mut actors: Vec<Arc<dyn sessions::Actor>> = Vec::new();
@@ -151,6 +156,8 @@ impl Builder {
             return Err(ConfigurationError(findings));
         }
 
+        // The worker has one slot for each concurrent command. The store shares the slots, so that
+        // it can hand a new command directly to this process's worker.
         let slots = Arc::new(ActiveSlots::default());
         let store = PostgresSessions::new(&self.database, self.concurrency)
             .with_handler_timeout(self.timeout)
@@ -163,8 +170,10 @@ impl Builder {
             timer: Arc::new(TokioTimer),
         };
 
+        let no_declared_sessions = [];
         Ok(Service {
-            host: Host::new(Arc::new(self.database), []).with_actors(store.clone(), actors),
+            host: Host::new(Arc::new(self.database), no_declared_sessions)
+                .with_actors(store.clone(), actors),
             worker: Worker {
                 store,
                 executor: Arc::new(executor),
@@ -195,8 +204,8 @@ impl Service {
         Builder::new(pool, handlers_use_pool)
     }
 
-    /// The `source` of every reply and update, which clients are configured with. Calling it at
-    /// startup also checks the schema and the database user's role.
+    /// The service's identity: the `source` of every reply and update, which clients are configured
+    /// with. Calling it at startup also checks the schema and the database user's role.
     ///
     /// # Errors
     /// The database is unavailable or not set up.

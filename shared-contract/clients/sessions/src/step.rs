@@ -96,6 +96,8 @@ impl UserStep {
             let function = function.clone();
             async move {
                 let result = function.start(&mut tx, command).await;
+                // The error leaves the `match` before the next `await`, because `O` need not be
+                // `Send`. `None` means that the function reported no effect.
                 let error = match result.map(effect) {
                     Ok(Effect::Completed(output)) => return Ok(Evidence::Completed(tx, output)),
                     Ok(Effect::None) => None,
@@ -168,6 +170,8 @@ impl UserStep {
         let command = execution.command.id.as_str();
         let checked = async {
             let mut evidence = (self.function)(tx, Arc::clone(&execution)).await?;
+            // `release` fails if the transaction has ended in a way that is not allowed, and
+            // otherwise tells whether an owning step has committed it.
             if let Evidence::Completed(tx, _) = &mut evidence
                 && guard.release(tx).await?.committed
             {

@@ -32,6 +32,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Worker {
     pub(crate) store: Arc<PostgresSessions>,
     pub(crate) executor: Arc<Executor<Transaction>>,
+    /// The running handlers of *external* commands, whose effects lie outside the database.
     pub(crate) calls: RunningCalls,
     pub(crate) slots: Arc<ActiveSlots>,
     pub(crate) concurrency: usize,
@@ -46,6 +47,7 @@ struct Running {
 }
 
 impl Worker {
+    /// Runs commands until the shutdown, and then waits up to `drain_timeout` for the running ones.
     pub(crate) async fn run(&self, shutdown: Stopped) {
         let (slots, mut leased) = self.slots.open(self.concurrency);
         let mut running = Running::default();
@@ -69,6 +71,7 @@ impl Worker {
     /// Fills the free slots with queued commands until the shutdown.
     async fn claim_until(&self, slots: Arc<Slots>, mut shutdown: Stopped) {
         while !shutdown.is_requested() {
+            // Until the queue is known to be empty, admissions must not take slots ahead of it.
             slots.set_backlog(true);
             let (token, free) = tokio::select! {
                 () = &mut shutdown => return,
@@ -104,6 +107,7 @@ impl Worker {
     /// Starts each leased command, until no slot can be filled any more.
     async fn start_each(&self, leased: &mut Leased, running: &mut Running) {
         while let Some((claim, slot)) = leased.recv().await {
+            // Forget the commands that have finished.
             while running.tasks.try_join_next().is_some() {}
             running.claims.retain(|claim| claim.strong_count() > 0);
 
@@ -116,6 +120,7 @@ impl Worker {
         }
     }
 
+    /// Aborts the commands that have outlasted the drain timeout.
     async fn cancel(&self, mut running: Running) {
         let claims = Vec::from_iter(running.claims.iter().filter_map(Weak::upgrade));
         tracing::warn!(

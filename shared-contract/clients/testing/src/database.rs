@@ -61,6 +61,7 @@ pub async fn prepare_database(
     Ok(tx.commit().await?)
 }
 
+/// The text of each contract's schema and settings, as a JSON object by file name.
 fn read_contracts(directory: &Path) -> Result<Value, DatabaseError> {
     let unreadable = |error| DatabaseError::Contracts(directory.to_owned(), error);
     let mut files = Map::new();
@@ -74,6 +75,7 @@ fn read_contracts(directory: &Path) -> Result<Value, DatabaseError> {
         if path.is_dir() {
             subdirectory = Some(path);
         } else if name.ends_with(".schema.json") || name.ends_with(".toml") {
+            // This reader limits the file's size.
             let text = library_input::SCHEMA.read_to_string(&path);
             files.insert(name, text.map_err(|error| DatabaseError::Contracts(path, error))?.into());
         }

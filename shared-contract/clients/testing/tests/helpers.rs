@@ -25,6 +25,7 @@ fn the_assertion_finds_a_renamed_field() {
 #[tokio::test]
 async fn the_writer_replaces_by_tenant_and_key_and_aborts_on_a_rejection() {
     let (mut writer, outbox) = (RecordingWriter::default(), Outbox::new());
+    // All three events have the key `k`, so the third replaces the first, of the same tenant.
     for (tenant, total) in [("a", "1"), ("b", "2"), ("a", "3")] {
         let outbox = outbox.tenant_id(tenant);
         outbox.schedule_by_key(&mut writer, "k", UNIX_EPOCH, "o", &paid(total)).await.unwrap();
@@ -32,6 +33,7 @@ async fn the_writer_replaces_by_tenant_and_key_and_aborts_on_a_rejection() {
     assert!(!outbox.cancel_by_key(&mut writer, "k").await.unwrap());
     assert_eq!(writer.payloads::<Paid>(), [paid("2"), paid("3")]);
 
+    // The invalid event aborts the writer, so the valid one after it fails too.
     for total in ["not a number", "4"] {
         assert!(outbox.append(&mut writer, "o", None, &paid(total)).await.is_err());
     }

@@ -19,14 +19,15 @@ use sqlx::{AssertSqlSafe, Connection as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The policies under which CDC publishes the sample contract and plain SQL appends.
+/// Lines for `[cdc]` that let CDC publish the sample contract, which requires ordered delivery, and
+/// plain SQL appends, whose payloads no client has validated.
 pub const ALLOW: &str = "ordered-contracts = 'allow'\nunvalidated-payloads = 'allow'";
 pub const PAYLOAD: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 const PASSWORD: &str = "cdc-s3cr3t";
 
-/// Adds `[cdc]` to the profile and creates the heartbeat and shadow topics. Debezium gets a
-/// database user that has the REPLICATION attribute and no other privilege. `extra` has further
-/// lines for that table.
+/// Adds `[cdc]` to the profile, with the further lines in `extra`. Creates the heartbeat topic, and
+/// the *shadow* topic, to which a trial connector copies events for comparison. Debezium gets a
+/// database user that has the REPLICATION attribute and no other privilege.
 pub async fn configure(app: &TestApp, connect: &Connect, extra: &str) {
     let name = &app.topic;
     let create = format!("CREATE ROLE {name}_debezium LOGIN REPLICATION PASSWORD '{PASSWORD}'");
@@ -44,6 +45,7 @@ pub async fn configure(app: &TestApp, connect: &Connect, extra: &str) {
     app.create_topic(&format!("{name}.shadow"), crate::service::app::PARTITIONS).await;
 }
 
+/// Debezium's connection properties. The test's database has the name of its topic.
 fn login(app: &TestApp) -> ConnectorConfig {
     let url = url::Url::parse(&app.url).unwrap();
     ConnectorConfig::from_iter([
@@ -77,6 +79,7 @@ impl CdcOutbox {
         Self::on(app, connect, extra).await
     }
 
+    /// Like [`Self::new`], for an existing application and Kafka Connect worker.
     pub async fn on(app: TestApp, connect: Connect, extra: &str) -> Self {
         app.prepare();
         configure(&app, &connect, extra).await;
@@ -165,6 +168,9 @@ impl CdcOutbox {
     }
 
     /// Switches the authority without a cutover, and runs `then` in the same transaction.
+    ///
+    /// `hold_appends` waits for running appends and blocks new ones. `outbox_gate` has the
+    /// authority and the epoch, which counts its changes. `guard_gate` would reject this update.
     pub async fn switch(&self, authority: &str, then: &str) -> sqlx::Result<()> {
         self.try_sql(&format!(
             "SET LOCAL lock_timeout = '1min'; SELECT countersign.hold_appends(); \
@@ -227,7 +233,7 @@ impl CdcOutbox {
         self.wait_for_health(None).await;
     }
 
-    /// Waits until `serve` is unready, with a finding that contains `text`.
+    /// Waits until `serve` is unready, with a reason that contains `text`.
     pub async fn wait_until_unready(&self, text: &str) {
         self.wait_for_health(Some(text)).await;
     }

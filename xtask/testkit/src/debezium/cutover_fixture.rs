@@ -52,6 +52,7 @@ impl Outbox {
         configure(app, connect, "ordered-contracts = 'allow'").await;
     }
 
+    /// Publishes the contracts, starts the relay, and waits until it has registered its worker.
     pub async fn start(app: TestApp, connect: Connect) -> Self {
         app.prepare();
         let relay = app.serve();
@@ -60,7 +61,7 @@ impl Outbox {
         outbox
     }
 
-    /// A command with the audit flags.
+    /// A `countersign` command, with the flags that every audited action requires.
     pub fn command(&self, line: &str) -> Command {
         let line = format!("{line} --reference CHG-1 --reason test");
         self.app.command(&line.split(' ').collect::<Vec<_>>())
@@ -74,7 +75,7 @@ impl Outbox {
         text(&output)
     }
 
-    /// Runs a command until the process kills itself at `point`.
+    /// Runs a command until the process kills itself at `point`, a test hook of the binary.
     #[track_caller]
     pub fn kill_after(&self, point: &str, line: &str) {
         let mut command = self.command(line);
@@ -86,7 +87,7 @@ impl Outbox {
     /// Plans and approves a cutover, and returns the names of its steps.
     #[track_caller]
     pub fn approved(&self, flags: &str) -> Vec<String> {
-        // A loaded machine must not reach the limit.
+        // Allow a long freeze, so that a loaded machine does not reach the limit.
         let limit = if flags.contains("--freeze-limit") { "" } else { " --freeze-limit 120" };
         self.run_expecting_exit(0, &format!("cutover plan {flags}{limit}"));
         let cutover = self.status();
@@ -115,6 +116,7 @@ impl Outbox {
         sqlx::query_scalar(query).fetch_one(&mut connection).await.unwrap()
     }
 
+    /// Waits until an SQL condition is true.
     pub async fn until(&self, condition: &str) {
         within(CONNECT_LIMIT, condition, async || {
             (self.value(condition).await == "true").then_some(())
@@ -160,6 +162,7 @@ impl Outbox {
         for record in &records {
             let id = id(record);
             assert!(appended.ids.contains(id), "{id} was not appended by a writer");
+            // A duplicate must come from the same publisher, and does not count for the order.
             if let Some(first) = publishers.insert(id, is_from_connector(record)) {
                 assert_eq!(first, is_from_connector(record), "both publishers sent {id}");
                 continue;
@@ -193,7 +196,8 @@ pub fn text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stderr[..], &output.stdout].concat()).into_owned()
 }
 
-/// Appends a prevalidated event, as the client libraries do.
+/// Appends an event with its schema's hash, by which client libraries mark a validated payload.
+/// Returns the event's id.
 pub async fn append(connection: &mut PgConnection, aggregate: &str) -> sqlx::Result<String> {
     let append = "SELECT countersign.append(contract_id, $1, '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', \
                                             schema_sha256 => schema_sha256) \

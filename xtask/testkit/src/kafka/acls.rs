@@ -44,6 +44,7 @@ pub fn grant_group(broker: SocketAddr, user: &str, group: &str) {
     create(broker, user, (GROUP, group), &[Operation::Read]);
 }
 
+/// Sends CreateAcls for a resource, which is given as its type's code and its name.
 fn create(broker: SocketAddr, user: &str, resource: (u8, &str), operations: &[Operation]) {
     let response = change(broker, CREATE_ACLS, user, resource, operations);
     let mut response = response.as_slice();
@@ -56,6 +57,7 @@ fn create(broker: SocketAddr, user: &str, resource: (u8, &str), operations: &[Op
 pub fn revoke(broker: SocketAddr, user: &str, topic: &str, operations: &[Operation]) {
     let response = change(broker, DELETE_ACLS, user, (TOPIC, topic), operations);
     let mut response = response.as_slice();
+    // Each operation is one filter, whose result has an error and then the deleted ACLs.
     for _ in 0..read_array_length(&mut response) {
         assert_no_error(&mut response, "the ACL was not deleted");
         assert_eq!(read_array_length(&mut response), 1, "one ACL matches");

@@ -150,6 +150,7 @@ impl Gateway {
             }
         };
 
+        // A connection's handshake starts with ApiVersions, so the first such response is delayed.
         let mut login_delay = Some(*self.login_delay.lock().unwrap());
         let responses = async {
             loop {
@@ -158,6 +159,7 @@ impl Gateway {
                 if let Some(delay) = login_delay.take_if(|_| key == API_VERSIONS) {
                     crate::wait::pass(delay).await;
                 }
+                // Records may contain any bytes, so a fetch is never rewritten.
                 if key != FETCH {
                     self.rewrite_addresses(&mut response);
                 }

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 /// Runs one of Kafka's tools and returns its output.
 pub fn tool(class: &str, arguments: &[&str]) -> String {
     let classpath = crate::environment("COUNTERSIGN_TEST_KAFKA_CLASSPATH");
+    // The options file and the class data archive shorten the JVM's start.
     let output = Command::new("java")
         .arg(format!("@{}", crate::root().join("xtask/services/short-lived.jvm").display()))
         .arg(format!("-XX:SharedArchiveFile={}.jsa", classpath.trim_end_matches("/*")))
@@ -32,9 +33,9 @@ pub fn configs(arguments: &[&str]) -> String {
     tool(class, arguments)
 }
 
-/// Starts a broker in the subfolder `server`, which is also its working directory. It has answered
-/// once it listens on `port`. `scram_users` are credentials in the form that
-/// `kafka-storage.sh --add-scram` takes.
+/// Starts a broker in the subfolder `server` of a fixture that tests share, and returns without
+/// waiting for it. It counts as ready once it listens on `port`. `scram_users` are credentials in
+/// the form that `kafka-storage.sh --add-scram` takes.
 pub fn start(shared: &Shared, server: &str, port: u16, properties: &str, scram_users: &[String]) {
     shared.write(&format!("{server}/server.properties"), properties);
     shared.write(&format!("{server}/scram-users"), &scram_users.join("\n"));

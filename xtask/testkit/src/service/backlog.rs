@@ -25,6 +25,8 @@ pub async fn app(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &
     app.topic += ".plain";
     app.create_topic(&app.topic, partitions).await;
 
+    // Each subscription treats every record as the event type `plain.record`, with an id derived
+    // from its offset. The secret signs the webhook requests.
     let mut profile = format!(
         "environment = 'development'\ndatabase = 'secret://env/DATABASE_URL'\n[kafka]\nbrokers = ['{}']\n{kafka}\n",
         app.brokers
@@ -102,6 +104,7 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
     let app = app(60, &[receiver.address], "", "").await;
     Backlog { bytes: 160, compression, ..Backlog::new("key", 0..1, records) }.write(&app);
 
+    // The gateway is a proxy for the broker, which counts the bytes of the fetch responses.
     let (gateway, fetched) = (Gateway::to(&app.brokers).await, Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&fetched);
     gateway.edit(move |key, response| {
@@ -111,6 +114,7 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
         }
     });
 
+    // Measure a plain consumer first, and then the subscription.
     let (address, topic) = (gateway.address.to_string(), app.topic.clone());
     app.edit(&app.brokers, &address);
     tokio::task::spawn_blocking(move || read_first_partition(&address, &topic, records))
@@ -128,9 +132,12 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
     (fetched.load(Relaxed) as f64 / plain as f64, serving.peak_memory())
 }
 
-/// Reads a backlog in the first of 24 partitions over a slow link, and meanwhile writes `late`
-/// to others, uncompressed. Returns the number of fetches with records until its last one has
-/// arrived, including the fetch in flight. `late` must be larger than an empty response.
+/// Measures how long one partition's backlog delays new records in the others.
+///
+/// The subscription reads a backlog in the first of 24 partitions over a slow link, and meanwhile
+/// `late` is written. Returns the number of fetches with records until the last late record has
+/// arrived, including the fetch in flight. `late` must be uncompressed, so that its keys can be
+/// found in a response, and larger than an empty response.
 pub async fn fetches_behind_backlog(compression: &'static str, late: &Backlog) -> usize {
     const BACKLOG_RECORDS: usize = 600;
     const TRANSFER_TIME: Duration = Duration::from_millis(500);
@@ -143,7 +150,7 @@ pub async fn fetches_behind_backlog(compression: &'static str, late: &Backlog) -
     let responses = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&responses);
     let gateway = Gateway::to(&app.brokers).await;
-    // At first it is slower still, so that most of the backlog remains after the late records.
+    // The link starts slower still, so that most of the backlog remains when `late` is written.
     gateway.slow_down(4 * TRANSFER_TIME);
     let late_key = format!("{}-", late.prefix);
     gateway.edit(move |key, response| {
@@ -171,7 +178,8 @@ pub async fn fetches_behind_backlog(compression: &'static str, late: &Backlog) -
 
     let last = responses.lock().unwrap().iter().rposition(|is_late| *is_late).unwrap();
 
-    // A pause must neither skip nor repeat a record of the backlog.
+    // The consumer may have paused the backlog's partition for the others. That must neither skip
+    // nor repeat a record.
     gateway.slow_down(Duration::ZERO);
     receiver.accepts(BACKLOG_RECORDS + late.partitions.len() * late.records).await;
     receiver.assert_each_once_in_order();

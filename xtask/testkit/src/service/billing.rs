@@ -8,7 +8,7 @@ mod workers;
 use crate::service::app::{TestApp, eventually};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -55,6 +55,7 @@ impl Billing {
         billing
     }
 
+    /// Answers the HTTP requests of one connection, until the client closes it.
     async fn serve(self, mut stream: BufReader<TcpStream>) -> Option<()> {
         loop {
             let (mut line, mut body) = (String::new(), Vec::new());
@@ -73,15 +74,25 @@ impl Billing {
 
             stream.read_exact(&mut body).await.ok()?;
             let status = self.handle(serde_json::from_slice(&body).unwrap(), &metadata);
-            self.1.subscribe().wait_for(|stalled| !stalled).await.ok()?;
+            self.withholding().subscribe().wait_for(|is_withheld| !is_withheld).await.ok()?;
             let response =
                 format!("HTTP/1.1 {status} Any\r\ncontent-length: 12\r\n\r\nbilling body");
             stream.write_all(response.as_bytes()).await.ok()?;
         }
     }
 
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap()
+    }
+
+    /// True while responses are withheld.
+    fn withholding(&self) -> &watch::Sender<bool> {
+        &self.1
+    }
+
+    /// Asks the script for an event's status, and records the event if it is accepted.
     fn handle(&self, event: Value, metadata: &Value) -> u16 {
-        let mut state = self.0.lock().unwrap();
+        let mut state = self.state();
         let status = (state.status)(&event, metadata);
         if status == 200 {
             state.accepted.push(event);
@@ -90,12 +101,12 @@ impl Billing {
     }
 
     pub fn withhold_responses(&self) {
-        self.1.send_replace(true);
+        self.withholding().send_replace(true);
     }
 
     /// Sends the withheld responses, and later ones at once.
     pub fn release_responses(&self) {
-        self.1.send_replace(false);
+        self.withholding().send_replace(false);
     }
 
     /// Chooses the HTTP status for each later event. Only 200 counts as accepted.
@@ -109,12 +120,12 @@ impl Billing {
         &self,
         status: impl FnMut(&Value, &Value) -> u16 + Send + 'static,
     ) {
-        self.0.lock().unwrap().status = Box::new(status);
+        self.state().status = Box::new(status);
     }
 
     /// The ids of the accepted events.
     pub fn ids(&self) -> BTreeSet<String> {
-        let state = self.0.lock().unwrap();
+        let state = self.state();
         state.accepted.iter().map(|event| event["eventId"].as_str().unwrap().to_owned()).collect()
     }
 
@@ -129,7 +140,7 @@ impl Billing {
 
     /// Asserts that each aggregate's events were first accepted in sequence order.
     pub fn assert_order(&self) {
-        let accepted = self.0.lock().unwrap().accepted.clone();
+        let accepted = self.state().accepted.clone();
         let (mut seen, mut last) = (BTreeSet::new(), BTreeMap::new());
         for event in accepted.iter().filter(|event| seen.insert(event["eventId"].as_str())) {
             let (aggregate, sequence) =
@@ -146,7 +157,8 @@ pub async fn recreate(app: &TestApp, partitions: i32) {
     app.create_topic(&app.topic, partitions).await;
 }
 
-/// Adds partitions and uses them, whatever groups a test has left behind.
+/// Adds partitions to the topic, and makes the relay use them without waiting for consumer groups
+/// that a test has left behind.
 pub async fn grow(app: &TestApp, partitions: usize) {
     app.kafka().grow(partitions).await;
     app.run(&["contracts", "publish", "--use-added-partitions", "--ignore-lagging-groups"]);
@@ -196,7 +208,8 @@ pub async fn audit_details(app: &TestApp, action: &str) -> Vec<Value> {
         .collect()
 }
 
-/// The events that were sent to a replaced topic, and that the subscription has not applied.
+/// The events that were sent to a topic that has since been replaced, and that the subscription has
+/// not applied. `inbox_consumption` has the ids of the applied ones.
 pub async fn missed_events(app: &TestApp) -> BTreeSet<String> {
     let missed = "SELECT event_id FROM countersign.outbox_acknowledgement \
                     JOIN countersign.outbox_event USING (position) WHERE replaced \
@@ -204,8 +217,8 @@ pub async fn missed_events(app: &TestApp) -> BTreeSet<String> {
     BTreeSet::from_iter(query_column(app, missed).await)
 }
 
-/// Resends the events that reconciliation reports as missing, until the subscription has every
-/// event of its replaced topics.
+/// Resends missing events until the subscription has every event of its replaced topics. The
+/// service's reconciliation job finds them, and lists them in `outbox_discrepancy`.
 pub async fn resend_missed(app: &TestApp) {
     let unsent = "SELECT event_id FROM countersign.outbox_discrepancy WHERE consumer_id = 'billing' AND resent_at IS NULL";
     eventually("the missed events are repaired", async || {

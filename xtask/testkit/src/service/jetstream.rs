@@ -21,6 +21,7 @@ impl JetStreamApp {
         let (app, nats) = (TestApp::without_broker().await, Nats::start(VERSIONS[1], nodes));
         let file = app.path().join("countersign.toml");
         std::fs::write(file, guide_block("toml")).unwrap();
+        // The address is inside a quoted TOML list, so the others are joined with quotes.
         app.edit("nats://localhost:4222", &nats.urls().join("\", \""));
         Self { app, nats }
     }
@@ -34,6 +35,7 @@ impl JetStreamApp {
         this
     }
 
+    /// The stream that the guide's profile names.
     pub fn stream(&self) -> Stream<'_> {
         Stream(&self.nats, "SHOP")
     }
@@ -55,6 +57,7 @@ impl JetStreamApp {
         crate::postgres::execute(&self.app.url, &sql).await;
     }
 
+    /// Waits until an SQL condition is true.
     pub async fn wait_for(&self, condition: &str) {
         let mut connection = self.app.connect().await;
         eventually(condition, async || {
@@ -65,6 +68,7 @@ impl JetStreamApp {
         .await;
     }
 
+    /// Waits until the outbox has no pending event.
     pub async fn wait_until_delivered(&self) {
         self.wait_for("NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
     }

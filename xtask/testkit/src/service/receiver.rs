@@ -11,9 +11,13 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 
+/// One webhook request.
 pub struct Request {
+    /// The request line and the headers.
     pub head: String,
+    /// The id of the entity that the event is about.
     pub aggregate: String,
+    /// The event's number within its aggregate.
     pub sequence: u64,
     pub at: Instant,
     pub accepted: bool,
@@ -38,6 +42,7 @@ impl Receiver {
     /// A script's answer that keeps the connection open and never responds.
     pub const HANG: &'static str = "hang";
 
+    /// Starts a receiver that accepts every request after `latency`.
     pub fn start(latency: Duration) -> Arc<Self> {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -58,7 +63,7 @@ impl Receiver {
         receiver
     }
 
-    /// Adds a subscription to the app's profile.
+    /// Adds a subscription to the app's configuration file, which makes it post events here.
     pub fn subscribe(&self, app: &TestApp, name: &str, settings: &str) {
         let table = format!(
             "[subscriptions.{name}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
@@ -68,11 +73,14 @@ impl Receiver {
         app.edit("[kafka]", &table);
     }
 
+    /// Sets the script. It gets the aggregate and the total number of earlier requests, and returns
+    /// a status such as `200 OK`, [`Self::DROP`] or [`Self::HANG`].
     pub fn answer(&self, script: impl Fn(&str, usize) -> &'static str + Send + 'static) {
         *self.script.lock().unwrap() =
             Box::new(move |aggregate, _, earlier| script(aggregate, earlier));
     }
 
+    /// Like [`Self::answer`], with a script that gets the event's sequence number.
     pub fn answer_by_sequence(&self, script: impl Fn(u64) -> &'static str + Send + 'static) {
         *self.script.lock().unwrap() = Box::new(move |_, sequence, _| script(sequence));
     }

@@ -20,12 +20,14 @@ use time::macros::format_description;
 #[must_use]
 pub struct ReceivedBuilder<E> {
     payload: E,
+    /// The result of checking the payload against its contract's schema, which `build` reports.
     validation: Result<(), Findings>,
-    /// Without the payload.
+    /// The event's metadata as a JSON object, without the payload.
     envelope: Value,
     headers: Vec<(String, Vec<u8>)>,
 }
 
+/// The record's value: the metadata and the payload in one JSON object.
 #[derive(Serialize)]
 struct Document<'a> {
     #[serde(flatten)]
@@ -133,7 +135,10 @@ impl<E: Serialize> ReceivedBuilder<E> {
 
         let record =
             self.record().map_err(|error| format!("cannot serialize the payload: {error}"))?;
-        let mut subscription = Subscription::new(usize::MAX);
+
+        // This reader accepts every contract without a schema check, so it checks only metadata.
+        let no_size_limit = usize::MAX;
+        let mut subscription = Subscription::new(no_size_limit);
         subscription.add_unchecked(Subscription::ANY);
         match subscription.read(record) {
             Reading::Event(event) => Ok(Received { payload: self.payload, event }),
@@ -142,6 +147,8 @@ impl<E: Serialize> ReceivedBuilder<E> {
         }
     }
 
+    /// The event as a consumer's record. A `Record` has fields for only the known headers, so all
+    /// of them are packed into its value together with the document, as a `Captured`.
     fn record(&self) -> serde_json::Result<Record> {
         let document = serde_json::to_vec(&Document {
             envelope: &self.envelope,

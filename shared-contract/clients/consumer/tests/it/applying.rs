@@ -3,6 +3,8 @@
 //!
 //! `fixture.order("a", 2)` sends the event `a-2`: the second of the aggregate `a`, which is also
 //! its key. The topic has four partitions. A *held* record has failed, and waits for an operator.
+//! `await_applied` takes the total number of effects, and `await_caught_up` waits until the group's
+//! offsets reach the topic's end. The *inbox* is the consumer's table of applied event ids.
 
 use crate::fixture::{ConsumerFixture, document, eventually, record_effect};
 use sqlx::Executor as _;
@@ -24,7 +26,7 @@ async fn applies_once_in_order_before_committing_offsets() {
 
     // The first consumer takes one record at a time, and stops halfway through the 500 events.
     let mut single = fixture.configuration();
-    single.window_records = 1;
+    single.window_records = 1; // the batch size
     let first = fixture.consume(single);
     eventually("half of the events are applied", async || {
         (fixture.count().await > 250).then_some(())
@@ -74,13 +76,14 @@ async fn duplicates_have_no_effect() {
     assert_eq!(fixture.effects().await, ["a-1", "a-2", "a-3"]);
 }
 
-/// A requeue can resend an event for 30 days, and the topic then keeps that record for its own
-/// retention period.
+/// An operator can resend (requeue) an event for 30 days, and the topic then keeps that record for
+/// its own retention period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inbox_rows_outlive_the_requeue_horizon_and_the_topic_retention() {
     let fixture = ConsumerFixture::new().await;
     // The topic has Kafka's default retention of 7 days, so rows are kept for 37 days.
     // One row is an hour younger than that, and the other an hour older.
+    // They belong to the fixture's consumer, `notes`, and have the event ids `kept` and `expired`.
     let rows = "INSERT INTO countersign.inbox_consumption
                 SELECT 'notes', 0, 'system', id, '', now() - interval '1 hour' * (37 * 24 + hours)
                   FROM (VALUES ('kept', -1), ('expired', 1)) AS ages (id, hours)";
@@ -194,31 +197,34 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
     let fixture = ConsumerFixture::new().await;
     let (release, released) = tokio::sync::watch::channel(false);
 
-    let entered = Arc::new(AtomicBool::new(false));
-    let member = || {
-        let (released, entered) = (released.clone(), Arc::clone(&entered));
+    let handler_is_blocked = Arc::new(AtomicBool::new(false));
+    // Starts a group member whose handler blocks on event 2 until it is released.
+    let start_member = || {
+        let (released, handler_is_blocked) = (released.clone(), Arc::clone(&handler_is_blocked));
         let mut configuration = fixture.configuration();
         // An eager rebalance revokes every partition, including the blocked one.
         configuration.eager = true;
 
         fixture.consume_with(configuration, move |tx, order| {
-            let (mut released, entered) = (released.clone(), Arc::clone(&entered));
+            let (mut released, handler_is_blocked) =
+                (released.clone(), Arc::clone(&handler_is_blocked));
             async move {
                 if order.event.order.sequence().value() == 2 {
-                    entered.store(true, Ordering::Relaxed);
+                    handler_is_blocked.store(true, Ordering::Relaxed);
                     released.wait_for(|released| *released).await?;
                 }
                 record_effect(tx, order).await
             }
         })
     };
-    let first = member();
+    let first = start_member();
 
     // Event 1 is applied and committed, and event 2 blocks its handler. Skipped records of another
     // contract fill the read-ahead buffer behind it.
     fixture.order("a", 1);
     fixture.await_applied(1).await;
     fixture.await_caught_up().await;
+    // Sequence 0 and payload version 2, with an empty payload.
     let unsubscribed = document("a", 0, 2, "{}").replace("shop.order.placed", "shop.order.paid");
     for sequence in 2..=EVENTS {
         fixture.order("a", sequence);
@@ -226,11 +232,13 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
     }
 
     fixture.flush();
-    eventually("the handler is blocked", async || entered.load(Ordering::Relaxed).then_some(()))
-        .await;
+    eventually("the handler is blocked", async || {
+        handler_is_blocked.load(Ordering::Relaxed).then_some(())
+    })
+    .await;
 
     // The rebalance completes, while the offset and the effects stay at event 1.
-    let second = member();
+    let second = start_member();
     second.await_partitions(2).await;
     first.await_partitions(2).await;
     let committed: i64 =

@@ -1,5 +1,6 @@
-//! An envelope's dead letter keeps its trace context, but no unknown header. If the dead-letter
-//! topic rejects a record, the record is held.
+//! The dead letter of an outbox event keeps its trace context, but no unknown header. If the
+//! dead-letter topic rejects a record, the record is *held*: stored in the database for an
+//! operator.
 
 use crate::fixture::{ConsumerFixture, LIMIT, document, eventually};
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
@@ -21,16 +22,19 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
     let mut client = ClientConfig::new();
     client.set("bootstrap.servers", &fixture.brokers);
 
+    // Send a valid event with a known and an unknown header.
     let headers = [(header::TRACEPARENT, TRACEPARENT), ("x-unknown", "1")];
     let headers = headers.iter().fold(OwnedHeaders::new(), |all, &(key, value)| {
         let value = Some(value);
         all.insert(Header { key, value })
     });
-    let envelope = document("a", 1, 2, r#"{"total":1}"#);
+    let (sequence, payload_version) = (1, 2);
+    let envelope = document("a", sequence, payload_version, r#"{"total":1}"#);
     let record = FutureRecord::to(&fixture.topic).key("a").payload(&envelope);
     let producer: FutureProducer = client.create().unwrap();
     producer.send(record.headers(headers), LIMIT).await.unwrap();
 
+    // The handler notes the trace context that it receives, and rejects the event.
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(dead_letters.clone());
     let received = Arc::new(OnceLock::new());
@@ -47,6 +51,7 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
     consumer.stop().await;
     assert_eq!(received.get(), Some(&Some(TRACEPARENT.to_owned())));
 
+    // Read the dead letter, and check its headers.
     let reader: BaseConsumer = client.set("group.id", &dead_letters).create().unwrap();
     let mut start = TopicPartitionList::new();
     start.add_partition_offset(&dead_letters, 0, Offset::Beginning).unwrap();
@@ -65,6 +70,7 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
 async fn holds_a_record_that_the_dead_letter_topic_rejects() {
     let fixture = ConsumerFixture::new().await;
     let dead_letters = format!("{}.dead", fixture.topic);
+    // No dead letter fits this topic's size limit.
     let topic =
         NewTopic::new(&dead_letters, 1, TopicReplication::Fixed(1)).set("max.message.bytes", "100");
     let admin = fixture.admin();
@@ -77,6 +83,8 @@ async fn holds_a_record_that_the_dead_letter_topic_rejects() {
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(dead_letters);
     let consumer = fixture.consume(configuration);
+
+    // The consumer reports the rejection, holds the record, and commits the offset after it.
     consumer.await_problem("Message size too large").await;
     fixture.await_holds(1).await;
     fixture.await_caught_up().await;

@@ -22,7 +22,7 @@ const CAUSES: [(&str, &str); 6] = [
 
 /// Fails in the way that `key` selects. The keys `later` and `wrapped` are postponed once, and then
 /// succeed. `hunter2` stands for a data value, and `totl` is a misspelled column.
-async fn fail(tx: &mut Transaction, key: &str, calls: &AtomicU32) -> anyhow::Result<()> {
+async fn run_scenario(tx: &mut Transaction, key: &str, calls: &AtomicU32) -> anyhow::Result<()> {
     let is_first_call = || calls.fetch_add(1, Ordering::Relaxed) == 0;
     let later = || Later("the ledger is unavailable".to_owned());
     let statement = match key {
@@ -33,9 +33,11 @@ async fn fail(tx: &mut Transaction, key: &str, calls: &AtomicU32) -> anyhow::Res
         "column" => "SELECT 1",
         "name" => "SELECT totl",
         "trigger" => "INSERT INTO bad VALUES ('x') RETURNING 1 AS totl",
+        // The successful case. `fixture.count()` counts the rows of `effect`.
         _ => "INSERT INTO effect DEFAULT VALUES RETURNING 1 AS totl",
     };
 
+    // Only the last two statements return the column `totl`, so `try_get` fails for `column`.
     let row = match key {
         "context" => tx.fetch_one(statement).await.context("add the total")?,
         _ => tx.fetch_one(statement).await?,
@@ -46,8 +48,8 @@ async fn fail(tx: &mut Transaction, key: &str, calls: &AtomicU32) -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_error_has_its_own_cause_with_and_without_anyhow() {
-    // Five failing keys would open the circuit breaker, which holds no event until another one
-    // succeeds.
+    // Test three causes at a time. Five failing keys would open the consumer's circuit breaker,
+    // which then holds no event until another one succeeds.
     let groups = [(&CAUSES[..3], "later"), (&CAUSES[3..], "wrapped")];
     for (causes, postponed_key) in groups {
         for boxing in [Boxing::InsideAnyhow, Boxing::Original] {
@@ -79,6 +81,8 @@ async fn assert_causes_are_reported(causes: &[(&str, &str)], postponed_key: &str
     }
 
     fixture.flush();
+
+    // The consumer handles each key separately, and retries a postponed event once.
     let calls = Arc::new(AtomicU32::new(0));
     let mut policy = Policy::default();
     policy.retry_schedule = vec![Duration::from_millis(10)];
@@ -86,7 +90,7 @@ async fn assert_causes_are_reported(causes: &[(&str, &str)], postponed_key: &str
     let consumer = Consumer::with_pool("notes", &fixture.pool)
         .handle(async move |tx, order: Received<OrderPlaced>| {
             let key = order.event.aggregate.id().as_str();
-            let failed = fail(tx, key, &calls).await;
+            let failed = run_scenario(tx, key, &calls).await;
             failed.map_err(|error| match boxing {
                 Boxing::InsideAnyhow => error.into(),
                 Boxing::Original => error.reallocate_into_boxed_dyn_error_without_backtrace(),

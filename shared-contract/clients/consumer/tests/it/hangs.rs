@@ -2,7 +2,8 @@
 //! that only waits, for a handler, an operator or a server, does neither.
 //!
 //! The topic has four partitions. To *drain* is to finish the work in flight before a stop or a
-//! rebalance.
+//! rebalance. `fixture.order("a", 1)` sends the event `a-1`, and the handler `record_effect`
+//! inserts a row for it. `notes` is the consumer's name, and `pass` lets real time pass.
 
 use crate::fixture::{ConsumerFixture, eventually, record_effect};
 use application_core::inbox::consume::{Observation, Observer};
@@ -21,6 +22,7 @@ const BEYOND_HANG_LIMIT: Duration = Duration::from_secs(80);
 /// Once it is armed, it blocks the polling thread in the next rebalance until the test ends.
 struct HangingObserver {
     is_armed: AtomicBool,
+    /// Nothing is ever sent on it. The wait ends when the test drops the sender.
     release: Mutex<Receiver<()>>,
 }
 
@@ -60,6 +62,7 @@ async fn a_hung_polling_thread_fails_the_consumer_and_frees_its_partitions() {
     send_orders(&fixture, 1);
     fixture.await_applied(20).await;
 
+    // The first member hangs, and then stops with an error and without partitions.
     observer.is_armed.store(true, Ordering::Release);
     let healthy = fixture.consume(fixture.configuration());
 
@@ -72,6 +75,7 @@ async fn a_hung_polling_thread_fails_the_consumer_and_frees_its_partitions() {
     );
     assert!(status.partitions().is_empty());
 
+    // The second member takes over, and applies all further events.
     send_orders(&fixture, 2);
     within(2 * LIMIT, "the other member owns every partition", async || {
         (healthy.status.partitions().len() == 4).then_some(())
@@ -115,6 +119,7 @@ async fn a_long_drain_is_no_hang() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pause_is_no_hang() {
     let fixture = ConsumerFixture::new().await;
+    // Pause the consumer as an operator would. It keeps its partitions, and applies nothing.
     let pause = "INSERT INTO countersign.inbox_pause (consumer_id) VALUES ('notes')";
     sqlx::query(pause).execute(&fixture.pool).await.unwrap();
     send_orders(&fixture, 1);

@@ -2,7 +2,9 @@
 //! consumer that cannot write its inbox stops without committing an offset.
 //!
 //! The fixture's topic has four partitions, and its handler inserts one row, an *effect*, for each
-//! event. A *hold* is the stored form of a failed record.
+//! event. `fixture.order("a", 1)` sends the event `a-1`, and `mark_bad` makes its handler fail.
+//! A *hold* is the stored form of a failed record. The *inbox*, `inbox_consumption`, has the ids of
+//! the applied events, and the consumer purges its old rows in the background.
 
 use crate::fixture::{ConsumerFixture, LIMIT, RunningConsumer, eventually};
 use crate::log;
@@ -37,6 +39,7 @@ async fn members_come_and_go(rebalance: Rebalance) {
         i64::from(sequence) * AGGREGATES
     };
 
+    // A new member joins in even rounds, and the oldest one leaves in odd rounds.
     for round in 0..6 {
         let written = write(20);
         if round % 2 == 0 {
@@ -82,6 +85,7 @@ async fn stopped_member_releases_its_partitions() {
     first.await_partitions(2).await;
     first.stop().await;
 
+    // The group has the topic's name.
     let admin = fixture.admin();
     let groups = admin.inner().fetch_group_list(Some(&fixture.topic), LIMIT);
     let members = groups.unwrap().groups()[0].members().len();

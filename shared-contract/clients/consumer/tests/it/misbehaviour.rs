@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use testkit::misbehaviour::{Error, Misbehaviour};
 
-/// One batch for each misbehaviour, in a partition and under a contract of its own.
-/// Only `x` misbehaves.
+/// The events of one batch. Each misbehaviour gets such a batch, in a partition and under a
+/// contract (event type) of its own. The handler misbehaves for `x`; see [`misbehaves`].
 const BATCH: [&str; 7] = ["a", "b", "c", "x", "d", "e", "f"];
 
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +53,7 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
     compare_with_expected(&fixture, mode).await
 }
 
+/// Sends each misbehaviour's batch. Every event has its own key, and sequence and version 1.
 fn send_batches(fixture: &ConsumerFixture) {
     for (partition, misbehaviour) in (0..).zip(Misbehaviour::ALL) {
         for letter in BATCH {
@@ -99,6 +100,7 @@ async fn consume_all(fixture: &ConsumerFixture, mode: HandlerMode) {
     consumer.run(settled).await.unwrap();
 }
 
+/// Describes each event whose number of effects or whose hold differs from the expected ones.
 async fn compare_with_expected(fixture: &ConsumerFixture, mode: HandlerMode) -> Vec<String> {
     let effects = fixture.effects().await;
     let holds = fixture.holds().await.into_iter();
@@ -110,13 +112,16 @@ async fn compare_with_expected(fixture: &ConsumerFixture, mode: HandlerMode) -> 
         for (offset, letter) in BATCH.into_iter().enumerate() {
             let id = format!("{}-1", key(misbehaviour, letter));
             let applied = effects.iter().filter(|effect| **effect == id).count();
+            // A held record is identified as `CONSUMER:TOPIC:PARTITION:OFFSET`.
             let held = holds.get(&format!("notes:{}:{partition}:{offset}", fixture.topic));
-            let expected = misbehaves(misbehaviour, letter).then(|| cause(misbehaviour, mode));
+            let expected =
+                misbehaves(misbehaviour, letter).then(|| expected_hold_reason(misbehaviour, mode));
             let is_right = match (held, expected.flatten()) {
                 (None, None) => applied == 1,
                 (None, Some(_)) => false,
                 (Some(held), Some(cause)) => applied <= 1 && held.contains(cause),
-                // Nothing shows which handler of a batch sent the ROLLBACK.
+                // An innocent event may be held only if it shares its transaction with a handler
+                // that sent ROLLBACK, because nothing shows which handler of the batch did.
                 (Some(held), None) => {
                     let is_suspect = misbehaviour == Misbehaviour::SendsRollback && !mode.by_key;
                     applied <= 1 && is_suspect && held.contains("may have committed")
@@ -141,7 +146,7 @@ fn misbehaves(misbehaviour: Misbehaviour, letter: &str) -> bool {
 }
 
 /// Text that the hold's reason must contain, or `None` if the event must be applied.
-fn cause(misbehaviour: Misbehaviour, mode: HandlerMode) -> Option<&'static str> {
+fn expected_hold_reason(misbehaviour: Misbehaviour, mode: HandlerMode) -> Option<&'static str> {
     match misbehaviour {
         Misbehaviour::Nothing | Misbehaviour::UsesSavepoint | Misbehaviour::BlocksThread => None,
         Misbehaviour::SwallowsError => Some("ignored a failed statement"),
@@ -152,6 +157,7 @@ fn cause(misbehaviour: Misbehaviour, mode: HandlerMode) -> Option<&'static str> 
     }
 }
 
+/// Inserts the event's effect, with the misbehaviour that the event's id names.
 async fn handle(
     tx: &mut Transaction,
     received: Received<Value>,

@@ -1,6 +1,9 @@
 //! A consumer with `moved_from` finishes the previous topic before the new one and keeps its held
 //! records, so each key stays in order. A *held* record has failed, and blocks its key until an
 //! operator retries it.
+//!
+//! `fixture.order("a0", 1)` sends the event `a0-1` to `fixture.topic`, and `mark_bad` makes the
+//! handler fail for it. `await_applied` takes the total number of applied events.
 
 use crate::fixture::{ConsumerFixture, record_effect};
 use countersign_consumer::Consumer;
@@ -40,6 +43,8 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
     let checks = async {
         // Three events for each of the seven keys that are not held.
         fixture.await_applied(21).await;
+
+        // The held record now belongs to the new topic. Its retry applies `a0`'s three events.
         let holds = fixture.await_holds(1).await;
         assert_eq!(holds[0].record.topic, fixture.topic);
         fixture.clear_bad().await;
@@ -47,6 +52,7 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
         fixture.await_applied(24).await;
     };
 
+    // Both members run until the checks have finished.
     tokio::select! {
         ended = first.run(checks) => ended.unwrap(),
         ended = second.run(std::future::pending()) => panic!("{ended:?}"),

@@ -66,7 +66,8 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
         row_version: holds[0].row_version,
         how: Resume::Skip,
     });
-    let skipped = fixture.perform("ada", "stale", &stale).await;
+    let (operator, command_id) = ("ada", "stale");
+    let skipped = fixture.perform(operator, command_id, &stale).await;
     assert_eq!(skipped, Err(Refusal::HeldAgain(again.row_version)));
 
     // After the fix, a retry applies `a-2` and the three events behind it.
@@ -133,6 +134,7 @@ async fn holds_records_with_binary_headers_or_huge_keys() {
     // 8,000 pseudo-random bytes, which PostgreSQL cannot compress to fit an index entry.
     let key: Vec<u8> =
         (0_u32..2_000).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
+    // Each record has a malformed value, and this key, header name and header value.
     fixture.send_malformed(&key, "id", b"a\0b");
     fixture.send_malformed(&key, "traceparent", b"\0");
     fixture.send_malformed(b"k", "id", &key);
@@ -169,7 +171,8 @@ async fn dead_letter_id_is_stable() {
     fixture.await_caught_up().await;
     first.stop().await;
 
-    // Simulates a crash right after the acknowledgement, before it is recorded or committed.
+    // Simulate a crash right after the dead letter's acknowledgement: remove the row that records
+    // it, and use a new group, which has no committed offset.
     sqlx::query("DELETE FROM countersign.inbox_decision").execute(&fixture.pool).await.unwrap();
     configuration.group = Some(format!("{}-again", fixture.topic));
     let second = fixture.consume(configuration);
@@ -182,6 +185,7 @@ async fn dead_letter_id_is_stable() {
 
     let [original, repeated] = first_two_dead_letters(&fixture, &dead_letter_topic).await;
     assert_eq!(original, repeated, "one identity, and the same bytes");
+    // These are the bytes that `fixture.order("a", 1)` sent.
     assert_eq!(original.value, document("a", 1, 2, r#"{"total":1.5}"#).as_bytes());
 }
 
@@ -219,6 +223,8 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     }
 
     fixture.flush();
+
+    // Delete all but the last two of the unread records, as retention would.
     let offsets = fixture.committed_and_end_offsets().await;
     let (partition, (_, end)) = offsets.into_iter().find(|(_, (next, end))| next < end).unwrap();
     fixture.kafka().delete_before(partition, end - 2).await;

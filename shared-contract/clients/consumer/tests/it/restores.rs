@@ -5,6 +5,8 @@
 //! behind its own commit, it rewinds. It honours a commit from Kafka's tools or an earlier release.
 //!
 //! The event `a-N` has offset N - 1. A *held* record has failed, and waits for an operator.
+//! `fixture.topic` also names the test's database and its consumer group. `fixture.count()` is the
+//! number of applied events, and `mark_bad` makes the handler fail for one event.
 
 use crate::fixture::{
     ConsumerFixture, OrderPlaced, PARTITIONS, RunningConsumer, eventually, record_effect,
@@ -21,6 +23,9 @@ use std::ops::RangeInclusive;
 use testkit::snapshot::Snapshot;
 use testkit::wait::LIMIT;
 use tokio::sync::watch;
+
+/// The commit metadata that Kafka's tools write.
+const NO_STAMP: &str = "";
 
 /// Sends events of the aggregate `a`, which share a partition.
 fn send(fixture: &ConsumerFixture, sequences: RangeInclusive<u32>) {
@@ -108,6 +113,7 @@ async fn rewinds_to_the_checkpoint_after_a_restore() {
 async fn loses_the_events_when_the_rule_is_disabled_in_sql() {
     let fixture = ConsumerFixture::new().await;
     restore_with_unread_events(&fixture).await;
+    // This SQL function decides whether the consumer rewinds.
     let disable = "CREATE OR REPLACE FUNCTION countersign.inbox_lost_progress(checkpoint bigint, passed bigint, epoch text)
                    RETURNS boolean LANGUAGE sql AS 'SELECT false'";
     fixture.pool.execute(disable).await.unwrap();
@@ -122,7 +128,7 @@ async fn stops_when_retention_has_passed_the_restored_checkpoint() {
     restore_with_unread_events(&fixture).await;
 
     // The restored checkpoint is 9, and the log now starts at 15.
-    let log_start = offset_list(&fixture, 15, "").await;
+    let log_start = offset_list(&fixture, 15, NO_STAMP).await;
     fixture.kafka().delete_records(&log_start).await;
     let consumer = fixture.consume(fixture.configuration());
     consumer.await_problem("the log no longer contains the next offset").await;
@@ -204,6 +210,8 @@ async fn notices_a_failover_that_loses_only_work_beyond_the_checkpoint() {
         fixture.order("slow", 1);
         send(&fixture, 1..=5);
         fixture.await_applied(5).await;
+
+        // The failover loses those five effects, so the consumer must apply them again.
         standby.restore().await;
         open.send_replace(true);
         fixture.await_applied(6).await;
@@ -223,6 +231,7 @@ async fn honours_an_earlier_releases_commit_and_writes_stamps_that_it_can_parse(
     assert_eq!(audited_offsets(&fixture, "offset_rewound").await, json!([]));
     assert_eq!(audited_offsets(&fixture, "offset_skipped").await, json!([]));
 
+    // The consumer's own commit has the same form of stamp, with the topic id filled in.
     let mut all = TopicPartitionList::new();
     all.add_partition_range(&fixture.topic, 0, PARTITIONS - 1);
     let partition = partition(&fixture).await;
@@ -241,13 +250,13 @@ async fn honours_an_unstamped_commit_and_lists_the_range_that_it_skips() {
     send(&fixture, 3..=10);
 
     // Moving the offset from 2 to 8 skips six records, so only `a-9` and `a-10` are applied.
-    commit_externally(&fixture, 8, "").await;
+    commit_externally(&fixture, 8, NO_STAMP).await;
     consume(&fixture, 4).await.stop().await;
     assert_eq!(audited_offsets(&fixture, "offset_skipped").await, json!([[2, 8]]));
     assert_eq!(query_strings(&fixture, ranges).await, ["2..8"]);
 
     // Moving it back to 5 applies three of the six, and shortens the skipped range.
-    commit_externally(&fixture, 5, "").await;
+    commit_externally(&fixture, 5, NO_STAMP).await;
     consume(&fixture, 7).await.stop().await;
     assert_eq!(query_strings(&fixture, ranges).await, ["2..5"]);
     assert_eq!(audited_offsets(&fixture, "offset_rewound").await, json!([]));

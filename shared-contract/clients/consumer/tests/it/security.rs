@@ -10,6 +10,10 @@ use domain_core::instant::DatabaseInstant;
 use inbound_messaging_kafka::GroupSurvey;
 use std::time::UNIX_EPOCH;
 
+// Parts of the expected error messages. They omit the first letter, which may be a capital.
+const AUTHENTICATION_ERROR: &str = "uthentication";
+const AUTHORIZATION_ERROR: &str = "uthoriz";
+
 /// Runs Kafka's ACL tool for one user and topic, with further `arguments`.
 async fn run_acl_command(brokers: &Brokers, user: &str, topic: &str, arguments: &[&str]) {
     let server = brokers.controller().to_string();
@@ -57,16 +61,17 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
     fixture.order("a", 1);
     fixture.flush();
 
-    // The expected words omit their first letter, which may be a capital.
+    // Both users can log in, and neither has an ACL for the new topic.
     let [(user, password), stranger] = USERS;
     let wrong_password = fixture.consume(scram_configuration(&fixture, brokers, user, "guessed"));
-    wrong_password.await_problem("uthentication").await;
+    wrong_password.await_problem(AUTHENTICATION_ERROR).await;
     wrong_password.stop().await;
 
     let consumer = fixture.consume(scram_configuration(&fixture, brokers, user, password));
-    consumer.await_problem("uthoriz").await;
+    consumer.await_problem(AUTHORIZATION_ERROR).await;
     assert_eq!(fixture.count().await, 0);
 
+    // Granting the ACLs is enough for it to apply the event. The group has the topic's name.
     let topic = fixture.topic.clone();
     let change_acl =
         async |arguments: &[&str]| run_acl_command(brokers, user, &topic, arguments).await;
@@ -75,9 +80,11 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
     fixture.await_applied(1).await;
     consumer.await_partitions(usize::try_from(PARTITIONS).unwrap()).await;
 
-    // A survey inspects a group's members, and refuses a database whose group is in use by another
-    // one. The consumer's ACLs are enough to see this member. The stranger, who has none, sees
-    // nothing, but does not take the group for empty: it stays unchecked.
+    // A `GroupSurvey` protects against copies of a database: it records a refusal in a database
+    // whose consumer group has a member from another database. `copy` is such a second database.
+    // The consumer's ACLs are enough to see the running member, so that survey refuses the copy.
+    // The stranger has no ACLs and sees nothing, but must not conclude that the group is empty.
+    // In both cases the group stays unchecked.
     let copy = ConsumerFixture::at(fixture.brokers.clone()).await;
     let group = [topic.clone()];
     for ((user, password), is_refused) in [(stranger, false), ((user, password), true)] {
@@ -88,10 +95,10 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
         assert_eq!(copy.store.unchecked_groups(&group).await.unwrap(), group);
     }
 
-    // It reports both the loss of read access and its return, even on an idle topic.
+    // The consumer reports both the loss of read access and its return, even on an idle topic.
     consumer.await_healthy().await;
     change_acl(&["--remove", "--force", "--operation", "Read"]).await;
-    consumer.await_problem("uthoriz").await;
+    consumer.await_problem(AUTHORIZATION_ERROR).await;
     change_acl(&["--add", "--operation", "Read"]).await;
     consumer.await_healthy().await;
     consumer.stop().await;

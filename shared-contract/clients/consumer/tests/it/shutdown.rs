@@ -1,5 +1,8 @@
 //! A stopping consumer commits each finished handler call with its offset, and leaves the rest of
 //! its backlog. It waits up to `drain_timeout` for a running call.
+//!
+//! `fixture.order("a", 1)` sends an event with the key `a`, and `fixture.count()` is the number of
+//! committed rows in the table `effect`. `consumer.run` stops when its argument completes.
 
 use crate::fixture::{ConsumerFixture, OrderPlaced, record_effect};
 use countersign_consumer::{Consumer, Received};

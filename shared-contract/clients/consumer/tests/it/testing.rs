@@ -41,6 +41,7 @@ async fn delivers_through_the_inbox_and_calls_the_handler_in_a_span() {
             if id == "failing" { Err("declined".into()) } else { Ok(()) }
         },
     );
+    // The handler's contract is version 2 of `shop.order.placed`, whose `total` is a number.
     let inbox = TestInbox::new(consumer).unwrap();
 
     // `None` expects an error: a reused id with another payload, an invalid payload, and a failing
@@ -58,10 +59,12 @@ async fn delivers_through_the_inbox_and_calls_the_handler_in_a_span() {
         assert_eq!(result.as_ref().ok(), expected.as_ref(), "{id} {total}: {result:?}");
     }
 
+    // Only the first delivery has left a row.
     let effects: Vec<String> =
         sqlx::query_scalar("SELECT event_id FROM effect").fetch_all(&fixture.pool).await.unwrap();
     assert_eq!(effects, ["e-1"]);
 
+    // The handler's log line is inside a span that names the event.
     let span =
         r#"handle_event{consumer="revenue" contract="shop.order.placed" version=2 event_id="e-1""#;
     assert!(

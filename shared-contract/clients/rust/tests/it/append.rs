@@ -2,6 +2,7 @@
 //! row or not at all.
 //!
 //! `append` takes the transaction, the aggregate's id, the aggregate's version and the event.
+//! `with_outbox` runs a test on a new database that has the outbox and a table `orders`.
 
 use crate::database::with_outbox;
 use countersign::{Error, Event, Outbox};
@@ -43,6 +44,7 @@ fn a_batch_is_stored_as_single_appends_are() {
         let outbox = Outbox::new().occurred_at(instant).tenant_id("acme");
         let (first, second) = (outbox.event_id("e-2").index(3), outbox.event_id("e-1"));
 
+        // Append the two events singly, and keep their rows for comparison.
         let mut tx = pool.begin().await.expect("begun");
         first.append(&mut tx, "a\"é", 2, &GOOD).await.expect("appended");
         second.append(&mut tx, "b", 1, &GOOD).await.expect("appended");
@@ -54,6 +56,7 @@ fn a_batch_is_stored_as_single_appends_are() {
         let none = outbox.append_many(&mut tx, &[]).await;
         assert!(none.expect("appended").is_empty());
 
+        // The same two events as a batch must give the same rows.
         let events = [first.event("a\"é", 2, &GOOD), second.event("b", 1, &GOOD)];
         let ids = outbox.append_many(&mut tx, &events).await;
         assert_eq!(ids.expect("appended"), ["e-2", "e-1"]);
@@ -240,7 +243,9 @@ fn a_freeze_and_a_duplicate_have_different_errors() {
 #[test]
 fn a_cancelled_append_leaves_the_pool_clean() {
     with_outbox("interrupted", |owner| async move {
-        // Runs the transaction repeatedly, and cancels it at a later protocol message each time.
+        // `at_each_message` runs the transaction repeatedly, and cancels it at a later protocol
+        // message each time. It asserts that the pool stays usable, and returns the number of
+        // cancellations.
         let cancelled = at_each_message(&owner.connect_options(), async |pool, attempt| {
             let id = format!("order-{attempt}");
             let mut tx = pool.begin().await.expect("begun");

@@ -1,4 +1,5 @@
 //! An append that cannot commit together with a business row is refused.
+//! `with_outbox` runs a test on a new database that has the outbox.
 
 use crate::database::with_outbox;
 use countersign::{Contract, Event, Outbox};
@@ -22,6 +23,8 @@ impl Event for VisitEnded {
 
 /// Stores the contract of `VisitEnded`, so that the outbox accepts its events.
 async fn publish_contract(pool: &sqlx::PgPool) {
+    // After the name and the version come the destination, the aggregate type, whether events are
+    // ordered, how long they may be resent, their sensitivity and the schema.
     let publish = "SELECT countersign.publish_contract('shop.visit.ended', 1, 'shop-events', 'visit', true, \
                    '7 days', 'internal', $1)";
     sqlx::query(publish).bind(SCHEMA).execute(pool).await.expect("published");
@@ -78,6 +81,7 @@ fn refuses_a_connection_without_a_transaction() {
         appended.expect("appended");
         connection.execute("COMMIT").await.expect("committed");
 
+        // In autocommit mode, both kinds of append are refused.
         let batch = [outbox.event("c", None, &event)];
         for result in [
             outbox.append_many(&mut connection, &batch).await.map(drop),

@@ -32,7 +32,8 @@ static EDITED: Contract = Contract::new("shop.order.placed", 1, SECOND_SCHEMA);
 const SECOND_SCHEMA: &str =
     include_str!("../../../../messaging/contracts/shop.order.placed.v2.schema.json");
 
-/// The findings without their advice.
+/// The mismatches that the check finds, without the advice that follows each one's semicolon. It
+/// runs read-only and with an application's role, to show that it needs no more.
 async fn findings(pool: &PgPool, contracts: &[&Contract]) -> Vec<String> {
     let mut tx = pool.begin().await.expect("begun");
     tx.execute("SET TRANSACTION READ ONLY; SET LOCAL ROLE countersign_business")
@@ -61,6 +62,7 @@ fn reports_unpublished_edited_and_retired_versions() {
             ]
         );
 
+        // Retire version 1, with the reason `replaced`.
         pool.execute("SELECT countersign.set_retirement('shop.order.placed', 1, 'replaced', true)")
             .await
             .expect("retired");
@@ -75,7 +77,8 @@ fn reports_unpublished_edited_and_retired_versions() {
 #[test]
 fn an_unpublished_version_does_not_blame_the_request_ids() {
     with_outbox("unpublished", async |pool| {
-        // These ids need normalization, which depends on the contract's destination.
+        // These ids are valid only for a destination that normalizes them. An unpublished version
+        // has no known destination, so the rejection must not list them.
         let outbox = Outbox::new().correlation_id("Root=1").causation_id("a/b");
         let mut tx = pool.begin().await.expect("begun");
         match outbox.append(&mut tx, "a", 1, &Unpublished { customer: None, total: 1.0 }).await {

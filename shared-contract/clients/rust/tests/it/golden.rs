@@ -27,6 +27,7 @@ async fn append(pool: &PgPool, given: &Value) -> Result<StoredEvent, Error> {
     let number =
         |name: &str| given[name].as_i64().map(|number| i32::try_from(number).expect("32 bits"));
 
+    // `Append` needs a `'static` contract, so the test leaks one.
     let contract: &str = Box::leak(text("contract").expect("a contract").into());
     let occurred_at =
         text("occurred_at").map(|at| OffsetDateTime::parse(at, &Rfc3339).expect("an instant"));
@@ -49,7 +50,8 @@ async fn append(pool: &PgPool, given: &Value) -> Result<StoredEvent, Error> {
 
     let mut tx = pool.begin().await.expect("begun");
     tx.append(&event).await?;
-    // A destination's partitions have consecutive lane numbers.
+    // A lane is the outbox's queue for one partition. A destination's lanes have consecutive
+    // numbers, so `lane - first_lane` is the partition.
     let stored = "SELECT convert_from(envelope_bytes, 'UTF8'), encode(envelope_sha256, 'hex'), partition_key_text, \
                   lane - first_lane FROM countersign.outbox_event NATURAL JOIN countersign.outbox_contract \
                   NATURAL JOIN countersign.outbox_destination";

@@ -52,6 +52,7 @@ fn explains_a_rejected_event() {
 
             // A shared hint may have the form `CAUSE; REMEDY`. A Rust error already states the
             // cause, so its hint is only the remedy.
+            // `only_printed` is a hint that the other libraries have only in the printed error.
             let hint = vector["hint"].as_str().or(vector["only_printed"].as_str());
             let first_line = hint.and_then(|hint| hint.lines().next());
             let remedy =

@@ -8,13 +8,19 @@ use shared_contract::schema::Schema;
 use std::fs;
 use std::path::Path;
 
+/// Generates the contract of a type into `folder`, and returns the command's report. The report has
+/// one `Review` note for each part of the type whose schema may be wrong.
+fn draft(folder: &Path, source_file: &Path, type_name: &str) -> String {
+    // The destination and the aggregate type come from the type's `#[event]` attribute.
+    let (destination, aggregate) = (None, None);
+    add_type(folder, source_file, type_name, destination, aggregate).expect("drafted")
+}
+
 #[test]
 fn a_drafted_schema_holds_for_every_value_of_its_type() {
     let folder = tempfile::tempdir().expect("a folder");
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let output =
-        add_type(folder.path(), &here.join("tests/it/everything.rs"), "Everything", None, None)
-            .expect("drafted");
+    let output = draft(folder.path(), &here.join("tests/it/everything.rs"), "Everything");
     assert!(!output.contains("Review"), "{output}");
 
     let name = "test.everything.written.v1.schema.json";
@@ -44,8 +50,7 @@ fn warns_about_capped_integers_and_unevaluated_attributes() {
 
     let file = folder.path().join("events.rs");
     fs::write(&file, source).expect("written");
-    let report =
-        add_type(&folder.path().join("contracts"), &file, "Sold", None, None).expect("drafted");
+    let report = draft(&folder.path().join("contracts"), &file, "Sold");
     for warning in [
         "Warning: Sold.id: `i64` is limited to 9007199254740991",
         "Sold.count: warning: #[serde_as]",
@@ -55,5 +60,6 @@ fn warns_about_capped_integers_and_unevaluated_attributes() {
     ] {
         assert!(report.contains(warning), "{warning}: {report}");
     }
+    // Each of the four attributes needs a review. The integer's limit does not.
     assert_eq!(report.matches("Review").count(), 4, "{report}");
 }

@@ -1,4 +1,5 @@
-//! The ways to run a command that the benchmark compares.
+//! The *subjects* of the benchmark: the ways to run a durable command, which is first saved
+//! (*admitted*) and then inserts one row. A *session* is one caller's ordered history of commands.
 
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
 use countersign_sessions::client::{Client, Profile, Session, Status};
@@ -15,7 +16,9 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::{WebSocketStream, client_async};
 
 const TOKEN: &str = "token";
+/// The URI that names the service's set of commands.
 const PROFILE: &str = "https://example.org/orders";
+const MAX_RESPONSE_BYTES: usize = 4_096;
 const INSERT: &str = "INSERT INTO orders (command) VALUES ($1)";
 
 type Socket = WebSocketStream<TcpStream>;
@@ -32,6 +35,7 @@ pub(crate) enum Subject {
     Dbos,
 }
 
+/// The running subjects, and the clients that reach them.
 pub(crate) struct Servers {
     pool: PgPool,
     host: Server,
@@ -140,13 +144,15 @@ impl Caller {
                 assert_eq!(outcome.status, Status::Completed);
             }
             Self::TwoCommits(pool) => {
+                // The first insert stands for the admission, and the second for the effect.
                 for insert in ["INSERT INTO external (command) VALUES ($1)", INSERT] {
                     sqlx::query(insert).bind(&id).execute(&*pool).await.unwrap();
                 }
             }
             Self::Dbos { http, address } => {
                 let request = library_http::Request::post(format!("http://{address}/{id}"));
-                let response = http.fetch(request.body(String::new()).unwrap(), 4_096, DEADLINE);
+                let response =
+                    http.fetch(request.body(String::new()).unwrap(), MAX_RESPONSE_BYTES, DEADLINE);
                 assert_eq!(response.await.unwrap().status(), 200);
             }
         }

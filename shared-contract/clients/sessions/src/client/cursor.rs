@@ -2,6 +2,9 @@
 //! history. The cursor keeps the hashes of the latest ones, to tell a harmless duplicate from a
 //! history that a database restore changed.
 //!
+//! The *host* is the service that runs a session's commands, and its *source* is its identity. An
+//! update is a command's admission, its outcome, or an *application update* from its handler.
+//!
 //! Invariant: a cursor is immutable, and the only way to the next one is a valid update with the
 //! next sequence number. Only a view's cursor starts later.
 
@@ -111,6 +114,8 @@ impl Cursor {
     pub fn check(&self, profile: &Profile, event: &Value) -> Result<Verdict, Violation> {
         let (sequence, hash) = self.identify(event)?;
         let data = &event["data"];
+
+        // An update at or before the cursor is a duplicate. Its age is its index in `hashes`.
         if let Some(age) = self.sequence.checked_sub(sequence) {
             return match usize::try_from(age).ok().and_then(|age| self.hashes.get(age)) {
                 Some(applied) if *applied == hash => Ok(Verdict::Duplicate),

@@ -1,4 +1,7 @@
-//! The contents of the host's replies and updates.
+//! The contents of the messages from a *host*, the service that runs a session's commands.
+//!
+//! The host *admits* a command by saving it, and runs it later. It records each step as an
+//! *update*, a numbered entry in the session's history.
 
 use super::Violation;
 use serde::Deserialize;

@@ -20,6 +20,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The shortest pause between reads of updates, and the first backoff after a failure.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The first pause between reads of an outcome, if the host does not wait (long-poll).
 /// It grows to [`POLL_INTERVAL`].
@@ -124,8 +125,9 @@ impl Session {
             return Ok(View { state, cursor: self.start() });
         }
 
-        // A cursor has the hash of its last update.
-        let page = self.read_page(sequence - 1, sequence, 1).await?;
+        // A cursor has the hash of its last update, so read that one update.
+        let (after, limit) = (sequence - 1, 1);
+        let page = self.read_page(after, sequence, limit).await?;
         let last = page.events.front().ok_or(Violation::MissingUpdate(sequence))?;
         Ok(View { state, cursor: self.start().skip_to(sequence, last)? })
     }
@@ -179,11 +181,12 @@ impl Session {
                 return Err(Violation::MissingUpdate(applied + 1).into());
             }
 
+            // If the client has caught up, let the host hold a request open (a long poll).
             // A long poll only signals that there is a new update. The next iteration reads it
             // together with the last applied one. The shortest pause remains, so that a busy
             // session does not use up the rate limit.
             let started = Instant::now();
-            if can_wait && head == applied && self.await_update(applied).await? {
+            if can_wait && head == applied && self.long_poll(applied).await? {
                 pause = POLL_INTERVAL.saturating_sub(started.elapsed());
             }
 
@@ -192,9 +195,9 @@ impl Session {
         }
     }
 
-    /// Lets the host wait for an update after `applied`. Returns `false` if it answered at once
-    /// instead.
-    async fn await_update(&mut self, applied: u64) -> Result<bool, ClientError> {
+    /// Lets the host wait for an update after `applied`. Returns whether the next read should
+    /// follow without backoff, which is `false` if the host declined to wait.
+    async fn long_poll(&mut self, applied: u64) -> Result<bool, ClientError> {
         match self.request(Exchange::NEXT_UPDATE, json!({ "after": applied, "limit": 1 })).await {
             Ok(answer) => Ok(answer.can_wait),
             // The next read reports the lost history.
@@ -227,7 +230,8 @@ impl Session {
     async fn read(&mut self, applied: u64) -> Result<Page, ClientError> {
         let mut page = self.read_page(applied.saturating_sub(1), applied, PAGE_SIZE).await?;
 
-        // A host's page may have room for that update alone.
+        // If the page ends with the applied update although the session has more, the host's pages
+        // hold only one update, so read the next page too.
         let last = page.events.back();
         if page.head > applied && last.is_some_and(|event| event["data"]["sequence"] == applied) {
             page.events.extend(self.read_page(applied, applied, PAGE_SIZE).await?.events);

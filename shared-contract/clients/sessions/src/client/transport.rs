@@ -31,6 +31,7 @@ const REPLY_BYTES: usize = 2 << 20;
 pub struct Client {
     http: library_http::Client,
     url: Uri,
+    /// The host's expected identity, which changes when its database is replaced.
     pub(super) source: String,
     token: Arc<dyn Fn() -> String + Send + Sync>,
     /// Whether the URL is known to lead to a session host.
@@ -49,6 +50,7 @@ pub(super) struct Exchange {
 impl Exchange {
     pub(super) const OPEN: Self = Self::new("session.open", "session.opened");
     pub(super) const SUBMIT: Self = Self::new("command", "receipt");
+    /// Submits a command, and waits for its outcome in the same request.
     pub(super) const CALL: Self = Self::SUBMIT.preferring(WAIT);
     pub(super) const VIEW: Self = Self::new("view.read", "view");
     pub(super) const UPDATES: Self = Self::new("updates.read", "updates").preferring(NO_WAIT);
@@ -130,6 +132,7 @@ impl Client {
         })
     }
 
+    /// Sends one request, without retrying, and returns its validated reply.
     pub(super) async fn request(
         &self,
         exchange: Exchange,
@@ -169,7 +172,9 @@ impl Client {
         mut reply: Value,
         reply_kind: &str,
     ) -> Result<Value, RequestError> {
-        // The cursor validates each update, so that those before a malformed one can be applied.
+        // Take a page's updates (the entries of the session's history) out of the schema check, and
+        // put them back at the end. The caller validates them one by one, so that those before a
+        // malformed one can be applied.
         let events =
             reply.pointer_mut("/data/events").and_then(Value::as_array_mut).map(std::mem::take);
         validate(&reply)?;
@@ -209,6 +214,7 @@ impl Client {
         Ok(answer)
     }
 
+    /// Posts a message, and classifies a failure as temporary or permanent.
     async fn post(
         &self,
         message: &Value,

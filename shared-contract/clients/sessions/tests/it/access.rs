@@ -2,8 +2,11 @@
 //! service has an authorizer; others get `not_found`. The service's database role has no operator
 //! privileges.
 //!
-//! `Shop` is the service under test. `client.start(id, name, fault)` opens the session `id`, and
-//! submits a command with the same id. The empty fault means that the handler succeeds.
+//! `Shop` is the service under test, and its callers are the user `ada`. `listen` serves it for
+//! another user. `Shop::idle` saves commands without running them, and its closure may change the
+//! service's actor (its handlers and rules). `client.start(id, name, fault)` opens the session
+//! `id`, and submits a command with the same id. The empty fault means that the handler succeeds.
+//! `database.count(rows)` runs `SELECT count(*) FROM rows`.
 
 use crate::client::{Client, open_request, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -101,6 +104,8 @@ async fn the_session_role_has_no_operator_privileges() {
     let database = SessionDatabase::create().await;
     let user = service_pool(&database.name);
 
+    // The service's user can neither read or control the outbox, nor rewrite sessions, nor write to
+    // the session `operators`, which holds the operators' commands.
     for statement in [
         "SELECT FROM countersign.outbox_event",
         "SELECT FROM countersign.outbox_audit",

@@ -4,6 +4,10 @@
 //! No failure may leave such a lease without a worker. The tests use the command `ship`, whose
 //! effect is a row in the table `external`. It has no recovery hook, so an expired lease would make
 //! its outcome `uncertain`. `order(1, "")` is an input of one cent without a simulated fault.
+//!
+//! `Shop` is the service under test, and its callers are the user `ada`. `Shop::start` includes a
+//! worker, whereas `Shop::idle` and `Shop::of` get one from `with_worker`. `command_pending` is the
+//! queue, in which `owner` holds the lease. `database.wait_for(rows)` polls `FROM rows` for a row.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -44,7 +48,8 @@ impl Committing {
         let mut lock = database.owner.begin().await.unwrap();
         sqlx::query("SELECT pg_advisory_xact_lock(7)").execute(&mut *lock).await.unwrap();
 
-        // A command is queued instead if it meets the worker's poll.
+        // An admission does not lease its command while the worker is polling the queue. Such a
+        // command simply completes, and the next one is tried.
         let mut session = session(shop).await;
         for number in 0..100 {
             let command = format!("c{number}");
@@ -75,6 +80,7 @@ fn builder(database: &SessionDatabase) -> Builder {
     Service::builder(&pool).actor(orders(&pool))
 }
 
+/// Asserts that the command completes, with exactly one effect.
 async fn assert_runs_once(database: &SessionDatabase, (mut session, command): (Session, String)) {
     database.wait_for(&format!("countersign.command_update WHERE command_id = '{command}'")).await;
     assert_eq!(session.outcome(&command).await.unwrap().status, Status::Completed);
@@ -167,6 +173,8 @@ async fn revoked_access_ends_admissions_waits_and_streams() {
     };
     let shop = Shop::idle(&database.name, |actor| actor.authorize(authorizer)).await;
 
+    // Ada submits a command, which no worker runs yet. She waits for its outcome, and streams the
+    // session's updates.
     let mut ada = session(&shop).await;
     ada.submit("first", "place", order(1, "")).await.unwrap();
     let mut stream = crate::waiting::event_stream(&shop, "s").await;
@@ -174,6 +182,7 @@ async fn revoked_access_ends_admissions_waits_and_streams() {
     let waiting = tokio::spawn(async move { waiter.outcome("first").await });
     testkit::wait::pass(Duration::from_millis(100)).await;
 
+    // After the revocation, her wait and her next command are both denied.
     is_revoked.store(true, SeqCst);
     let shop = shop.with_worker();
     let is_denied =
@@ -203,11 +212,13 @@ async fn a_replaced_database_is_not_answered_from_memory() {
         before.open(session).await;
     }
 
-    // Ada has opened three sessions, so the service has cached them. The database then gets a new
-    // identity, in which she has lost `taken`, and regained `given`, which she was last denied.
+    // Only a session's creator may use it. The service has cached that Ada may use these three.
+    // Make it cache a denial for `given`.
     let give_to_grace = "UPDATE countersign.command_session SET creator = 'grace' WHERE session IN";
     database.execute(&format!("{give_to_grace} ('given')")).await;
     assert_eq!(before.view("given").await["error"]["code"], "not_found");
+
+    // Imitate a replaced database: it has a new identity, Ada has lost `taken` and owns `given`.
     database
         .execute(&format!(
             "{give_to_grace} ('taken'); UPDATE countersign.command_host SET id = DEFAULT;
@@ -215,6 +226,7 @@ async fn a_replaced_database_is_not_answered_from_memory() {
         ))
         .await;
 
+    // The service must answer from the new database, and not from its cache.
     let mut after = Client::connect(shop.server.address()).await;
     after.source = Some(json!(shop.service.source().await.unwrap()));
     for (session, result) in [("kept", "accepted"), ("taken", "not_found"), ("given", "accepted")] {

@@ -1,11 +1,18 @@
 //! A session runs its commands in order. The built-in `cancel` command ends a queued or
 //! transactional command (`place`) without effect, while a handler with external effects (`charge`)
 //! decides for itself. Inputs such as `hang` select a fault in `shop.rs`.
+//!
+//! `client.start(id, name, fault)` opens the session `id`, and submits a command with the same id.
+//! `client.submit` takes the session, the command's id, its name and its input, such as
+//! `order(cents, fault)`. Handlers note their progress in the table `external`, outside their
+//! transaction. `Shop::idle` is the service without a worker.
 
 use crate::client::{Client, order};
 use crate::database::SessionDatabase;
 use crate::shop::Shop;
 use serde_json::{Value, json};
+
+const NO_FAULT: &str = "";
 
 /// Submits the command `id`, which cancels `target`, and then repeats it as a duplicate. Returns
 /// the cancellation's result.
@@ -25,14 +32,16 @@ async fn cancels_queued_and_running_commands_without_effect() {
 
     // Session `s` has a hanging command, whose id is also `s`, and two more behind it.
     client.start("s", "place", "hang").await;
-    client.submit("s", "queued", "charge", order(1, "")).await;
-    client.submit("s", "last", "place", order(7, "")).await;
+    client.submit("s", "queued", "charge", order(1, NO_FAULT)).await;
+    client.submit("s", "last", "place", order(7, NO_FAULT)).await;
     database.wait_for("external WHERE kind = 'hanging'").await;
 
     // Another session cannot cancel them.
     client.open("other").await;
     let foreign = client.submit("other", "x0", "cancel", json!({ "command_id": "queued" }));
     assert_eq!(foreign.await, "not_found");
+
+    // A queued command is cancelled at once, whereas a running one is asked to stop.
     assert_eq!(cancel(&mut client, "s", "x1", "queued").await, "cancelled");
     assert_eq!(cancel(&mut client, "s", "x2", "s").await, "requested");
 
@@ -54,8 +63,9 @@ async fn only_the_first_command_is_due_and_cancelling_it_starts_the_next() {
     let database = SessionDatabase::create().await;
     let shop = Shop::idle(&database.name, |actor| actor).await;
     let mut client = Client::connect(shop.server.address()).await;
-    client.start("s", "place", "").await;
-    client.submit("s", "next", "place", order(7, "")).await;
+    client.start("s", "place", NO_FAULT).await;
+    client.submit("s", "next", "place", order(7, NO_FAULT)).await;
+    // A command that waits for its predecessor has an infinite due time.
     let due = "countersign.command_pending WHERE isfinite(due_at)";
     assert_eq!(database.count(due).await, 1);
     assert_eq!(cancel(&mut client, "s", "x", "s").await, "cancelled");

@@ -1,6 +1,9 @@
 //! Several services can share one queue of commands. Each *claims* (leases) only those that it has
 //! handlers for, whichever process saved them, and does not read the others. It finds them by their
 //! *route*, which stands for the actor (the kind of session), its version and the command's name.
+//!
+//! `Shop` is a running service, by default with the actor `orders` and its command `place`.
+//! `command_pending` is the queue, where `attempts = 0` means never claimed.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -18,6 +21,8 @@ async fn queue_as_0_1_8(database: &SessionDatabase, actor: &str, count: u32) {
     let numbers =
         format!("(SELECT '{actor}-' || n AS id FROM generate_series(1, {count}) AS n) ids");
     let input = order(1, "");
+    // Each session has one update, the command's admission (`head`), and has used two slots of its
+    // capacity (`taken`). The session and its command have the same id, `ACTOR-N`.
     database
         .execute(&format!(
             "SET LOCAL search_path = countersign; SET LOCAL ROLE countersign_session;
@@ -49,6 +54,7 @@ async fn a_claim_reads_no_commands_of_other_services() {
         assert!(pages_read <= 10, "{statistics}: {pages_read}");
     }
 
+    // The service runs its own command, and claims none of the 10,000 others.
     queue_as_0_1_8(&database, "orders", 1).await;
     let _shop = Shop::start(&database).await;
     database.wait_for("orders WHERE command = 'orders-1'").await;
@@ -59,6 +65,8 @@ async fn a_claim_reads_no_commands_of_other_services() {
 #[tokio::test]
 async fn claims_a_command_that_waited_behind_another_services() {
     let database = SessionDatabase::create().await;
+
+    // Another service, which has no worker yet, saves the session's first command.
     let audits = Actor::new("orders", PROFILE, "1")
         .handle("audit", async |_, command: Command<Value>| Ok(command.input));
     let other = Service::builder(&service_pool(&database.name)).actor(audits).build().unwrap();
@@ -67,6 +75,7 @@ async fn claims_a_command_that_waited_behind_another_services() {
     auditor.open("s").await;
     auditor.submit("s", "first", "audit", json!({})).await;
 
+    // The shop cannot run that command, so its own second one has to wait.
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     client.open("s").await;
@@ -81,6 +90,7 @@ async fn claims_a_command_that_waited_behind_another_services() {
 #[tokio::test]
 async fn the_migration_routes_the_commands_that_are_queued() {
     let database = SessionDatabase::create().await;
+    // Return to the schema before the migration that added routes.
     database.execute("ALTER TABLE countersign.command_pending DROP route CASCADE").await;
     queue_as_0_1_8(&database, "orders", 1).await;
     database.execute(MIGRATION).await;

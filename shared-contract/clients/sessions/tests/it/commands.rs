@@ -4,6 +4,8 @@
 //!
 //! `order(cents, fault)` is a command's input, whose fault selects a failure in `shop.rs`.
 //! `client.start(id, name, fault)` opens the session `id` and submits a command with the same id.
+//! `client.submit` takes the session, the command's id, its name and its input. `Shop` is the
+//! service, whose command `place` inserts an order, appends an event and emits `order.added`.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -19,12 +21,15 @@ async fn commits_the_write_the_event_and_the_outcome_together() {
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("order-17").await["cursor"], 0);
 
+    // Repeating a command is harmless, but its id cannot be used with another input.
     for disposition in ["accepted", "duplicate"] {
         assert_eq!(client.submit("order-17", "c1", "place", order(250, "")).await, disposition);
     }
     assert_eq!(client.submit("order-17", "c1", "place", order(1, "")).await, "conflict");
 
     assert_eq!(client.outcome("c1").await["output"], json!({ "total": 250 }));
+
+    // The stored history equals the pushed one: the admission, `order.added` and the outcome.
     let history = client.updates("order-17", 0).await;
     assert_eq!(history, client.pushed);
     assert_eq!(
@@ -50,6 +55,7 @@ async fn a_failed_command_leaves_only_its_outcome() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
+    // Each fault with its error code. The protocol cannot carry fractional numbers.
     let cases = [
         ("decline", "out_of_stock"),
         ("fraction", "invalid_output"),
@@ -79,6 +85,7 @@ async fn a_failed_command_leaves_only_its_outcome() {
 #[tokio::test]
 async fn waits_out_unavailable_dependencies_and_frozen_appends() {
     let database = SessionDatabase::create().await;
+    // A freeze makes every append fail. The fault `later` then reports an unavailable dependency.
     database.execute("UPDATE countersign.outbox_gate SET admission = 'FROZEN'").await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
@@ -142,6 +149,7 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
 #[tokio::test]
 async fn rejected_commands_keep_their_id_free() {
     let database = SessionDatabase::create().await;
+    // A session may have two updates, and an order must cost less than 1,000 cents.
     let limited = |actor: Actor| {
         actor.capacity(2).validate(|_, _, input| match input["cents"].as_i64() {
             Some(1_000..) => Err(Failure::new("over_limit", "too expensive")),

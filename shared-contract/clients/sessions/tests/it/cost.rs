@@ -1,5 +1,9 @@
 //! The cost of the session service: a command takes two transactions, a session's state is fetched
 //! only on request, a commit wakes event streams without a poll, and requests are rate-limited.
+//!
+//! `Shop` is a running service, and `Client` its WebSocket client. `client.submit` takes the
+//! session, the command's id, its name and its input. An *event stream* pushes a session's history
+//! over HTTP, and a *view* returns its state.
 
 use crate::client::{Client, order};
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -88,8 +92,9 @@ async fn a_command_takes_two_transactions() {
     let mut client = Client::connect(shop.server.address()).await;
     client.open("s").await;
 
-    // A timer can only add transactions, so the smallest count is the command's own. The shortest
-    // timer fires every 250 ms.
+    // The service's background polls, at most one every 250 ms, can only add transactions, so the
+    // smallest count is the command's own. Run at least 20 commands, and go on until one of them
+    // has met no poll.
     let started = Instant::now();
     let mut counts = Vec::new();
     while counts.len() < 20 || counts.iter().all(|count| *count > 2) {
@@ -117,6 +122,8 @@ async fn only_a_view_fetches_the_state() {
 
     let state = json!({ "text": "x".repeat(STATE_BYTES) });
     database.execute(&format!("UPDATE countersign.command_session SET state = '{state}'")).await;
+
+    // Reading the history, or opening a stream, must not transfer the large state.
     traffic.received_bytes.store(0, SeqCst);
     client.updates("s", 0).await;
     drop(event_stream(&shop, "s").await);
@@ -166,7 +173,8 @@ async fn one_setting_limits_principals_and_websockets() {
         let request =
             library_http::Request::post(format!("http://{}{PATH}", shop.server.address()));
         let request = request.header("authorization", format!("Bearer {TOKEN}"));
-        http.fetch(request.body(String::new()).unwrap(), 4096, DEADLINE)
+        let max_response_bytes = 4096;
+        http.fetch(request.body(String::new()).unwrap(), max_response_bytes, DEADLINE)
     });
     let responses = futures_util::future::try_join_all(burst).await.unwrap();
     let refused = responses.iter().find(|response| response.status() == 429).unwrap();

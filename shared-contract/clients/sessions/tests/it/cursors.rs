@@ -69,6 +69,7 @@ fn damage(event: &mut Value, kind: Damage, applied: u64) -> Option<Violation> {
     let is_remembered = sequence <= applied && applied - sequence < REMEMBERED as u64;
 
     let is_next_application = sequence == applied + 1 && event["data"]["kind"] == "application";
+    // The fields to overwrite with the text `other`, and the violation that this must cause.
     let (pointers, violation): (&[&str], _) = match kind {
         Damage::DuplicateWithOtherData if is_remembered => {
             (&["/data/command_id"], Violation::ChangedDuplicate(sequence))
@@ -103,6 +104,7 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
 
     let mut situations = BTreeSet::new();
     for seed in 0..60 {
+        // A repeatable generator: each call hashes the seed once more.
         let mut state = DefaultHasher::new();
         let mut random = |bound: usize| {
             seed.hash(&mut state);
@@ -126,6 +128,8 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
                 damage(&mut event, kind, cursor.sequence()).map(|violation| (kind, violation))
             });
 
+            // Only these combinations of delivery and verdict are right. The cursor expects the
+            // update at index `applied.len()`.
             let is_forgotten = index + REMEMBERED < applied.len();
             let situation = match (cursor.check(&profile, &event), damaged) {
                 (Err(found), Some((kind, expected))) if found == expected => {
@@ -147,7 +151,8 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
                 wrong => panic!("seed {seed}, update {}: {wrong:?}", index + 1),
             };
 
-            // The channel continues from this update, unless the client asks for a replay.
+            // After a harmless duplicate, the channel goes on from there. Otherwise it returns to
+            // the update that the cursor expects.
             next_index = if situation == Situation::Repeated { index + 1 } else { applied.len() };
             situations.insert(situation);
         }

@@ -8,6 +8,8 @@ use tokio::time::{interval, timeout};
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
+/// Creates the test service's tables, and registers its event type with the outbox, for a topic of
+/// one partition and with a schema that accepts anything.
 /// `external` stands for another system: handlers write to it outside their transaction.
 const BUSINESS: &str = r#"
     CREATE TABLE orders (command text PRIMARY KEY, session text, customer text, cents bigint CHECK (cents > 0));
@@ -20,6 +22,7 @@ const BUSINESS: &str = r#"
 pub(crate) struct SessionDatabase {
     /// The name of the database and of the service's user.
     pub(crate) name: String,
+    /// Connects as the database's owner, for setup and assertions.
     pub(crate) owner: PgPool,
 }
 
@@ -66,6 +69,7 @@ impl SessionDatabase {
         (self.count("orders").await, self.count("countersign.outbox_event").await)
     }
 
+    /// Ends the lease of every running command, so that a worker can recover it at once.
     pub(crate) async fn expire_leases(&self) {
         self.execute(
             "UPDATE countersign.command_pending SET owned_until = now() WHERE owner IS NOT NULL",

@@ -1,6 +1,10 @@
 //! An external effect is never repeated or denied because a hook was asked too early, or because
 //! its lookup failed. The `check_effect` hook tells the service whether an interrupted command's
 //! payment happened. If that cannot be known, the outcome is `uncertain`.
+//!
+//! `client.start(id, name, fault)` opens the session `id`, and submits a command with the same id
+//! and with `fault` in its input. A worker runs a command under a lease, which `command_pending`
+//! records. A *call* is one run of the handler, and a *lookup* is one run of the hook.
 
 use crate::client::Client;
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -125,6 +129,7 @@ async fn a_process_that_claims_its_own_expired_lease_waits_for_the_first_call() 
 async fn a_call_that_outlasts_a_shutdown_is_not_left_to_another_process() {
     let (database, provider, shop, _) =
         admit(|service| service.drain_timeout(Duration::ZERO)).await;
+    // The service shuts down as soon as the payment's call has begun.
     shop.service.run(provider.await_call()).await;
     provider.release();
     assert_eq!(database.count("countersign.command_update WHERE kind = 'UNCERTAIN'").await, 1);

@@ -1,7 +1,7 @@
 //! The session client applies each update once despite kills, lost responses and gaps, and stops if
 //! the history has changed. The host is the service that runs the commands, and its `source` is its
 //! identity. Each command here yields three updates: its admission, an application update and its
-//! outcome.
+//! outcome. `Shop` is that service, and `order(cents, "")` is an input without a simulated fault.
 
 use crate::client::order;
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -52,7 +52,8 @@ async fn violation(session: &mut Session, cursor: &Cursor) -> Violation {
     }
 }
 
-/// Submits each command after the outcome of the one before, and saves each update with its cursor.
+/// Submits each command after the outcome of the one before. It saves each update with its cursor
+/// as a row of `applied`, from which a restarted client continues. Command N orders N cents.
 async fn run_client(mut session: Session, database: &str) {
     let pool = service_pool(database);
     // The lock waits for the last statement of a client that was killed.
@@ -122,6 +123,7 @@ async fn survives_kills_of_both_sides() {
     }
 
     database.wait_for(&format!("applied WHERE number = 3 * {COMMANDS}")).await;
+    // The client has saved exactly the host's updates, and each command has had one effect.
     let matching = "applied a JOIN countersign.command_update u ON (u.sequence, u.command_id) = (a.number, a.command_id)";
     assert_eq!(database.count(matching).await, UPDATES_PER_COMMAND * COMMANDS);
     assert_eq!(database.count("applied JOIN orders USING (cents)").await, COMMANDS);
@@ -161,6 +163,7 @@ async fn retries_a_lost_receipt_and_replays_a_gap() {
     assert_eq!((receipt.sequence, receipt.is_duplicate), (1, true));
     assert_eq!(session.outcome("c1").await.unwrap().status, Status::Completed);
 
+    // The gap in the first page costs one more read.
     read_to(&mut session, 3).await;
     assert_eq!(pages_read.load(SeqCst), 2);
     // An application that failed to save an update gets it again.
@@ -177,6 +180,8 @@ async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
     let (address, source) = (shop.server.address(), shop.service.source().await.unwrap());
     let client = client(address, &source);
     let mut session = client.session("s", profile());
+
+    // The client does not retry a command id that is reused with another input, or a wrong token.
     session.submit("c1", "place", order(5, "")).await.unwrap();
     let conflict = session.submit("c1", "place", order(6, "")).await;
     assert!(matches!(conflict, Err(ClientError::Rejected(error)) if error.code == "conflict"));
@@ -187,6 +192,7 @@ async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
         Err(ClientError::Status(401))
     ));
 
+    // A client whose profile lacks `order.added` stops at that update, however often it asks.
     let mut outdated = client.session("s", Profile::new("orders", PROFILE, "1"));
     let first = read_to(&mut outdated, 1).await;
     for _ in 0..2 {
@@ -196,6 +202,7 @@ async fn stops_at_a_rejection_an_unknown_update_and_a_changed_history() {
         );
     }
 
+    // A cursor is refused by another session.
     assert_eq!(
         violation(&mut client.session("t", profile()), &first).await,
         Violation::OtherSession

@@ -1,6 +1,10 @@
 //! A session command's handler may return errors through `anyhow`, rely on its pool's settings or
 //! block its thread, and still gets the right outcome. An authorizer or validator that panics or
 //! hangs fails only its own request.
+//!
+//! `Shop` is the running service. `client.start(id, name, fault)` opens the session `id`, and
+//! submits a command with the same id and with `fault` in its input. A worker runs each command
+//! under a lease, which the queue `command_pending` records.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -65,6 +69,7 @@ async fn errors_keep_their_meanings_through_anyhow() {
         Case { name: "place", fault: "frozen", status: "completed", code: Value::Null },
     ];
 
+    // Each error is returned once as it is, and once wrapped in anyhow's context.
     for form in ["plain", "context"] {
         for Case { name, fault, .. } in &cases {
             client.start(&format!("{fault}-{form}"), name, fault).await;
@@ -92,6 +97,7 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
         })
         .connect_lazy_with((*service_pool(&database.name).connect_options()).clone());
 
+    // The handler takes three seconds, or else waits for a lock that the test may hold.
     let handler = async |tx: &mut countersign_sessions::Transaction, command: Command<Value>| {
         let work = match command.input["fault"].as_str() {
             Some("slow") => "SELECT pg_sleep(3)",
@@ -119,7 +125,7 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
     let waiting = "pg_locks JOIN pg_database ON oid = database WHERE locktype = 'advisory' AND NOT granted AND datname = current_database()";
     database.wait_for(waiting).await;
     client.submit("first", "second", "place", order(1, "")).await;
-    // A fifth failure would end the command.
+    // A fifth failure would end the command, so with four already, a counted one would show.
     database.execute("UPDATE countersign.command_pending SET failures = 4").await;
     lock.rollback().await.unwrap();
     assert_eq!(client.outcome("first").await["output"]["attempt"], 2);

@@ -1,6 +1,10 @@
 //! A session command's handler or recovery hook may misuse its transaction, for example by
 //! committing it, panicking or hanging. The outcome must still be true: `completed` means one
 //! effect, `failed` none, and `uncertain` at most one.
+//!
+//! An *external* handler may have effects outside the database. If it is interrupted, only its
+//! recovery hook, `check_effect`, can tell whether it took effect. `client.start(id, name, "")`
+//! submits a command in a session of its own.
 
 use crate::client::Client;
 use crate::database::{SessionDatabase, service_pool};
@@ -81,7 +85,8 @@ async fn every_outcome_is_true() {
     let service = Service::with_pool(&pool()).timeout(Duration::from_secs(5));
     let shop = Shop::of(service.actor(actor(pool())).build().unwrap()).await.with_worker();
 
-    let mut wrong = Vec::new();
+    // Submit every combination first, so that the slow ones run concurrently.
+    let mut violations = Vec::new();
     let mut clients = Vec::new();
     for registration in REGISTRATIONS {
         let mut client = Client::connect(shop.server.address()).await;
@@ -106,12 +111,12 @@ async fn every_outcome_is_true() {
             if outcome["status"] != expected_status(registration, misbehaviour)
                 || !possible_effects.contains(&effects)
             {
-                wrong.push(format!("{id}: {effects} effects, {outcome}"));
+                violations.push(format!("{id}: {effects} effects, {outcome}"));
             }
         }
     }
 
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
     drop(shop);
     database.remove().await;
 }

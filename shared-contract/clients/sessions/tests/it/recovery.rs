@@ -18,6 +18,10 @@ use std::process::{Child, Command, Stdio};
 /// Turns `run_restart` into the host process, on this database.
 const HOST: &str = "COUNTERSIGN_TEST_SESSION_HOST";
 
+/// Gives the lease of every unfinished command to another worker.
+const TAKE_OVER_LEASES: &str =
+    "UPDATE countersign.command_pending SET owner = 'another', owned_until = 'infinity'";
+
 /// Another process of this test binary. Dropping it sends SIGKILL.
 pub(crate) struct Process(Child);
 
@@ -55,6 +59,7 @@ fn start_host(database: &SessionDatabase) -> (Process, SocketAddr) {
 /// After SIGKILL, another process continues the same history and settles each interrupted command.
 #[tokio::test]
 async fn run_restart() {
+    // The child process's part: serve until the test kills it.
     if let Ok(database) = std::env::var(HOST) {
         let shop = Shop::idle(&database, |actor| actor).await.with_worker();
         println!("listening on {}", shop.server.address());
@@ -63,9 +68,9 @@ async fn run_restart() {
 
     let database = SessionDatabase::create().await;
     let (host, address) = start_host(&database);
-    let mut before = Client::connect(address).await;
-    before.start("done", "place", "").await;
-    before.outcome("done").await;
+    let mut first_client = Client::connect(address).await;
+    first_client.start("done", "place", "").await;
+    first_client.outcome("done").await;
 
     /// A command, and its expected status and number of charges.
     #[derive(Clone, Copy)]
@@ -77,6 +82,8 @@ async fn run_restart() {
         charges: i64,
     }
 
+    // `hang` stops a handler after its work, and `hang_before` before its charge. `unknown` hangs
+    // too, and then keeps the hook from finding out. Only a first attempt hangs.
     let cases = [
         Case { id: "rolled-back", name: "place", fault: "hang", status: "completed", charges: 0 },
         Case { id: "effect-found", name: "charge", fault: "hang", status: "completed", charges: 1 },
@@ -99,48 +106,48 @@ async fn run_restart() {
 
     // Leave each case's handler hanging, one command queued, and one cancellation pending.
     for Case { id, name, fault, .. } in cases {
-        before.start(id, name, fault).await;
+        first_client.start(id, name, fault).await;
         database.wait_for(&format!("external WHERE kind = 'hanging' AND command = '{id}'")).await;
     }
 
-    before.submit("rolled-back", "queued", "place", order(5, "")).await;
-    before.start("cancelled-late", "charge", "hang").await;
+    first_client.submit("rolled-back", "queued", "place", order(5, "")).await;
+    first_client.start("cancelled-late", "charge", "hang").await;
     database.wait_for("external WHERE kind = 'hanging' AND command = 'cancelled-late'").await;
-    before
+    first_client
         .submit("cancelled-late", "stop", "cancel", json!({ "command_id": "cancelled-late" }))
         .await;
 
     // Kill the host. Only `done` has committed.
-    let saved = before.updates("done", 0).await;
+    let saved = first_client.updates("done", 0).await;
     drop(host);
     assert_eq!(database.orders_and_events().await, (1, 1));
 
     // The new host has the same source, the three updates of `done`, and every admitted command.
     let (host, address) = start_host(&database);
-    let mut after = Client::connect(address).await;
-    after.source = before.source;
-    assert_eq!(after.open("done").await["cursor"], 3);
-    assert_eq!(after.updates("done", 0).await, saved);
+    let mut second_client = Client::connect(address).await;
+    second_client.source = first_client.source;
+    assert_eq!(second_client.open("done").await["cursor"], 3);
+    assert_eq!(second_client.updates("done", 0).await, saved);
 
     for Case { id, name, fault, .. } in cases {
-        after.open(id).await;
-        assert_eq!(after.submit(id, id, name, order(100, fault)).await, "duplicate");
+        second_client.open(id).await;
+        assert_eq!(second_client.submit(id, id, name, order(100, fault)).await, "duplicate");
     }
 
     // It recovers the interrupted commands once the dead host's leases expire.
-    after.open("cancelled-late").await;
+    second_client.open("cancelled-late").await;
     database.expire_leases().await;
     for Case { id, status, charges, .. } in cases {
-        assert_eq!(after.outcome(id).await["status"], status, "{id}");
+        assert_eq!(second_client.outcome(id).await["status"], status, "{id}");
         let charged = format!("external WHERE kind = 'charged' AND command = '{id}'");
         assert_eq!(database.count(&charged).await, charges, "{id}");
     }
 
     // The queued order's 5 cents follow the 100 of `rolled-back`.
-    assert_eq!(after.outcome("queued").await["output"]["total"], 105);
+    assert_eq!(second_client.outcome("queued").await["output"]["total"], 105);
 
     // Its charge went through, so it must not be reported as cancelled.
-    assert_eq!(after.outcome("cancelled-late").await["status"], "completed");
+    assert_eq!(second_client.outcome("cancelled-late").await["status"], "completed");
 
     // `done`, `queued`, `cancelled-late` and the three completed cases.
     assert_eq!(database.orders_and_events().await, (6, 6));
@@ -161,6 +168,7 @@ async fn run_uncertain() {
         status: &'static str,
     }
 
+    // Each handler charges and then fails. With `provider_down`, the hook's first lookup fails too.
     for Case { id, name, fault, status } in [
         Case { id: "c1", name: "charge", fault: "error", status: "completed" },
         Case { id: "c2", name: "charge", fault: "provider_down", status: "completed" },
@@ -188,11 +196,7 @@ async fn run_outcome() {
     client.start("c1", "place", "wait").await;
     database.wait_for("external WHERE kind = 'waiting'").await;
 
-    database
-        .execute(
-            "UPDATE countersign.command_pending SET owner = 'another', owned_until = 'infinity'",
-        )
-        .await;
+    database.execute(TAKE_OVER_LEASES).await;
     lock.commit().await.unwrap();
 
     // This insert waits until the stale worker's transaction has ended, and fails if that
@@ -213,11 +217,7 @@ async fn stops_a_handler_whose_lease_was_taken() {
     let shop = Shop::start(&database).await;
     Client::connect(shop.server.address()).await.start("c1", "charge", "hang").await;
     database.wait_for("external WHERE kind = 'hanging'").await;
-    database
-        .execute(
-            "UPDATE countersign.command_pending SET owner = 'another', owned_until = 'infinity'",
-        )
-        .await;
+    database.execute(TAKE_OVER_LEASES).await;
 
     // This insert waits for the transaction of the handler, which never returns by itself.
     let insert = database.execute("BEGIN; INSERT INTO orders (command) VALUES ('c1'); ROLLBACK");
@@ -236,6 +236,7 @@ async fn resumes_after_losing_its_connections() {
     Client::connect(shop.server.address()).await.start("c1", "place", "wait").await;
     database.wait_for("external WHERE kind = 'waiting'").await;
 
+    // The service's user has the database's name.
     let terminate =
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = current_database()";
     database.execute(terminate).await;
@@ -250,10 +251,13 @@ async fn resumes_after_losing_its_connections() {
 async fn a_recreated_database_is_another_host() {
     let database = SessionDatabase::create().await;
     let shop = Shop::idle(&database.name, |actor| actor).await;
+
+    // A repeated migration keeps the source.
     let source = shop.service.source().await.unwrap();
     database.migrate().await;
     assert_eq!(shop.service.source().await.unwrap(), source);
 
+    // The service outlasts its database, and has a new source once that is created again.
     testkit::postgres::drop_database(&database.name).await;
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("s").await["error"]["code"], "unavailable");

@@ -1,5 +1,9 @@
 //! A session service (the *host*) is identified by its *source*, which changes when its database is
 //! restored. It then admits no command that a client meant for the old source.
+//!
+//! To *admit* a command is to save it, which adds a row to `command_update`. `Shop::idle` is a
+//! service that admits commands without running them, and its closure may configure it.
+//! `order(5, "")` is an input of five cents without a simulated fault.
 
 use crate::client::order;
 use crate::database::SessionDatabase;
@@ -10,6 +14,7 @@ use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
+/// Generates a new identity, as a restore does.
 const NEW_SOURCE: &str = "UPDATE countersign.command_host SET id = DEFAULT";
 
 #[tokio::test]

@@ -46,8 +46,8 @@ struct Total {
     cents: i64,
 }
 
-/// `place` is transactional. `charge` and `ship` have external effects, and only `charge` can be
-/// reconciled.
+/// The service's command handlers. `place` is transactional. `charge` and `ship` have external
+/// effects, and only `charge` has a hook that finds out whether an interrupted attempt took effect.
 pub(crate) fn orders(pool: &PgPool) -> Actor {
     let [place_pool, charge_pool, ship_pool, hook_pool] = [(); 4].map(|()| pool.clone());
     Actor::new("orders", PROFILE, "1")
@@ -76,6 +76,8 @@ async fn record_order(tx: &mut Transaction, command: &Command<Order>) -> Result<
     Ok(json!({ "total": total.cents }))
 }
 
+/// The transactional handler. It records the order, and then simulates the fault. Each match arm
+/// names a fault and the attempts to which it applies.
 async fn place(
     mut tx: Transaction,
     command: Command<Order>,
@@ -102,6 +104,8 @@ async fn place(
     Ok((tx, output))
 }
 
+/// The external handler. It charges outside its transaction, and then records the order.
+/// `unknown` and `provider_down` also affect [`find_charge`].
 async fn charge(
     mut tx: Transaction,
     command: Command<Order>,
@@ -179,6 +183,7 @@ impl Shop {
         Self::of(builder.actor(configure(orders(&pool))).build().unwrap()).await
     }
 
+    /// Serves a service on a free port, without a worker.
     pub(crate) async fn of(service: Service) -> Self {
         Self { server: listen(&service, "ada").await, service, workers: Vec::new() }
     }

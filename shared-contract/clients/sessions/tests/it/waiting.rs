@@ -1,6 +1,9 @@
 //! With `Prefer: wait`, the session service holds an HTTP request open until a command's outcome or
 //! the session's next *update* (history entry) is there. The number of waiting requests is limited,
 //! and so is that of *followers*, the clients with an open event stream.
+//!
+//! `Shop` is the service. It answers a command with a *receipt* once that is saved, and a worker
+//! then runs it. The command `place` adds `order(cents, fault)` to the session's total.
 
 use crate::client::{Client, open_request, order};
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -57,7 +60,8 @@ pub(crate) async fn post(
     }
 
     let request = request.body(message.to_string()).unwrap();
-    let response = HTTP.fetch(request, 1 << 20, DEADLINE).await.unwrap();
+    let max_response_bytes = 1 << 20;
+    let response = HTTP.fetch(request, max_response_bytes, DEADLINE).await.unwrap();
     let applied = response.headers().get("preference-applied");
     let applied = applied.map(|value| value.to_str().unwrap().to_owned());
     (serde_json::from_slice(response.body()).unwrap(), applied)
@@ -68,6 +72,7 @@ pub(crate) async fn event_stream(shop: &Shop, session: &str) -> Lines<BufReader<
     try_event_stream(&shop.server, session).await.unwrap()
 }
 
+/// Opens a session's event stream. An error is the whole response.
 async fn try_event_stream(
     server: &Server,
     session: &str,
@@ -113,6 +118,7 @@ async fn a_command_returns_its_receipt_and_its_outcome() {
         assert_eq!(batch[1]["data"], outcome["data"]);
     }
 
+    // A rejected command has no outcome, so its batch has only the error.
     let mut conflicting = place("c1");
     conflicting["data"]["input"] = order(6, "");
     let (batch, _) = post(&shop, &conflicting, &[WAIT, BATCH]).await;
@@ -132,11 +138,13 @@ async fn a_wait_ends_at_its_deadline_or_with_another_processs_commit() {
     let database = SessionDatabase::create().await;
     let shop = opened(&database, |builder| builder).await;
 
+    // Without a worker, the wait runs out.
     let started = Instant::now();
     let (batch, _) = post(&shop, &place("c1"), &[("prefer", "wait=1"), BATCH]).await;
     assert_eq!(batch[1]["data"]["state"], "pending");
     assert!(started.elapsed() >= Duration::from_secs(1));
 
+    // Another service's worker runs the command, which ends the waits for its outcome and update.
     let updates = message("updates.read", &json!({ "session_id": "s", "after": 1, "limit": 1 }));
     let outcome = outcome_of("c1");
     let other_process = async {

@@ -9,14 +9,16 @@ use sqlx::{Connection as _, PgConnection};
 use std::time::Duration;
 
 const CONCURRENT_WORKERS: usize = 4;
+/// The starts of the settings that only a webhook may have.
 const WEBHOOK_KEYS: [&str; 2] = ["secret = ", "allow-http = "];
-/// Serves every subscription, because a scenario may rename one.
+/// Claims one offered event of any type (`*`). It takes the subscription's name from the offers in
+/// `inbox_request`, because a test may rename the subscription.
 const CLAIM: &str = "SELECT token::text, headers, body \
                        FROM (SELECT DISTINCT consumer_id FROM countersign.inbox_request LIMIT 1) AS offering, \
                             countersign.claim_requests(consumer_id, ARRAY['*'], 1)";
 
 impl Billing {
-    /// Changes the profile's subscription to `delivery = "worker"`, and starts a worker.
+    /// Changes the profile's subscription to `delivery = "worker"`, and starts the workers.
     pub fn switch_to_workers(&self, app: &TestApp) {
         let path = app.path().join("countersign.toml");
         let profile = std::fs::read_to_string(&path).unwrap();
@@ -53,6 +55,7 @@ impl Billing {
             drop(is_withholding.subscribe().wait_for(|stalled| !stalled).await);
 
             // As for a webhook, a 4xx status is a permanent failure, and any other is retried.
+            // The second argument of `fail_request` says whether the failure is permanent.
             let outcome = match status {
                 200 => {
                     "SELECT countersign.start_request($1::uuid), countersign.finish_request($1::uuid)"

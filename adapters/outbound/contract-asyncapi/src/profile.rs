@@ -1,8 +1,13 @@
 //! The Rust types of the profile: the `x-nats-contract` extension, in which an AsyncAPI document
 //! says how it uses NATS.
 //!
+//! Each document is a *contract*. The *rules* are the checks of `bundle check`, in
+//! [`crate::rules`]. The *executor* is the part of Countersign that runs a contract's interactions
+//! and pipelines. A *peer* is a participant that receives requests or sends results.
+//!
 //! Invariant: a document is validated against `schemas/contract.schema.json` before it is
-//! deserialized. The rules check whether an optional field may be absent.
+//! deserialized, so a string field has one of the values that its comment lists. The rules check
+//! whether an optional field may be absent.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -96,6 +101,8 @@ pub(crate) enum First {
 pub(crate) struct Channel {
     /// The name of each subject parameter's token type.
     pub(crate) parameters: Named<String>,
+    /// Named NATS subject filters, each of which must match some of the channel's subjects. Code
+    /// generation emits a type for each.
     #[serde(default)]
     pub(crate) filters: Named<String>,
     pub(crate) publisher_identity: Option<PublisherIdentity>,
@@ -160,12 +167,20 @@ pub(crate) struct Adapter {
 /// A request to peers and the collection of their results. `audience` lists the peers, `dispatch`
 /// picks those that get a request, `correlation` matches results to requests, and `completion`
 /// decides the outcome. The request to one peer, with its retries, is a *branch*.
+///
+/// The four `*_operation` fields name AsyncAPI operations. A request goes from `request_operation`
+/// to `receiver_operation`, and a result from `sender_operation` to `result_operation`. The two
+/// fields of a pair are set together, and at least one pair is set.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Interaction {
+    /// This contract's operation that sends the request.
     pub(crate) request_operation: Option<String>,
+    /// The peer's operation that receives the request.
     pub(crate) receiver_operation: Option<Reference>,
+    /// This contract's operation that receives the results.
     pub(crate) result_operation: Option<String>,
+    /// The peer's operation that sends a result.
     pub(crate) sender_operation: Option<Reference>,
     pub(crate) inputs: Named<Input>,
     pub(crate) bindings: Bindings<InteractionSource>,
@@ -174,6 +189,7 @@ pub(crate) struct Interaction {
     pub(crate) delivery: Delivery,
     pub(crate) correlation: Correlation,
     pub(crate) completion: Completion,
+    /// The name of the adapter that combines the results.
     pub(crate) aggregation: Option<String>,
 }
 
@@ -200,9 +216,19 @@ pub(crate) struct Bindings<S> {
     pub(crate) payload: Named<S>,
 }
 
+/// A payload field that matches a result to its request.
+pub(crate) struct CorrelationField<'a> {
+    /// The field's name in [`Correlation`].
+    pub(crate) name: &'static str,
+    /// The value that a request must bind the field to. It names an input or a context field for
+    /// `operation`, and a property of the branch for the others.
+    pub(crate) source: &'static str,
+    /// The field's JSON pointer in the payload.
+    pub(crate) pointer: &'a str,
+}
+
 impl Interaction {
-    /// Each correlation field's name, the source that a request must take it from, and its pointer.
-    pub(crate) fn correlation_fields(&self) -> [(&'static str, &'static str, &str); 5] {
+    pub(crate) fn correlation_fields(&self) -> [CorrelationField<'_>; 5] {
         let fields = &self.correlation;
         [
             ("operation", "operationId", &fields.operation),
@@ -212,7 +238,8 @@ impl Interaction {
             ("fence", "fence", &fields.fence),
         ]
         .map(|(name, source, expression)| {
-            (name, source, expression.split_once('#').map_or("", |(_, at)| at))
+            let pointer = expression.split_once('#').map_or("", |(_, at)| at);
+            CorrelationField { name, source, pointer }
         })
     }
 
@@ -240,15 +267,25 @@ pub(crate) enum StageSource {
     Literal(Value),
 }
 
+/// The peers that an interaction may address.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Audience {
+    /// What the audience's id refers to: one `peer`, a `group` of peers, or a `scope`, which stands
+    /// for all peers in it.
     pub(crate) kind: String,
+    /// The name of the input that holds the audience's id.
     pub(crate) input: Option<String>,
+    /// The name of the input that supplies the context field `scopeId`. The default is `input`.
     pub(crate) scope_input: Option<String>,
+    /// The name of the adapter that lists the peers.
     pub(crate) resolver: String,
+    /// The name of the adapter that authorizes the peers.
     pub(crate) authorization: String,
+    /// Whether the sending peer may be in its own audience.
     pub(crate) include_sender: bool,
+    /// Whether to `include` or `exclude` peers that are offline. Only durable delivery can include
+    /// them.
     pub(crate) offline: String,
 }
 
@@ -256,9 +293,14 @@ pub(crate) struct Audience {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Dispatch {
     pub(crate) mode: DispatchMode,
+    /// What identifies a branch: `declared` if the caller lists the branches, as in the modes
+    /// `Branches` and `None`, and otherwise `recipient`.
     pub(crate) branch_key: String,
+    /// The request's subject parameter that holds the peer's id.
     pub(crate) target_parameter: Option<String>,
+    /// The name of the input in which the caller lists the branches.
     pub(crate) branches_input: Option<String>,
+    /// The name of the adapter that picks the peer in the mode `OneEligible`.
     pub(crate) selector: Option<String>,
 }
 
@@ -277,21 +319,35 @@ pub(crate) enum DispatchMode {
     None,
 }
 
+/// The durability and retries of an interaction. The rules allow two combinations of `mode`,
+/// `state` and `restart`: the first value listed for each, or the second for each.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Delivery {
+    /// Either `online-best-effort`, which makes one attempt for each online peer, or
+    /// `durable-per-recipient`, which keeps requests in a stream with a consumer for each peer.
     pub(crate) mode: String,
+    /// Where the executor keeps a run's progress: in `memory`, or `durable` in `state_store`.
     pub(crate) state: String,
+    /// What a restart of the executor does to an unfinished run: with `fail-unknown` its outcome is
+    /// lost, and with `resume` it continues.
     pub(crate) restart: String,
     pub(crate) max_attempts: u64,
     pub(crate) retry_backoff_ms: u64,
+    /// How long a timeout waits for results that the stream has stored but not yet delivered.
     pub(crate) recovery_grace_ms: u64,
+    /// How long unfinished branches have to end after the outcome is decided. The executor then
+    /// abandons them.
     pub(crate) settlement_grace_ms: u64,
+    /// The name of the delivery adapter, which durable requests require.
     pub(crate) adapter: Option<String>,
+    /// The name of the adapter that stores durable state.
     pub(crate) state_store: Option<String>,
     pub(crate) ownership: Option<Ownership>,
 }
 
+/// A lease on each attempt of a branch, which retries and `OneEligible` dispatch require. `adapter`
+/// names the adapter that decides whether a lease is renewed.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Ownership {
@@ -314,24 +370,47 @@ pub(crate) struct Correlation {
     pub(crate) verifier: Option<String>,
 }
 
+/// How results decide an interaction's outcome. The fields `unit`, `success` and `on_timeout`
+/// through `wait_for` are required, except in the mode `none`, which forbids them.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Completion {
+    /// The condition for success:
+    /// - `none`: every request is published, and no results are expected.
+    /// - `first-success`: one unit has succeeded.
+    /// - `all-terminal`: every unit has ended, whether or not it succeeded.
+    /// - `all-successful`: every unit has succeeded.
+    /// - `quorum`: as many units have succeeded as `quorum` requires.
     pub(crate) mode: String,
+    /// What `mode` counts: `distinct-branches` or `distinct-peers`. A peer succeeds if any of its
+    /// branches does.
     pub(crate) unit: Option<String>,
     pub(crate) success: Option<Success>,
     pub(crate) quorum: Option<Quorum>,
     pub(crate) deadline_ms: u64,
+    /// The outcome at the deadline: `fail`, or `partial`, which reports a partial outcome if some
+    /// units have succeeded.
     pub(crate) on_timeout: Option<String>,
+    /// The outcome once the condition can no longer be met. The only value is `fail`.
     pub(crate) on_impossible: Option<String>,
+    /// What happens to results that arrive too late. The only value is `discard`.
     pub(crate) late_results: Option<String>,
+    /// What happens to branches that are unfinished when the outcome is decided: `detach` lets
+    /// their peers continue, and `cooperative` asks them to stop. Only `cooperative` uses the three
+    /// `cancel_*` fields.
     pub(crate) remaining: Option<String>,
+    /// How long a caller waits: until the outcome's `decision`, or until the run is `settled`,
+    /// which also requires every branch to have ended or used up `settlement_grace_ms`.
     pub(crate) wait_for: Option<String>,
+    /// This contract's operation that asks a peer to stop.
     pub(crate) cancel_operation: Option<String>,
+    /// This contract's operation that receives the peer's answer to that request.
     pub(crate) cancel_result_operation: Option<String>,
+    /// How long after the decision such an answer counts.
     pub(crate) cancel_timeout_ms: Option<u64>,
 }
 
+/// A result is successful if its payload has the value `equals` at the JSON pointer `field`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Success {
     pub(crate) field: String,

@@ -14,11 +14,28 @@
 --   - `is_scheduled`: it is in backoff, because it is retrying, or was released and has failed again.
 --   - Any other record is blocked behind an earlier one with the same key (`scope`).
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
+-- - The receiver is the endpoint or handler that gets the records. A worker is a service's process that runs the
+--   subscription's handlers through this database, instead of receiving HTTP requests.
+-- - A stall is a member's report of why a partition makes no progress (`inbox_partition.reason`), such as a pause.
+-- - A reset is an operator's `countersign subscriptions reset`, which discards saved offsets that are no longer valid.
 -- - An incident is a problem that does not stall a subscription, such as a dead letter.
+-- - A failing key has a record in `alerting_records` that blames the receiver (see `failed_records`).
+--
+-- Alerts, which `application_core::health::SubscriptionHealth` derives from `subscription_health`:
+-- - SUBSCRIPTION_PAUSED: an operator has paused the subscription. This replaces the next two.
+-- - SUBSCRIPTION_FAILING: at least 10 keys have been failing for 15 minutes (`keys_failing_15m`), and the failure is
+--   widespread: `recent_failing` is above 0 and at least a third of `recent_applied`.
+-- - DELIVERY_RETRIED, otherwise: at least 10 failing keys are in backoff and have been failing for 5 minutes
+--   (`keys_failing_5m`), or one record has been retried for an hour (`longest_retry_seconds`).
+-- - Each current incident, under its own code: DEAD_LETTER, INBOX_KEEPS_ALL, NOTHING_MATCHED, PAUSE_NEARS_RETENTION,
+--   SLOW_KEY and WORKER_MISSING. See `is_current_incident` for how long they last.
+-- SUBSCRIPTION_FAILING and DELIVERY_RETRIED need a member that has reported in the last minute. Any stall suppresses
+-- them, except a wait for another producer's open transaction. Held records and stalls are reported separately.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Held and retrying records, without payloads and response bodies. `cause` is a held record's `trouble`, or a retrying
--- one's last HTTP status, for which a worker's failure has 0. `came` is the order of arrival.
+-- Lists the held and retrying records, without payloads and response bodies. `came` is the order of arrival.
+-- A held record's `cause` is its `trouble`. A retrying record's `cause` is its last HTTP status, such as HTTP_503, or
+-- HANDLER_FAILED if it has none. A worker's failure is stored with the status 0, which counts as none.
 -- A record without a contract (event type) header has the contract of its event, if that is in this outbox. Each
 -- branch of the union can use a partial index.
 CREATE OR REPLACE VIEW inbox_failed_record AS
@@ -142,8 +159,10 @@ AS $$
      WHERE (consumer_id, topic) = (consumer, topic_name) AND initial_ends IS NULL
 $$;
 
--- Returns a running subscription's partitions that have unread records. One `is_initial` while it has some from before
--- the subscription was created. A reset or a new topic makes those offsets meaningless.
+-- Returns the partitions that have unread records, among those that a member has reported in the last minute.
+-- `is_initial` is true while a partition has unread records from before the subscription was created, that is, below
+-- its offset in `initial_ends`. It is false after a reset of all partitions or a replacement of the topic, because the
+-- saved offsets then no longer apply.
 CREATE OR REPLACE FUNCTION unread_ranges(consumer text) RETURNS json LANGUAGE sql STABLE
 AS $$
     SELECT coalesce(json_agg(json_build_object(
@@ -171,9 +190,10 @@ BEGIN
           FROM missing_workers(consumer) AS contract HAVING count(*) > 0) AS incident);
 END $$;
 
--- Returns a JSON array with the measurements of each subscription. The Rust type
--- `application_core::health::SubscriptionHealth` compares them with the alert thresholds. A failing key is one with an
--- alerting record that blames the receiver.
+-- Returns a JSON array with the measurements of each subscription, for the alerts listed at the top of this file.
+--
+-- `keys_5m` requires `is_in_backoff`, because DELIVERY_RETRIED reports that retries continue. `keys_15m` also counts
+-- the held records of a burst, so that SUBSCRIPTION_FAILING does not end merely because the retries have run out.
 CREATE OR REPLACE FUNCTION subscription_health() RETURNS json
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET jit = off
 AS $$

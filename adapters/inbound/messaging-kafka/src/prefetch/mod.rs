@@ -6,6 +6,10 @@
 //! with an allowance of bytes, which `turns` assigns. A partition is also paused while its backlog
 //! keeps others waiting, which `rotation` decides.
 //!
+//! Each partition has a *worker*, which takes the records from its buffer. A paused partition is
+//! *starving* while its worker has nothing to do, and the one that has starved longest gets the
+//! next turn. All buffers share one memory limit in bytes, `share.prefetched()`.
+//!
 //! Invariant: one thread reads the queue, and never waits for a handler. A paused partition resumes
 //! with a seek to the first record that was dropped, and the client's own position means nothing
 //! until then.
@@ -216,22 +220,22 @@ impl<C: Context> Prefetcher<C> {
 }
 
 /// Runs one round: trims the buffers if memory is short, empties stuck ones, resumes the partitions
-/// whose turn has come, and copies queued records into the buffers. `turn` is one partition's
-/// allowance in bytes.
+/// whose turn has come, and copies queued records into the buffers.
 fn run_round<C: Context>(
     client: &BaseConsumer<C>,
     assignment: &mut Assignment<C>,
     wakeup: &Wakeup,
 ) -> KafkaResult<()> {
     let Assignment { partitions, rotation, .. } = assignment;
-    let limit = client.context().shared().share.prefetched();
+    let memory_limit = client.context().shared().share.prefetched();
     let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
-    let turn = turns::size(limit, backlogs);
+    // This is each partition's allowance in bytes for this round.
+    let turn = turns::size(memory_limit, backlogs);
 
     // If an idle worker has no room for its turn, cut each buffer back to one turn.
     let mut usage: Vec<_> =
         partitions.iter_mut().map(|partition| partition.usage(turn, rotation)).collect();
-    if turns::is_short(limit, turn, &usage) {
+    if turns::is_short(memory_limit, turn, &usage) {
         for (partition, usage) in partitions.iter_mut().zip(&mut usage) {
             let dropped = lock(&partition.buffer).truncate(turn);
             if let Some(first) = dropped {
@@ -241,7 +245,7 @@ fn run_round<C: Context>(
         }
     }
 
-    let changes = turns::plan(limit, turn, &usage);
+    let changes = turns::plan(memory_limit, turn, &usage);
     for index in changes.rewind {
         let partition = &mut partitions[index];
         let first = lock(&partition.buffer).clear();
@@ -323,8 +327,8 @@ fn position_in(positions: &TopicPartitionList, shared: &Shared, partition: i32) 
 }
 
 /// Copies queued records into their partitions' buffers, and drops those of paused partitions.
-/// `free` is the number of bytes that may be added beyond the reserved turns. Returns the number of
-/// records and errors that it took from the queue.
+/// `turn` is a partition's allowance in bytes, and `free` is the part of the memory limit that is
+/// neither used nor reserved. Returns the number of records and errors that it took from the queue.
 fn distribute<C: Context>(
     client: &BaseConsumer<C>,
     assignment: &mut Assignment<C>,
@@ -333,7 +337,7 @@ fn distribute<C: Context>(
 ) -> KafkaResult<usize> {
     let shared = client.context().shared();
     let Assignment { queue, partitions, rotation } = assignment;
-    let limit = shared.share.prefetched();
+    let memory_limit = shared.share.prefetched();
 
     let fetched: Vec<_> = std::iter::from_fn(|| queue.poll()).take(RECORDS_PER_ROUND).collect();
     for run in fetched.chunk_by(are_records_of_one_partition) {
@@ -351,9 +355,10 @@ fn distribute<C: Context>(
         } else if !lock(&partition.buffer).is_paused() {
             let rest_of_turn = turn.saturating_sub(lock(&partition.buffer).bytes);
             let reserved = if partition.resumed_at.is_some() { rest_of_turn } else { 0 };
-            // A partition may take its reservation and the spare memory, and at least the rest of
-            // a turn if that much is free.
-            let room = (reserved + turns::spare(limit, free)).max(rest_of_turn.min(free));
+            // The spare memory is `free` minus room for the largest possible turn, which is kept
+            // for other partitions. A partition may take its reservation and the spare memory. To
+            // complete its own turn, it may use all of `free`.
+            let room = (reserved + turns::spare(memory_limit, free)).max(rest_of_turn.min(free));
             let added = partition.fill(client, run.iter().flat_map(Fetched::message), room)?;
             free = free.saturating_sub(added.saturating_sub(reserved));
             rotation.fetched(number, added, Instant::now());
@@ -383,7 +388,15 @@ fn pass_markers<C: Context>(client: &BaseConsumer<C>, partitions: &[Partition]) 
     }
 
     for Partition { grant, buffer, .. } in partitions {
-        // The offset may advance only if the worker has finished every record that it took.
+        // The client's position is past the markers. `pass` marks all offsets before it as
+        // finished, for the next commit. That skips no record only if all of these hold:
+        // - The buffer is empty, so the worker has taken every buffered record.
+        // - The partition is not paused, because a pause drops records to fetch them again.
+        // - The partition is not truncated, which means that the log no longer contains its next
+        //   offset. Only an operator may accept that loss.
+        // - The worker has finished all that it took. `ownership().next` is the offset after the
+        //   last finished record, and `taken_to` the offset after the last taken one. Each is
+        //   `None`, which sorts lowest, until there is such a record.
         let buffer = lock(buffer);
         if buffer.is_empty()
             && !buffer.is_paused()
@@ -414,6 +427,7 @@ impl Partition {
             bytes: buffer.bytes.max(reserved),
             is_paused: buffer.is_paused() && may_resume,
             is_stuck: is_unused && buffer.bytes > 0 && buffer.out_of_range.is_none(),
+            // The worker sets this time when it runs out of records during a pause.
             starving_since: buffer.starving_since.filter(|_| may_resume),
         }
     }
@@ -448,6 +462,9 @@ impl Partition {
 
         shared.status.fetched(self.grant.partition);
         if !records.is_empty() {
+            // A record may be filtered out if its header names no contract (event type) that this
+            // group member accepts. Another member might accept it, so the check below must then
+            // also read the other members' contracts.
             let may_filter = records
                 .iter()
                 .filter_map(|(record, _)| record.decoded())
@@ -490,6 +507,7 @@ impl Partition {
 
             if is_out_of_range {
                 let mut buffer = lock(&self.buffer);
+                // An error has no record to filter out, so only the topic's identity is checked.
                 let may_filter = false;
                 let ticket = shared.session.request_check(&self.ready, may_filter);
                 buffer.out_of_range.get_or_insert(ticket);

@@ -13,7 +13,7 @@ use crate::documents::Node;
 use crate::finding::Findings;
 use crate::fit::{Fit, Source};
 use crate::model::{Model, OperationRef};
-use crate::profile::{Bindings, InteractionSource, Named};
+use crate::profile::{Bindings, CorrelationField, InteractionSource, Named};
 use crate::rules::interactions::{self, Parts};
 use crate::schema::{fields, payload};
 use crate::strict::escaped;
@@ -170,7 +170,8 @@ pub(crate) fn destination<'a>(schema: &Node<'a>, pointer: &str) -> Option<Node<'
 /// Checks the sources of the fields that match a result to its request. The operation's id must
 /// come from the input or the context, and the other fields from the branch.
 fn check_correlation(parts: &Parts<'_, '_>, add: &mut Report<'_>) {
-    for (field, source, pointer) in parts.interaction.correlation_fields() {
+    for CorrelationField { name: field, source, pointer } in parts.interaction.correlation_fields()
+    {
         let bound = parts.interaction.bindings.payload.get(pointer);
         let has_required_source = match bound {
             Some(InteractionSource::Branch(branch)) => field != "operation" && branch == source,

@@ -11,7 +11,8 @@ use crate::code::{
 use crate::finding::Findings;
 use crate::model::{Contract, Model, OperationRef};
 use crate::profile::{
-    Delivery, DispatchMode, InputSource, Interaction, InteractionSource, Reference,
+    CorrelationField, Delivery, DispatchMode, InputSource, Interaction, InteractionSource,
+    Reference,
 };
 use crate::rules::native::{self, Stream};
 use crate::schema::{payload, required_field};
@@ -420,7 +421,7 @@ fn correlation(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, S
         .filter_map(|endpoint| payload(endpoint.operation.messages.first()?))
         .collect();
 
-    for (field, _, pointer) in parts.interaction.correlation_fields() {
+    for CorrelationField { name: field, pointer, .. } in parts.interaction.correlation_fields() {
         let schemas: Vec<_> = payloads
             .iter()
             .map(|payload| {

@@ -8,7 +8,7 @@ use crate::code::{BINDING_CORRELATION, BINDING_TYPE, INTERACTION_RETENTION};
 use crate::documents::Node;
 use crate::finding::Findings;
 use crate::model::{Contract, Model};
-use crate::profile::Interaction;
+use crate::profile::{CorrelationField, Interaction};
 use crate::schema::sole_required;
 use crate::strict::escaped;
 use serde_json::Value;
@@ -32,7 +32,7 @@ fn check_aggregation(parts: &Parts<'_, '_>, warnings: &mut Findings) {
 /// The *correlation fields* match a result to its request, and the executor sets them. A payload
 /// *binding*, which says where a field gets its value, must not fill an object that contains one.
 fn check_correlation_bindings(parts: &Parts<'_, '_>, warnings: &mut Findings) {
-    for (_, _, pointer) in parts.interaction.correlation_fields() {
+    for CorrelationField { pointer, .. } in parts.interaction.correlation_fields() {
         if let Some(parent) = parts.interaction.bound_parent(pointer) {
             let reason = "This binding contains correlation fields, which the executor overwrites; bind each field separately.";
             warnings.add(

@@ -8,7 +8,9 @@
 use super::payload::Validators;
 use crate::documents::Node;
 use crate::model::{Contract, Model, OperationRef};
-use crate::profile::{self, DispatchMode, InputSource, InteractionSource, StageSource};
+use crate::profile::{
+    self, CorrelationField, DispatchMode, InputSource, InteractionSource, StageSource,
+};
 use crate::rules::native;
 use crate::schema;
 use application_core::nats::definition;
@@ -361,7 +363,7 @@ fn request_bindings(interaction: &profile::Interaction) -> Bindings {
         InteractionSource::Branch(field) => Binding::Branch(field),
         InteractionSource::Literal(value) => Binding::Literal(value),
     });
-    for (field, source, pointer) in interaction.correlation_fields() {
+    for CorrelationField { name: field, source, pointer } in interaction.correlation_fields() {
         if interaction.bound_parent(pointer).is_some() {
             let binding = if field == "operation" { Binding::Context } else { Binding::Branch };
             all.payload.insert(pointer.to_owned(), binding(source.to_owned()));

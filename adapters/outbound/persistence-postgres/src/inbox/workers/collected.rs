@@ -2,7 +2,7 @@
 //! to run its handler for one event. The worker deletes it in the handler's transaction, and inserts
 //! an *inbox row* that records the event as applied.
 
-use super::{Attempt, Progress, Stage};
+use super::attempt::{Attempt, Progress, Stage};
 use crate::columns::from_row;
 use application_core::inbox::ports::{ApplyError, FailedAttempt, Later, Received, Response};
 use domain_core::inbox::schedule::FailureKind;

@@ -8,6 +8,7 @@
 //! Invariant: only a worker records an event as applied, by an *inbox row* in its handler's
 //! transaction. A request that is gone proves nothing without that row.
 
+mod attempt;
 mod collected;
 mod suspects;
 
@@ -16,8 +17,9 @@ use super::webhook::{self, GROUP, Item, Screening, Step};
 use crate::errors::Fault;
 use crate::literal::{json, text};
 use crate::store::Tx;
-use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Workers};
+use application_core::inbox::ports::{ApplyError, Received, Workers};
 use application_core::store::StoreError;
+use attempt::{Attempt, Outcome, Progress, Stage};
 use collected::Collected;
 use domain_core::inbox::Answer;
 use std::collections::HashMap;
@@ -31,51 +33,8 @@ use tokio::time::{Instant, timeout};
 const SHORTEST_POLL: Duration = Duration::from_millis(1);
 const LONGEST_POLL: Duration = Duration::from_millis(100);
 
-type Outcome = Result<Answer, FailedAttempt>;
-
 /// Feeds the task that runs the transactions. The task ends when this is dropped.
 pub(super) struct Offers(mpsc::UnboundedSender<Attempt>);
-
-/// An attempt that has no outcome yet.
-struct Attempt {
-    event: Arc<Received>,
-    stage: Stage,
-    is_suspect: bool,
-    reply: oneshot::Sender<Outcome>,
-}
-
-enum Stage {
-    /// The event is one of the [`Suspects`], and waits for its turn, at most until this time.
-    Waiting(Instant),
-    /// The event has not been offered to the workers.
-    Unoffered,
-    /// The request with this token awaits a worker, or a worker is handling it. An event that
-    /// `is_stored` for a retry must be screened again afterwards, which deletes its stored record.
-    Offered { token: String, is_stored: bool },
-    /// The request is gone, and another screening must tell whether the event was applied.
-    Gone,
-}
-
-impl Attempt {
-    /// The token of its open request.
-    fn token(&self) -> Option<&str> {
-        match &self.stage {
-            Stage::Offered { token, .. } => Some(token),
-            Stage::Waiting(_) | Stage::Unoffered | Stage::Gone => None,
-        }
-    }
-
-    fn needs_screening(&self) -> bool {
-        matches!(self.stage, Stage::Unoffered | Stage::Gone)
-    }
-}
-
-/// What one transaction has done for an attempt.
-enum Progress {
-    Unchanged,
-    Reached(Stage),
-    Ended(Outcome),
-}
 
 struct Task {
     inbox: PostgresInbox,

@@ -4,7 +4,7 @@
 //! together, and would fail together until all of them were held for an operator. An event that has
 //! timed out is therefore a *suspect*, and suspects are offered to the workers one at a time.
 
-use super::{Attempt, Stage};
+use super::attempt::{Attempt, Stage};
 use domain_core::identity::EventId;
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -28,11 +28,6 @@ impl LogWatch {
         Some(Self { consumer, timeout })
     }
 
-    /// The same as [`Self::new`].
-    pub fn open(connection: &Connection, _topic: Option<&str>) -> Option<Self> {
-        Self::new(connection)
-    }
-
     /// The first and the end offset of each of a topic's partitions, and its retention settings.
     /// Blocks for a few requests, and takes a setting from `options` if the brokers report none.
     /// `None` if the topic or one of its leaders is unavailable.

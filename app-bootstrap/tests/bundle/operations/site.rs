@@ -131,7 +131,6 @@ impl Site {
     }
 
     /// Creates the bundle's stream and consumers, with a worker's consumer only for the peer `ada`.
-    /// The exit code is not checked.
     pub(super) fn provision(&self) {
         let url = self.nats.url();
         let arguments = ["provision", "plant", "--apply", "--server", &url, "--value", "peer=ada"];

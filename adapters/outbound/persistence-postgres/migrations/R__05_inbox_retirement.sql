@@ -157,13 +157,15 @@ BEGIN
     DELETE FROM inbox_hold h
      WHERE consumer_id = consumer
        AND (NOT takes_over(successor, topic, effect_generation)
-            -- Other producers' records can have equal values, so the id and key are compared too.
-            OR (envelope_sha256, coalesce(event_id, ''), coalesce(record_key, '')) IN (
-                SELECT envelope_sha256, coalesce(event_id, ''), coalesce(record_key, '') FROM inbox_hold
-                 WHERE consumer_id = successor AND effect_generation = 0)
+            -- Other producers' records can have equal values, so the id, key and type are compared too.
+            OR (envelope_sha256, coalesce(event_id, ''), coalesce(record_key, ''), coalesce(twin_hash, '')) IN (
+                SELECT envelope_sha256, coalesce(event_id, ''), coalesce(record_key, ''), coalesce(twin_hash, '')
+                  FROM inbox_hold WHERE consumer_id = successor AND effect_generation = 0)
+            -- A different event with the same id is transferred, and the successor then holds it for an operator.
             OR EXISTS (SELECT FROM inbox_consumption c
-                        WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id)
-                            = (successor, 0, h.tenant_scope, h.event_id)
+                        WHERE (c.consumer_id, c.effect_generation, c.tenant_scope, c.event_id, c.envelope_sha256)
+                            = (successor, 0, h.tenant_scope, h.event_id, h.envelope_sha256)
+                          AND NOT are_twins(c.twin_hash, h.twin_hash)
                        OFFSET 0));
     GET DIAGNOSTICS discarded = ROW_COUNT;
     RETURN discarded;

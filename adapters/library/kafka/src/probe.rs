@@ -117,7 +117,10 @@ impl Connection {
             if start.elapsed() >= self.timeout {
                 let failure = unanswered(error.rdkafka_error_code());
                 let failure = Failure { class: FailureClass::BrokerUnavailable, ..failure };
-                return Err(diagnostics.diagnose(&error).unwrap_or(failure));
+
+                // This client has never had an answer, so a failed connection is the cause even if
+                // the last attempt happened to end in a timeout.
+                return Err(diagnostics.diagnose(&Code::BrokerTransportFailure).unwrap_or(failure));
             }
         }
 

@@ -16,8 +16,8 @@ import { diagnostics, evaluate, type Handle, has, sqlstate } from "./transaction
 export interface RunOptions {
   /** The most handlers that run at once. The default is 8. */
   concurrency?: number;
-  /** Stops the worker. */
-  signal?: AbortSignal;
+  /** An `AbortSignal` that stops the worker. Naming that type would fail in a project without Node's or the DOM's types. */
+  signal?: { readonly aborted: boolean };
   /** Gets the worker's warnings, which never quote a payload. The default is `console`. */
   logger?: { warn(message: string): unknown };
 }

@@ -72,12 +72,10 @@ fn unnameable_types(
             signatures(exported[&key].definition, &mut mentioned);
         }
 
-        // `SendHandler` is a bound that every suitable closure meets.
-        // Any other type of the workspace must be exported by some crate.
+        // Every type of the workspace must be exported by some crate.
         let is_private = |other: &&String| {
             crates.iter().any(|one| other.contains(&format!(" {}::", one.name)))
                 && !exported.contains_key(*other)
-                && !other.ends_with("::SendHandler")
         };
 
         missing.extend(

@@ -66,7 +66,6 @@ mod handlers;
 pub mod testing;
 pub mod types;
 
-use application_core::SendHandler;
 use application_core::inbox::ports::{Consumer as Identity, DefaultGroup, Received as Raw};
 use contracts::{Check, Subscription};
 use countersign::Contract;
@@ -79,6 +78,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use application_core::SendHandler;
 pub use application_core::inbox::consume::{Observation, Observer};
 pub use application_core::inbox::ports::Later;
 pub use contracts::{Findings, Mapping};

@@ -59,6 +59,7 @@ pub mod types;
 mod worker;
 
 pub use actor::{Access, Actor};
+pub use application_core::SendHandler;
 pub use application_core::inbox::ports::Later;
 pub use application_core::operator::{Principal, Reach, Role};
 pub use application_core::store::StoreError;

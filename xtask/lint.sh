@@ -23,7 +23,7 @@ if ((${#python[@]} > 0)); then
     tools=target/lint
     [ -x $tools/bin/pip ] || python3 -m venv $tools
     $tools/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
-    $tools/bin/ruff check --no-cache "${python[@]}"
+    $tools/bin/ruff check --no-cache --target-version py315 "${python[@]}"
     $tools/bin/mypy --strict --ignore-missing-imports --cache-dir $tools/cache "${python[@]}"
 fi
 

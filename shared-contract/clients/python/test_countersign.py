@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from uuid import UUID, uuid4
@@ -74,7 +74,7 @@ def left(connection):
 def golden(connection, given):
     """Appends what a vector says. The hash is the client's own affair."""
     options = {name: value for name, value in given.items() if name != "schema_sha256"}
-    options["occurred_at"] = datetime.fromisoformat(given["occurred_at"].replace("Z", "+00:00"))
+    options["occurred_at"] = datetime.fromisoformat(given["occurred_at"])
     return outbox.append(connection, **options)
 
 
@@ -117,7 +117,7 @@ def test_a_row_and_its_event_commit_together(url, connection):
 
     placed = {
         "id": order_id, "customer": "Zoë", "total": total, "lines": [{"article": "tea", "quantity": 2}],
-        "created_at": datetime.now(timezone.utc),
+        "created_at": datetime.now(UTC),
     }
     with psycopg.connect(url) as connection:
         connection.execute("INSERT INTO orders (id, total) VALUES (%s, %s)", [order_id, total])

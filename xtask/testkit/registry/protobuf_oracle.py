@@ -50,7 +50,7 @@ class Disagreement(Exception):
 class File:
     """The text of a generated `.proto` file."""
 
-    def __init__(self, random: Random, package: str, imported: "File | None") -> None:
+    def __init__(self, random: Random, package: str, imported: File | None) -> None:
         self.random = random
         self.is_proto2 = random.random() < 0.3
         self.messages: list[str] = list(imported.messages) if imported else []

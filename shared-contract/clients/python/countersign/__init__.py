@@ -3,8 +3,6 @@
 If an event is rejected, the transaction cannot commit, even if the caller ignores the error.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping
@@ -13,7 +11,7 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from os import PathLike
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypedDict, TypeVar, Union, cast
+from typing import Any, ClassVar, Protocol, TypedDict, Unpack, cast
 from uuid import UUID
 
 from ._contracts import ContractMismatch, check_published, check_published_async, contract_text, contracts_directory
@@ -32,9 +30,6 @@ from ._misuse import TransactionWarning
 from ._record_metadata import RecordMetadata
 from ._schema import Schema
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, server_hint, sqlstate, to_boolean
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 __all__ = [
     "AlreadyInTransaction", "AsyncHandle", "AsyncHandlers", "ContractMismatch", "Event", "EventType", "Handle",
@@ -59,7 +54,7 @@ _SCHEDULE_BY_KEY = (
     " %s::text, %s::text, %s, %s, %s::text, %s)")
 _CANCEL_BY_KEY = "SELECT countersign.cancel_by_key(%s::text, %s::text)"
 
-Id = Union[str, int, UUID]
+Id = str | int | UUID
 
 
 class _Model(Protocol):
@@ -72,11 +67,8 @@ class _Dataclass(Protocol):
 
 Payload = Mapping[str, Any] | str | _Model | _Dataclass
 
-# An event type fixes this to its model. With a contract name, it is any payload.
-_P = TypeVar("_P", bound=Payload)
-
 # The default of a payload, which follows the optional sequence.
-_REQUIRED: Any = object()
+_REQUIRED: Any = sentinel("_REQUIRED")
 
 
 class Options(TypedDict, total=False):
@@ -97,9 +89,9 @@ class Options(TypedDict, total=False):
 class NewEvent:
     """An event for `append_many`. It takes the arguments of `append`."""
 
-    def __init__(
-        self, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
-        payload: _P = _REQUIRED, **options: Unpack[Options],
+    def __init__[P: Payload](
+        self, contract: str | EventType[P], aggregate_id: Id, sequence: int | None = None,
+        payload: P = _REQUIRED, **options: Unpack[Options],
     ) -> None:
         if payload is _REQUIRED:
             raise TypeError("the payload is missing: without a sequence, pass it by name, as payload=...")
@@ -167,9 +159,9 @@ class Outbox:
         """`check_contracts` on the handles of `append_async`."""
         await check_published_async(connection, self._schemas)
 
-    def append(
-        self, connection: Handle, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
-        payload: _P = _REQUIRED, **options: Unpack[Options],
+    def append[P: Payload](
+        self, connection: Handle, contract: str | EventType[P], aggregate_id: Id, sequence: int | None = None,
+        payload: P = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """Appends an event in the connection's transaction and returns its id.
 
@@ -189,9 +181,9 @@ class Outbox:
             connection, lambda: self._call(NewEvent(contract, aggregate_id, sequence, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
-    async def append_async(
-        self, connection: AsyncHandle, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
-        payload: _P = _REQUIRED, **options: Unpack[Options],
+    async def append_async[P: Payload](
+        self, connection: AsyncHandle, contract: str | EventType[P], aggregate_id: Id, sequence: int | None = None,
+        payload: P = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """`append` on a SQLAlchemy `AsyncSession` or `AsyncConnection`, or an asyncpg or psycopg 3 connection."""
         return str(await run_async(
@@ -213,9 +205,9 @@ class Outbox:
         return list(await run_async(
             connection, lambda: self._call_many(events, batch), lambda error: _refused_in(batch, error), appends=True))
 
-    def schedule(
-        self, connection: Handle, deliver_at: datetime, contract: str | EventType[_P], aggregate_id: Id,
-        payload: _P, **options: Unpack[Options],
+    def schedule[P: Payload](
+        self, connection: Handle, deliver_at: datetime, contract: str | EventType[P], aggregate_id: Id,
+        payload: P, **options: Unpack[Options],
     ) -> str:
         """Stores an event that enters the outbox at `deliver_at`, or at once if that has passed, and returns its id.
 
@@ -230,9 +222,9 @@ class Outbox:
         """Cancels a scheduled event in the transaction. Returns False if it is unknown or has entered the outbox."""
         return to_boolean(run(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
 
-    async def schedule_async(
-        self, connection: AsyncHandle, deliver_at: datetime, contract: str | EventType[_P], aggregate_id: Id,
-        payload: _P, **options: Unpack[Options],
+    async def schedule_async[P: Payload](
+        self, connection: AsyncHandle, deliver_at: datetime, contract: str | EventType[P], aggregate_id: Id,
+        payload: P, **options: Unpack[Options],
     ) -> str:
         """`schedule` on the handles of `append_async`."""
         return str(await run_async(
@@ -244,9 +236,9 @@ class Outbox:
         """`cancel_scheduled` on the handles of `append_async`."""
         return to_boolean(await run_async(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
 
-    def schedule_by_key(
-        self, connection: Handle, key: Id, deliver_at: datetime, contract: str | EventType[_P],
-        aggregate_id: Id, payload: _P, **options: Unpack[Options],
+    def schedule_by_key[P: Payload](
+        self, connection: Handle, key: Id, deliver_at: datetime, contract: str | EventType[P],
+        aggregate_id: Id, payload: P, **options: Unpack[Options],
     ) -> str:
         """Schedules an event in place of the one that is pending under the tenant's `key`, and returns its new id.
 
@@ -261,9 +253,9 @@ class Outbox:
         """Cancels the event that is pending under the tenant's `key`. Returns False if there is none."""
         return to_boolean(run(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
 
-    async def schedule_by_key_async(
-        self, connection: AsyncHandle, key: Id, deliver_at: datetime, contract: str | EventType[_P],
-        aggregate_id: Id, payload: _P, **options: Unpack[Options],
+    async def schedule_by_key_async[P: Payload](
+        self, connection: AsyncHandle, key: Id, deliver_at: datetime, contract: str | EventType[P],
+        aggregate_id: Id, payload: P, **options: Unpack[Options],
     ) -> str:
         """`schedule_by_key` on the handles of `append_async`."""
         return str(await run_async(

@@ -4,8 +4,6 @@ References let a small schema apply itself to a small payload an exponential num
 cancelled, so such a schema is rewritten: a keyword counts steps, and past the limit no reference is followed.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

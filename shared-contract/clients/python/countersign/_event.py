@@ -5,17 +5,10 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timezone
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from datetime import UTC, datetime
+from typing import Any, Protocol
 
 from ._hints import body_hint, with_note
-
-if TYPE_CHECKING:
-    import typing_extensions
-
-    _Payload_co = typing_extensions.TypeVar("_Payload_co", covariant=True, default=Any)
-else:
-    _Payload_co = TypeVar("_Payload_co", covariant=True)  # a default needs Python 3.13
 
 _NO_PAYLOAD: Any = None
 
@@ -48,7 +41,7 @@ class KafkaRecord(Protocol):
 
 
 @dataclass(frozen=True)
-class Event(Generic[_Payload_co]):
+class Event[Model = Any]:
     """A received event. Construct one yourself for a source other than a webhook or Kafka.
 
     The handler of an `EventType` gets an `Event[Model]`, whose payload is an instance of the model.
@@ -61,7 +54,7 @@ class Event(Generic[_Payload_co]):
     contract: str | None = None
     version: int | None = None
     aggregate_id: str | None = None
-    payload: _Payload_co = field(default=_NO_PAYLOAD, repr=False)  # parsed JSON, or None for a tombstone record
+    payload: Model = field(default=_NO_PAYLOAD, repr=False)  # parsed JSON, or None for a tombstone record
     # Each of these is None if the record lacks it or has it in another syntax.
     correlation_id: str | None = field(default=None, repr=False, compare=False)
     causation_id: str | None = field(default=None, repr=False, compare=False)
@@ -72,7 +65,7 @@ class Event(Generic[_Payload_co]):
     is_from_kafka: bool = field(default=False, repr=False, compare=False, kw_only=True)
 
     @classmethod
-    def from_webhook(cls, body: bytes | str) -> "Event":
+    def from_webhook(cls, body: bytes | str) -> Event:
         """Parses the raw body of a webhook request. Verify its signature first.
 
         Raises `MalformedEvent`, or `TypeError` for a body that is already parsed.
@@ -86,7 +79,7 @@ class Event(Generic[_Payload_co]):
             raise
 
     @classmethod
-    def from_kafka(cls, message: KafkaMessage | KafkaRecord) -> "Event":
+    def from_kafka(cls, message: KafkaMessage | KafkaRecord) -> Event:
         """Parses a record in any wire format, or one from Debezium's outbox router.
 
         Raises `MalformedEvent`, or `TypeError` unless it is a record of confluent-kafka, aiokafka or kafka-python with
@@ -95,7 +88,7 @@ class Event(Generic[_Payload_co]):
         value, headers, millis = _unpack(message)
 
         with _parsing("the record needs a JSON value and an event id in a known wire format"):
-            written_at = datetime.fromtimestamp(millis / 1000, timezone.utc) if millis > 0 else None
+            written_at = datetime.fromtimestamp(millis / 1000, UTC) if millis > 0 else None
             return replace(_from_record(value, headers, written_at), is_from_kafka=True)
 
 
@@ -105,7 +98,8 @@ _ATTRIBUTES = ("id", "tenantid", "contractid", "payloadversion", "subject",
                "correlationid", "causationid", "time", "aggregatesequence", "eventindex")
 _MEMBERS = ("eventId", "tenantId", "contractId", "payloadVersion", "aggregateId",
             "correlationId", "causationId", "occurredAt", "sequence", "eventIndex")
-_RFC_3339 = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?(?:Z|([+-]\d\d:\d\d))", re.IGNORECASE)
+# `fromisoformat` also accepts other forms of ISO 8601, such as the hour 24.
+_RFC_3339 = re.compile(r"\d{4}-\d\d-\d\dT(?!24)\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)", re.IGNORECASE)
 
 
 def _unpack(message: Any) -> tuple[bytes, dict[str, str], int]:
@@ -184,9 +178,9 @@ def _count(value: object) -> int | None:
 
 def rfc_3339_time(value: object) -> datetime | None:
     """The time, or None for a value in any other syntax."""
-    if parts := _RFC_3339.fullmatch(_string(value) or ""):
-        with suppress(ValueError):  # Python 3.10 reads neither Z nor every length of fraction
-            return datetime.fromisoformat(f"{parts[1]}.{parts[2] or '':0<6.6}{parts[3] or '+00:00'}")
+    if isinstance(value, str) and _RFC_3339.fullmatch(value):
+        with suppress(ValueError):
+            return datetime.fromisoformat(value.upper())
     return None
 
 

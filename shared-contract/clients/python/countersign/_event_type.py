@@ -5,11 +5,12 @@ from typing import Generic, TypeVar
 
 from ._models import is_model
 
+# A type parameter would be inferred as covariant, and `append` would then accept the payload of another event type.
 _Model = TypeVar("_Model")
 
 
 @dataclass(frozen=True)
-class EventType(Generic[_Model]):
+class EventType(Generic[_Model]):  # noqa: UP046
     """A contract version and the Pydantic model or dataclass of its payload.
 
     Pass it to `Outbox.append` in place of the contract's name, and use it as a key in a mapping of handlers.

@@ -2,20 +2,17 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._event import Event, MalformedEvent
 from ._event_type import EventType
 from ._models import Mismatch, parse_payload
 
-_Connection = TypeVar("_Connection")
-_Result = TypeVar("_Result")
-
 # A mapping's key type is invariant, so `EventType | str` would reject a dict that has only one of them.
-Handlers = Mapping[Any, Callable[[_Connection, Event[Any]], object]]
+type Handlers[Connection] = Mapping[Any, Callable[[Connection, Event[Any]], object]]
 """Handlers by `EventType`, or by a contract's name for its other versions, whose payloads stay parsed JSON."""
 
-AsyncHandlers = Mapping[Any, Callable[[_Connection, Event[Any]], Awaitable[object]]]
+type AsyncHandlers[Connection] = Mapping[Any, Callable[[Connection, Event[Any]], Awaitable[object]]]
 """`Handlers` for `Inbox.handle_async`."""
 
 
@@ -27,15 +24,15 @@ class MissingHandler(Exception):
     """No handler takes the event's contract or version. Retry the event, because a deploy can add the handler."""
 
 
-class HandlerSet(Generic[_Connection, _Result]):
+class HandlerSet[Connection, Result]:
     """A checked mapping of handlers, which is itself a handler."""
 
-    def __init__(self, handlers: Mapping[Any, Callable[[_Connection, Event], _Result]]) -> None:
+    def __init__(self, handlers: Mapping[Any, Callable[[Connection, Event], Result]]) -> None:
         if not handlers:
             raise TypeError("the mapping of handlers is empty; add a handler for each event type")
 
         # The model and the handler, by contract and version. A contract name has neither a version nor a model.
-        self._routes: dict[tuple[str, int | None], tuple[type | None, Callable[[_Connection, Event], _Result]]] = {}
+        self._routes: dict[tuple[str, int | None], tuple[type | None, Callable[[Connection, Event], Result]]] = {}
         for key, handler in handlers.items():
             if not isinstance(key, EventType | str):
                 raise TypeError(f"a handler's key must be an EventType or a contract name, not {key!r}")
@@ -54,7 +51,7 @@ class HandlerSet(Generic[_Connection, _Result]):
         """A topic also has other consumers' contracts, whereas a subscription delivers only those that it lists."""
         return event.is_from_kafka and bool(event.contract) and event.contract not in self.contracts
 
-    def __call__(self, connection: _Connection, event: Event) -> _Result:
+    def __call__(self, connection: Connection, event: Event) -> Result:
         """Calls the event's handler. Raises `MissingHandler` or `InvalidPayload`."""
         if not event.contract:
             raise MissingHandler(f"event {event.id!r} names no contract; pass one handler instead of a mapping")

@@ -7,9 +7,6 @@ import json
 import re
 from collections.abc import Collection
 from difflib import get_close_matches
-from typing import TypeVar
-
-_Error = TypeVar("_Error", bound=BaseException)
 
 NOT_JSON = "the payload is not JSON; pass an object whose values JSON can represent, or valid JSON text"
 MISSING_DIRECTORY = (
@@ -28,10 +25,10 @@ class Hint(Exception):
     """Shows a hint in a traceback, as the cause of an error that cannot have a note."""
 
 
-def with_note(error: _Error, hint: str | None) -> _Error:
-    """Adds the hint to the error's traceback, and leaves its message alone. Python 3.10 has no `add_note`."""
+def with_note[E: BaseException](error: E, hint: str | None) -> E:
+    """Adds the hint to the error's traceback, and leaves its message alone."""
     if hint:
-        error.__dict__.setdefault("__notes__", []).append(f"Hint: {hint}")
+        error.add_note(f"Hint: {hint}")
     return error
 
 

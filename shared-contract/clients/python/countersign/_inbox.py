@@ -6,7 +6,7 @@ import threading
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from ._event import Event, InboxError, MalformedEvent
 from ._fence import fenced
@@ -15,9 +15,6 @@ from ._handlers import AsyncHandlers, Handlers, HandlerSet
 from ._returned_work import finish, finish_async
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate, to_boolean
 from ._worker import AsyncWorker, ThreadWorker
-
-_Sync = TypeVar("_Sync", bound=Handle)
-_Async = TypeVar("_Async", bound=AsyncHandle)
 
 _RECEIVE = (
     "SELECT countersign.receive_in_transaction(%s::text, %s::text, %s::bytea, %s::text, %s::timestamptz, %s::interval)")
@@ -38,8 +35,8 @@ class Inbox:
         self._consumer = consumer
         self._retention = retention
 
-    def handle(
-        self, connection: _Sync, event: Event, handler: Callable[[_Sync, Event], object] | Handlers[_Sync],
+    def handle[H: Handle](
+        self, connection: H, event: Event, handler: Callable[[H, Event], object] | Handlers[H],
     ) -> bool:
         """Begins a transaction, records the event, calls the handler unless it is a duplicate, and commits.
 
@@ -62,9 +59,9 @@ class Inbox:
 
         return run_guarded(connection, apply)
 
-    async def handle_async(
-        self, connection: _Async, event: Event,
-        handler: Callable[[_Async, Event], Awaitable[object]] | AsyncHandlers[_Async],
+    async def handle_async[H: AsyncHandle](
+        self, connection: H, event: Event,
+        handler: Callable[[H, Event], Awaitable[object]] | AsyncHandlers[H],
     ) -> bool:
         """`handle` on a SQLAlchemy `AsyncSession` or `AsyncConnection`, or an asyncpg or psycopg 3 connection."""
         if isinstance(handler, Mapping):
@@ -81,9 +78,9 @@ class Inbox:
 
         return await run_guarded_async(connection, apply)
 
-    def run(
-        self, connect: Callable[[], AbstractContextManager[_Sync]],
-        handler: Callable[[_Sync, Event], object] | Handlers[_Sync], *,
+    def run[H: Handle](
+        self, connect: Callable[[], AbstractContextManager[H]],
+        handler: Callable[[H, Event], object] | Handlers[H], *,
         concurrency: int = 8, stop: threading.Event | None = None,
     ) -> None:
         """Runs a worker for the subscription that has this inbox's name, with up to `concurrency` handlers in threads.
@@ -96,9 +93,9 @@ class Inbox:
         """
         ThreadWorker(self._consumer, connect, handler, concurrency).run(stop or threading.Event())
 
-    async def run_async(
-        self, connect: Callable[[], AbstractAsyncContextManager[_Async]],
-        handler: Callable[[_Async, Event], Awaitable[object]] | AsyncHandlers[_Async], *,
+    async def run_async[H: AsyncHandle](
+        self, connect: Callable[[], AbstractAsyncContextManager[H]],
+        handler: Callable[[H, Event], Awaitable[object]] | AsyncHandlers[H], *,
         concurrency: int = 8, stop: asyncio.Event | None = None,
     ) -> None:
         """`run` with tasks, on the connections of `handle_async`. Cancelling it also waits for the running handlers."""

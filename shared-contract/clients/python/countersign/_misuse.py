@@ -63,7 +63,7 @@ def check_session_binds(session: Any, connection: Any, abort: Callable[[Any], No
     raise exc.InvalidRequestError(f"this Session has written only on another connection than its default: {remedy}")
 
 
-_uncommitted: "weakref.WeakKeyDictionary[Any, Any]" = weakref.WeakKeyDictionary()
+_uncommitted: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
 
 
 def expect_commit(connection: Any) -> None:

@@ -8,7 +8,7 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import cache
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
@@ -28,7 +28,7 @@ _SCALARS: dict[Any, tuple[tuple[type, ...], abc.Callable[[Any], object]]] = {
     UUID: ((str,), UUID),
     datetime: ((str,), lambda text: rfc_3339_time(text) or datetime.fromisoformat(text)),
     date: ((str,), date.fromisoformat),
-    time: ((str,), lambda text: time.fromisoformat(text.replace("Z", "+00:00"))),
+    time: ((str,), time.fromisoformat),
 }
 
 _type_hints = cache(get_type_hints)
@@ -55,7 +55,7 @@ def _parse(annotation: Any, value: Any, path: str) -> Any:
     kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if kind in (Any, object):
         return value
-    if kind in (Union, UnionType):
+    if kind is Union:
         return _parse_union(arguments, value, path)
     if _is_pydantic(kind):
         return _parse_pydantic(kind, value, path)

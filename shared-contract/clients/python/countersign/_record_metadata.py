@@ -25,7 +25,7 @@ class RecordMetadata:
     omitted: int = 0  # the number of values that exceeded the request's size limit
 
     @classmethod
-    def from_webhook(cls, headers: HttpHeaders) -> "RecordMetadata":
+    def from_webhook(cls, headers: HttpHeaders) -> RecordMetadata:
         """Decodes the request's headers."""
         named = {name.lower(): value for name, value in headers.items()}
         for name, value in list(named.items()):

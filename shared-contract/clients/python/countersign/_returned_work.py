@@ -107,13 +107,13 @@ class _Search:
                 stack.pop()
 
     def _is_plain_row(self, value: object) -> bool:
-        if isinstance(value, dict):
+        if isinstance(value, (dict, frozendict)):
             return self._data_types.issuperset(map(type, value.values()))
         return isinstance(value, (list, tuple)) and self._data_types.issuperset(map(type, value))
 
 
 def _members(value: object) -> Iterable[object] | None:
-    if isinstance(value, dict):
+    if isinstance(value, (dict, frozendict)):
         return value.values()
     if isinstance(value, _ITERABLES) or (inspect.isgenerator(value) and not _is_unstarted_generator(value)):
         return value

@@ -1,7 +1,5 @@
 """Validates payloads, and describes their errors without payload values."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -1,23 +1,20 @@
 """Support for an application's tests: outboxes that need no database, test databases and signed webhooks."""
 
-from __future__ import annotations
-
 import hmac
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from os import PathLike
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 from unittest.mock import patch
 from uuid import uuid4
 
 from . import (
     _ARGUMENTS,
     _KEYED_ARGUMENTS,
-    _P,
     _REQUIRED,
     _SCHEDULE_ARGUMENTS,
     AsyncHandle,
@@ -27,6 +24,7 @@ from . import (
     NewEvent,
     Options,
     Outbox,
+    Payload,
     _by_name,
     _pydantic_json,
     _text,
@@ -34,9 +32,6 @@ from . import (
 )
 from ._contracts import contract_text, contracts_directory
 from ._transactions import Prepare, require_atomic_block, run, run_async, sqlstate
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 
 @dataclass(frozen=True)
@@ -69,18 +64,18 @@ class RecordingOutbox(Outbox):
     async def check_contracts_async(self, connection: object) -> None:
         """Does nothing."""
 
-    def append(
-        self, connection: object, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
-        payload: _P = _REQUIRED, **options: Unpack[Options],
+    def append[P: Payload](
+        self, connection: object, contract: str | EventType[P], aggregate_id: Id, sequence: int | None = None,
+        payload: P = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """Records the event and returns its id. Raises `Refused`."""
         self._check_handle(connection)
         event = NewEvent(contract, aggregate_id, sequence, payload, **options)
         return self._record(event, _by_name(_ARGUMENTS, self._call(event))["payload"])
 
-    async def append_async(
-        self, connection: object, contract: str | EventType[_P], aggregate_id: Id, sequence: int | None = None,
-        payload: _P = _REQUIRED, **options: Unpack[Options],
+    async def append_async[P: Payload](
+        self, connection: object, contract: str | EventType[P], aggregate_id: Id, sequence: int | None = None,
+        payload: P = _REQUIRED, **options: Unpack[Options],
     ) -> str:
         """The same as `append`."""
         return self.append(connection, contract, aggregate_id, sequence, payload, **options)
@@ -96,9 +91,9 @@ class RecordingOutbox(Outbox):
         """The same as `append_many`."""
         return self.append_many(connection, events)
 
-    def schedule(
-        self, connection: object, deliver_at: datetime, contract: str | EventType[_P], aggregate_id: Id,
-        payload: _P, **options: Unpack[Options],
+    def schedule[P: Payload](
+        self, connection: object, deliver_at: datetime, contract: str | EventType[P], aggregate_id: Id,
+        payload: P, **options: Unpack[Options],
     ) -> str:
         """Records the event with its `deliver_at` and returns its id. Raises `Refused`."""
         self._check_handle(connection)
@@ -106,9 +101,9 @@ class RecordingOutbox(Outbox):
         text = _by_name(_SCHEDULE_ARGUMENTS, self._schedule_call(deliver_at, event))["payload"]
         return self._record(event, text, deliver_at)
 
-    async def schedule_async(
-        self, connection: object, deliver_at: datetime, contract: str | EventType[_P], aggregate_id: Id,
-        payload: _P, **options: Unpack[Options],
+    async def schedule_async[P: Payload](
+        self, connection: object, deliver_at: datetime, contract: str | EventType[P], aggregate_id: Id,
+        payload: P, **options: Unpack[Options],
     ) -> str:
         """The same as `schedule`."""
         return self.schedule(connection, deliver_at, contract, aggregate_id, payload, **options)
@@ -122,9 +117,9 @@ class RecordingOutbox(Outbox):
         """The same as `cancel_scheduled`."""
         return self.cancel_scheduled(connection, event_id, tenant_id=tenant_id)
 
-    def schedule_by_key(
-        self, connection: object, key: Id, deliver_at: datetime, contract: str | EventType[_P],
-        aggregate_id: Id, payload: _P, **options: Unpack[Options],
+    def schedule_by_key[P: Payload](
+        self, connection: object, key: Id, deliver_at: datetime, contract: str | EventType[P],
+        aggregate_id: Id, payload: P, **options: Unpack[Options],
     ) -> str:
         """Records the event in place of the tenant's event with this `key`, and returns its id. Raises `Refused`."""
         self._check_handle(connection)
@@ -133,9 +128,9 @@ class RecordingOutbox(Outbox):
         self._remove(event.options.get("tenant_id"), lambda earlier: earlier.key == str(key))
         return self._record(event, text, deliver_at, str(key))
 
-    async def schedule_by_key_async(
-        self, connection: object, key: Id, deliver_at: datetime, contract: str | EventType[_P],
-        aggregate_id: Id, payload: _P, **options: Unpack[Options],
+    async def schedule_by_key_async[P: Payload](
+        self, connection: object, key: Id, deliver_at: datetime, contract: str | EventType[P],
+        aggregate_id: Id, payload: P, **options: Unpack[Options],
     ) -> str:
         """The same as `schedule_by_key`."""
         return self.schedule_by_key(connection, key, deliver_at, contract, aggregate_id, payload, **options)
@@ -231,7 +226,7 @@ def signed_webhook(secret: str, event: NewEvent) -> tuple[bytes, dict[str, str]]
     if unknown := event.options.keys() - Options.__annotations__.keys():
         raise TypeError(f"no such option: {', '.join(sorted(unknown))}")
 
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     options: dict[str, Any] = {name: value for name, value in event.options.items() if value is not None}
     event_id, occurred_at = str(options.get("event_id", uuid4())), options.get("occurred_at", now)
 
@@ -241,7 +236,7 @@ def signed_webhook(secret: str, event: NewEvent) -> tuple[bytes, dict[str, str]]
         "aggregate": {
             "type": "test", "id": str(event.aggregate_id), "sequence": 1 if event.sequence is None else event.sequence,
             "eventIndex": options.get("event_index", 0)},
-        "occurredAt": occurred_at.astimezone(timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        "occurredAt": occurred_at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
         "correlationId": _text(options.get("correlation_id", event_id)),
         "causationId": _text(options.get("causation_id")), "tenantId": _text(options.get("tenant_id")),
         "contentType": "application/json",

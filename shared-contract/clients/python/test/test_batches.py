@@ -33,7 +33,7 @@ def connection(url: str) -> Iterator[psycopg.Connection]:
 
 def new_event(given: dict[str, Any]) -> NewEvent:
     arguments = {name: value for name, value in given.items() if name != "schema_sha256"}
-    return NewEvent(**{**arguments, "occurred_at": datetime.fromisoformat(given["occurred_at"].replace("Z", "+00:00"))})
+    return NewEvent(**{**arguments, "occurred_at": datetime.fromisoformat(given["occurred_at"])})
 
 
 def test_valid_vectors_have_their_golden_bytes(connection: psycopg.Connection) -> None:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -232,7 +232,7 @@ def test_relayed_events_are_applied_once(empty_url: str, topic: Callable[[], str
         _, messages = read(stack, list(topics.values()), len(expected))
         events = [Event.from_kafka(message) for message in messages]
         assert {e.id: (e.contract, e.version, e.aggregate_id, e.tenant_id, e.payload) for e in events} == expected
-        assert all(abs(datetime.now(timezone.utc) - event.written_at) < timedelta(hours=1) for event in events)
+        assert all(abs(datetime.now(UTC) - event.written_at) < timedelta(hours=1) for event in events)
         assert all((e.correlation_id, e.sequence, e.event_index) == (e.id, 1, 0) and e.occurred_at for e in events)
         for read_records in (read_with_kafka_python, read_with_aiokafka):
             records = read_records(list(topics.values()), len(expected))

@@ -62,7 +62,7 @@ class Consumer:
         else:
             self.connection = django.db.connection if self.is_django else framework.connection
 
-    def handle(self, handler: Callable[["Consumer"], Awaitable[None]], event: Event = EVENT) -> bool:
+    def handle(self, handler: Callable[[Consumer], Awaitable[None]], event: Event = EVENT) -> bool:
         def start(connection: Any, _: Event) -> Any:
             inside = copy(self)
             inside.connection = connection

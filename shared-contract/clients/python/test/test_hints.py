@@ -1,7 +1,6 @@
 """The hints that all the libraries share, in the error's attribute and in its traceback."""
 
 import json
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,9 +23,7 @@ def name_of(vector: dict[str, Any]) -> str:
 
 
 def shown(error: BaseException) -> str:
-    """The traceback. Python 3.10 does not print notes."""
-    notes = getattr(error, "__notes__", []) if sys.version_info < (3, 11) else []
-    return "".join(format_exception(error) + notes)
+    return "".join(format_exception(error))
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, make_dataclass
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, Literal, NewType
@@ -34,7 +34,7 @@ class Card:
 class Account:
     id: str
     iban: str
-    parent: "Account | None" = None
+    parent: Account | None = None
     tags: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -42,7 +42,7 @@ class Account:
             raise ValueError(self.iban)
 
 
-NOW = datetime(2026, 3, 4, 5, 6, 7, 890_000, timezone.utc)
+NOW = datetime(2026, 3, 4, 5, 6, 7, 890_000, UTC)
 
 
 def parse(annotation: Any, value: object) -> Any:

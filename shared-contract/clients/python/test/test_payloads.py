@@ -5,7 +5,7 @@ import json
 import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address
@@ -24,7 +24,7 @@ from countersign.testing import RecordedEvent, RecordingOutbox
 
 from test_countersign import CONTRACTS, SHARED
 
-NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=timezone.utc)
+NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 
 
 class Size(Enum):
@@ -33,7 +33,7 @@ class Size(Enum):
 
 class Cat(BaseModel):
     kind: Literal["cat"] = "cat"
-    kittens: list["Cat"] = []
+    kittens: list[Cat] = []
 
 
 class Dog(BaseModel):

@@ -25,6 +25,13 @@ def test_a_large_result_is_searched_to_its_end_without_a_call_for_each_value(con
     assert pstats.Stats(profile).total_calls < sum(map(len, rows))
 
 
+def test_a_failure_in_a_frozendict_fails_the_event(consumer: Consumer) -> None:
+    with pytest.raises(IndexError):
+        consumer.handle(returning(lambda inside: frozendict(work=failed_futures(inside)), writes=True))
+
+    assert consumer.query(RECEIPTS) == []
+
+
 def test_pending_work_is_reported_and_can_fail_the_event(
     consumer: Consumer, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch,
 ) -> None:

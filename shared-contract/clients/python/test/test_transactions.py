@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
@@ -58,7 +58,7 @@ def test_commit(framework: Any, query: Query) -> None:
     with framework.transaction() as handle:
         has_hooks = framework.on_commit(handle, lambda: fired.append(1))
         framework.write(handle, "7", 1)
-        options = {"event_id": event_id, "tenant_id": 3, "occurred_at": datetime(2026, 1, 2, tzinfo=timezone.utc)}
+        options = {"event_id": event_id, "tenant_id": 3, "occurred_at": datetime(2026, 1, 2, tzinfo=UTC)}
         assert framework.append(handle, 7, 1, 2**40, **options) == str(event_id)
         assert committed(query) == ([], [])
     assert committed(query) == ([1], [1])
@@ -212,7 +212,7 @@ def test_inbox_deduplicates(framework: Any) -> None:
 
 @pytest.mark.parametrize("event, error", [
     (replace(EVENT, content=b"other"), IdentityCollision),
-    (Event("e-2", b"", written_at=datetime(2020, 1, 1, tzinfo=timezone.utc)), TooOld),
+    (Event("e-2", b"", written_at=datetime(2020, 1, 1, tzinfo=UTC)), TooOld),
     (Event("e" * 513, b""), MalformedEvent),
     (Event("e\0", b""), MalformedEvent),
 ], ids=["collision", "too-old", "long-id", "nul"])

@@ -6,7 +6,7 @@ import sys
 import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -46,7 +46,7 @@ class PlacedModel(pydantic.BaseModel):
 CONTRACT = "shop.order.placed"
 PLACED = EventType(CONTRACT, Placed, version=2)
 PLACED_MODEL = EventType(CONTRACT, PlacedModel, version=2)
-LATER = datetime(2100, 1, 1, tzinfo=timezone.utc)
+LATER = datetime(2100, 1, 1, tzinfo=UTC)
 ENVELOPES = "SELECT envelope_bytes FROM countersign.outbox_event ORDER BY position"
 RECEIPTS = "SELECT event_id FROM countersign.inbox_receipt"
 

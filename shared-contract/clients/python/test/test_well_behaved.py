@@ -29,7 +29,7 @@ class RelatedOrder(Base):
     __tablename__ = "orders"
     id: orm.Mapped[str] = orm.mapped_column(primary_key=True)
     total: orm.Mapped[int]
-    with_same_total: orm.Mapped[list["RelatedOrder"]] = orm.relationship(
+    with_same_total: orm.Mapped[list[RelatedOrder]] = orm.relationship(
         primaryjoin="RelatedOrder.total == remote(foreign(RelatedOrder.total))", viewonly=True)
 
 

@@ -48,6 +48,10 @@ def audit(connection: Connection, event: Event) -> None:
     print(event.payload["total"])
 
 
+def widen(event: Event[Placed]) -> Event[Placed | Paid]:
+    return event
+
+
 def handle(inbox: Inbox, connection: Connection, event: Event) -> None:
     handlers: Handlers[Connection] = {PLACED: bill, PAID: ship, "shop.order.cancelled": audit}
     inbox.handle(connection, event, handlers)

@@ -111,8 +111,7 @@ func (v *validator) validate(payload any) (violations []*jsonschema.ValidationEr
 		}
 	}()
 
-	var invalid *jsonschema.ValidationError
-	if errors.As(v.compiled.Validate(payload), &invalid) {
+	if invalid, ok := errors.AsType[*jsonschema.ValidationError](v.compiled.Validate(payload)); ok {
 		return deepest(invalid), nil
 	}
 	return nil, nil
@@ -162,8 +161,8 @@ func (v *validator) reference(target *jsonschema.Schema, isStatic, needsAnnotati
 		}
 
 		before := v.references
-		var err *jsonschema.ValidationError
-		if cause := ctx.Validate(target, value, nil); cause != nil && errors.As(cause, &err) {
+		err, ok := errors.AsType[*jsonschema.ValidationError](ctx.Validate(target, value, nil))
+		if ok {
 			if err.ErrorKind == nil {
 				err = &jsonschema.ValidationError{}
 			} else if len(err.Causes) > 0 {
@@ -196,8 +195,8 @@ func items(item *jsonschema.Schema, prefix int) extension {
 
 // describesErrors is false under `not` and `if`, where the library's errors are empty.
 func describesErrors(ctx *jsonschema.ValidatorContext) bool {
-	var err *jsonschema.ValidationError
-	return errors.As(ctx.Validate(&jsonschema.Schema{Bool: new(bool)}, nil, nil), &err) && err.ErrorKind != nil
+	err, ok := errors.AsType[*jsonschema.ValidationError](ctx.Validate(&jsonschema.Schema{Bool: new(false)}, nil, nil))
+	return ok && err.ErrorKind != nil
 }
 
 // deepest returns the errors without causes. Of too many it keeps the deepest, which in a recursive union are the cause.

@@ -294,18 +294,19 @@ func (o *Outbox) judge(event pgx.NamedArgs, payload any) rejection {
 
 	text, written := payload.(json.RawMessage)
 	if !written {
-		var err error
 		pointer := addressable(payload)
-		if text, err = json.Marshal(pointer); err != nil {
+		marshaled, hasInvalidUTF8, err := marshal(pointer)
+		if err != nil {
 			// The error itself may quote what could not be written.
 			return rejection{[]string{fmt.Sprintf("payload: cannot marshal %T as JSON (%T)", payload, err)}, notJSONHint}
 		}
 		if lost := findLoss(pointer); lost != nil {
 			return rejection{findings: []string{"payload" + schema.pointer(lost.path) + ": " + lost.problem}}
 		}
-		if hasReplacedBytes(text) {
+		if hasInvalidUTF8 {
 			return rejection{findings: []string{"payload: contains invalid UTF-8; check for a string truncated mid-character"}}
 		}
+		text = marshaled
 	}
 
 	event["payload"], event["schema_sha256"] = string(text), schema.sha256

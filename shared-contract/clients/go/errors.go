@@ -22,8 +22,7 @@ type fieldError interface {
 
 // SQLState returns the PostgreSQL error code in an error from pgx, lib/pq or bun's pgdriver, or "" if it has none.
 func SQLState(err error) string {
-	var server serverError
-	if errors.As(err, &server) {
+	if server, ok := errors.AsType[serverError](err); ok {
 		return server.SQLState()
 	}
 	state, _ := errorField(err, 'C', "Code")
@@ -65,12 +64,10 @@ func detail(err error) string {
 
 // errorField returns a field of a server error. pgx and lib/pq agree on its name, but have no method for it.
 func errorField(err error, code byte, name string) (string, bool) {
-	var fields fieldError
-	if errors.As(err, &fields) {
+	if fields, ok := errors.AsType[fieldError](err); ok {
 		return fields.Field(code), true
 	}
-	var server serverError
-	errors.As(err, &server)
+	server, _ := errors.AsType[serverError](err)
 	text, ok := field(reflect.ValueOf(server), name).(string)
 	return text, ok
 }
@@ -78,6 +75,6 @@ func errorField(err error, code byte, name string) (string, bool) {
 // failsCommit reports whether the error has aborted the transaction, in a driver whose Commit then fails.
 // pgdriver's would report success.
 func failsCommit(err error) bool {
-	var server serverError
-	return errors.As(err, &server) && server.SQLState() != ""
+	server, ok := errors.AsType[serverError](err)
+	return ok && server.SQLState() != ""
 }

@@ -133,8 +133,8 @@ func decode[Payload any](event Event) (TypedEvent[Payload], error) {
 
 // decodingFinding leaves out the error's own text, which may quote the payload.
 func decodingFinding(err error) string {
-	var mismatch *json.UnmarshalTypeError
-	if !errors.As(err, &mismatch) {
+	mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err)
+	if !ok {
 		return fmt.Sprintf("payload: cannot be unmarshaled (%T)", err)
 	}
 

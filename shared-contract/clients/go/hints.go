@@ -38,8 +38,7 @@ func explainSetup(err error, statement string) error {
 	}
 
 	// pgx and lib/pq agree on the fields' names, and print only the message.
-	var server serverError
-	errors.As(err, &server)
+	server, _ := errors.AsType[serverError](err)
 	if fields := reflect.Indirect(reflect.ValueOf(server)); fields.Kind() == reflect.Struct {
 		message, ownHint := fields.FieldByName("Message"), fields.FieldByName("Hint")
 		if isWritableText(message) && isWritableText(ownHint) {

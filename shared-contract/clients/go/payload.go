@@ -1,10 +1,11 @@
 package countersign
 
 import (
-	"bytes"
 	"cmp"
 	"encoding"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"fmt"
 	"reflect"
 	"slices"
@@ -29,21 +30,15 @@ func addressable(payload any) any {
 	return pointer.Interface()
 }
 
-// hasReplacedBytes reports whether encoding/json met invalid UTF-8, which it writes as the escape \ufffd. It writes a
-// real replacement character unescaped.
-func hasReplacedBytes(text []byte) bool {
-	for {
-		before, after, found := bytes.Cut(text, []byte(`\ufffd`))
-		if !found {
-			return false
-		}
-
-		// After an odd number of backslashes, the match starts with the second half of an escaped backslash.
-		if backslashes := len(before) - len(bytes.TrimRight(before, `\`)); backslashes%2 == 0 {
-			return true
-		}
-		text = after
+// marshal is json.Marshal, and also reports whether the payload has invalid UTF-8, which json.Marshal silently replaces.
+func marshal(payload any) (text []byte, hasInvalidUTF8 bool, err error) {
+	if text, err = jsonv2.Marshal(payload, json.DefaultOptionsV1(), jsontext.AllowInvalidUTF8(false)); err == nil {
+		return text, false, nil
 	}
+
+	// The error for invalid UTF-8 is not exported, but it is the only one that json.Marshal does not return too.
+	text, err = json.Marshal(payload)
+	return text, err == nil, err
 }
 
 // loss is a value that encoding/json writes without its data or without its marshaler.
@@ -152,8 +147,8 @@ func marshals(kind reflect.Type) bool {
 // hidesAllData reports whether a struct has data, and all of it is unexported without the tag `json:"-"`.
 func hidesAllData(kind reflect.Type) bool {
 	hasData := false
-	for index := range kind.NumField() {
-		field := kind.Field(index)
+	for field := range kind.Fields() {
+		field := field
 		if field.IsExported() || field.Anonymous {
 			return false
 		}

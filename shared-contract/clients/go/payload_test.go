@@ -18,9 +18,12 @@ func TestFindsInvalidUTF8ThatEncodingJSONReplaced(t *testing.T) {
 		`\ufffd` + "\xff":  true,
 		`\ufffd\` + "\xff": true,
 	} {
-		written, _ := json.Marshal(text)
-		if hasReplacedBytes(written) != isInvalid {
-			t.Errorf("%s: expected %t", written, isInvalid)
+		for _, payload := range []any{text, map[string]int{text: 1}, struct{ Notes []string }{[]string{text}}} {
+			expected, _ := json.Marshal(payload)
+			written, hasInvalidUTF8, err := marshal(payload)
+			if err != nil || hasInvalidUTF8 != isInvalid || string(written) != string(expected) {
+				t.Errorf("%#v: got %s, %t and %v; expected %s and %t", payload, written, hasInvalidUTF8, err, expected, isInvalid)
+			}
 		}
 	}
 }

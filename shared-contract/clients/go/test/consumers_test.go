@@ -241,7 +241,7 @@ func TestRecipeDeadLettersPoisonMessagesAndRetriesTemporaryFailures(t *testing.T
 	topic := "client-go-" + strings.ToLower(rand.Text())
 	rejecting, deadLetters := topic+"-rejecting", topic+"-dead-letters"
 	createTopics(t, []string{topic, deadLetters}, 1)
-	createTopics(t, []string{rejecting}, 1, kmsg.CreateTopicsRequestTopicConfig{Name: "max.message.bytes", Value: kmsg.StringPtr("1")})
+	createTopics(t, []string{rejecting}, 1, kmsg.CreateTopicsRequestTopicConfig{Name: "max.message.bytes", Value: new("1")})
 	envelope := func(id, aggregate string) string {
 		return fmt.Sprintf(`{"eventId":"%s","aggregate":{"id":"%s"},"payload":{}}`, id, aggregate)
 	}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the contracts of ../plant on a three-node NATS cluster, with a Rust and a TypeScript worker.
-# Requires Cargo, Node.js 20, OpenSSL, and either nats-server 2.11+ or pip, which downloads it.
+# Requires Cargo, Node.js 26, OpenSSL, and either nats-server 2.11+ or pip, which downloads it.
 # PLANT_PORT is the first of six loopback ports. PLANT_BUILD names a Cargo output directory to use instead of building.
 # shellcheck disable=SC2016 # $JS is part of a subject.
 set -euo pipefail

@@ -1,3 +1,3 @@
 #!/bin/sh
-# Tests the packages, a Next.js build, and the frameworks that need Node.js 22.
+# Tests the packages, a Next.js build, workers on each framework, Prisma 8, MikroORM 7 and the migration recipes.
 exec "$(dirname "$0")/test.sh" extended

@@ -1,24 +1,12 @@
 #!/bin/sh
 # Lints, type-checks and tests the client. The tests create their own databases and topics, and run the `countersign`
 # binary from target/debug, or else from PATH. `test.sh extended` runs the rest: packaging, Next.js, workers on each
-# framework, and what needs Node.js 22.
+# framework, Prisma 8, MikroORM 7 and the migration recipes.
 set -eu
 cd "$(dirname "$0")"
 : "${COUNTERSIGN_TEST_POSTGRES_URL:?names a PostgreSQL 16 where databases may be created}"
 : "${COUNTERSIGN_TEST_KAFKA_BOOTSTRAP:?names a Kafka broker where topics may be created}"
 PATH="$PWD/../../../target/debug:$PWD/node_modules/.bin:$PATH"
-node22_release=22.22.3
-node22=$(cd ../../.. && pwd)/target/tools/node-$node22_release
-
-install_node22() {
-    rm -rf "$node22"
-    if command -v micromamba > /dev/null; then
-        micromamba create --quiet --yes --prefix "$node22" --override-channels --channel conda-forge "nodejs=$node22_release"
-    else
-        npm install --silent --ignore-scripts --no-audit --no-fund --global --prefix "$node22" \
-            "node-linux-$(node -p process.arch)@$node22_release"
-    fi
-}
 
 install_next_application() {
     npm ci --prefix test-next --ignore-scripts --no-audit --no-fund --prefer-offline --silent
@@ -33,12 +21,11 @@ PRISMA_SCHEMA_ENGINE_BINARY=/usr/bin/false CHECKPOINT_DISABLE=1 prisma generate 
 tsc
 status=0
 if [ "${1-}" = extended ]; then
-    [ -x "$node22/bin/node" ] || install_node22
-    npm ci --prefix test-node22 --ignore-scripts --no-audit --no-fund --prefer-offline --silent
+    npm ci --prefix test-latest-orms --ignore-scripts --no-audit --no-fund --prefer-offline --silent
     install_next_application
-    (tsc -p test-node22 && eslint --max-warnings 0 test-node22 test-next) &
+    (tsc -p test-latest-orms && eslint --max-warnings 0 test-latest-orms test-next) &
     lint=$!
-    PATH="$node22/bin:$PATH" node --test --test-concurrency=1 test-node22/*.test.ts || status=$?
+    node --test --test-concurrency=1 test-latest-orms/*.test.ts || status=$?
     node --test --test-concurrency=1 dist/test/packaging.test.js dist/test/next-build.js dist/test/worker-extended.js || status=$?
 else
     eslint --max-warnings 0 src test &

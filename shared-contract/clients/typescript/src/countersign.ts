@@ -304,7 +304,7 @@ export class Outbox {
     }
 
     // The driver would send another character.
-    if (/\p{Surrogate}/u.test(aggregateId + text)) {
+    if (!(aggregateId + text).isWellFormed()) {
       return { findings: "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string" };
     }
 
@@ -343,11 +343,11 @@ function refusal(contract: string | EventType, { findings, hint }: Rejection, in
 
 /** A key that PostgreSQL would not receive unchanged becomes the empty one, which it rejects. */
 function scheduleKey(key: string): string {
-  return typeof key === "string" && (key.includes("\0") || /\p{Surrogate}/u.test(key)) ? "" : key;
+  return typeof key === "string" && (key.includes("\0") || !key.isWellFormed()) ? "" : key;
 }
 
 /** An argument as a member of a batch. An unpaired surrogate is replaced, as a driver does in a parameter. */
 function member(value: unknown): unknown {
   const text = parameter(value);
-  return typeof text === "string" ? text.replaceAll(/\p{Surrogate}/gu, "\uFFFD") : (text ?? undefined);
+  return typeof text === "string" ? text.toWellFormed() : (text ?? undefined);
 }

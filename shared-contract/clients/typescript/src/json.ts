@@ -1,9 +1,5 @@
 /** Reads the data that `JSON.parse` loses. */
 
-import { randomUUID } from "node:crypto";
-
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
-
 /** The exact text of a top-level member of a valid JSON object. As in `JSON.parse`, the last of a name counts. */
 export function memberText(json: string, name: string): string | undefined {
   let [depth, start, colon] = [0, 0, 0];
@@ -42,12 +38,10 @@ export function parseExact(json: string): unknown {
     return JSON.parse(json);
   }
 
-  // Node.js 20 does not show a number's text to a reviver, so the integer passes through a string with this prefix.
-  const prefix = randomUUID();
-  const marked = json.replaceAll(STRING_OR_NUMBER, (token) =>
-    (/^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${prefix}${token}"` : token));
-  return JSON.parse(marked, (_, value: unknown) =>
-    (typeof value === "string" && value.startsWith(prefix) ? BigInt(value.slice(prefix.length)) : value));
+  return JSON.parse(json, (_, value: unknown, context?: { source?: string }) => {
+    const source = context?.source ?? "";
+    return !Number.isSafeInteger(value) && /^-?\d+$/.test(source) ? BigInt(source) : value;
+  });
 }
 
 /** For each object or array of `parseRounded`, its counterpart from `parseExact`. */

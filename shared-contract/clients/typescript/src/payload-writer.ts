@@ -1,6 +1,5 @@
 /** Serializes a payload as `JSON.stringify` does, except that a `bigint` is an integer and no value is lost silently. */
 
-import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
 /** A value that JSON would lose. `path` leads to it from the payload. */
@@ -9,9 +8,8 @@ export interface Loss {
   problem: string;
 }
 
-/** Node.js 20 cannot write raw JSON, so a `bigint` passes through a string with this prefix. */
-const BIGINT = randomUUID();
-const MARKED_BIGINT = new RegExp(`"${BIGINT}(-?\\d+)"`, "g");
+/** TypeScript 6, which ESLint uses, does not declare this function. */
+const { rawJSON } = JSON as unknown as { rawJSON: (text: string) => object };
 
 /** The payload's JSON, which must not be sent if there are `losses`. Throws as `JSON.stringify` does. */
 export function writePayload(payload: unknown): { text: string; losses: Loss[] } {
@@ -36,14 +34,14 @@ export function writePayload(payload: unknown): { text: string; losses: Loss[] }
     if (typeof value === "object" && value !== null) {
       ancestors.push({ value, name });
     }
-    return typeof value === "bigint" ? `${BIGINT}${value}` : value;
+    return typeof value === "bigint" ? rawJSON(String(value)) : value;
   }
 
   const text = JSON.stringify(payload, replace) as string | undefined;
   if (text === undefined) {
     throw new TypeError(`expected an object or JSON text, not ${typeof payload}`);
   }
-  return { text: text.replaceAll(MARKED_BIGINT, "$1"), losses };
+  return { text, losses };
 }
 
 function problemOf(value: unknown, isNull: boolean, isElement: boolean): string | undefined {
@@ -71,7 +69,7 @@ function problemOfObject(value: object): string | undefined {
   if (types.isSet(value)) {
     return "is a Set, whose elements JSON omits; convert it with Array.from";
   }
-  if (types.isNativeError(value)) {
+  if (Error.isError(value)) {
     return "is an Error, whose message JSON omits; pass the members that you need";
   }
   if (types.isBoxedPrimitive(value) || types.isTypedArray(value) || Object.keys(value).length > 0) {

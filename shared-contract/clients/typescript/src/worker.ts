@@ -76,7 +76,8 @@ export class Worker {
 
     try {
       while (!signal?.aborted) {
-        const woken = new Promise<void>((resolve) => (this.#wake = resolve));
+        const { promise: woken, resolve: wake } = Promise.withResolvers<void>();
+        this.#wake = wake;
         (await this.#claim(concurrency - this.#running.size)).forEach((request) => this.#start(request));
 
         const millis = Math.min(Math.max((performance.now() - this.#activeAt) / 4, SHORTEST_SLEEP_MILLIS), LONGEST_SLEEP_MILLIS);
@@ -113,8 +114,8 @@ export class Worker {
   /** Takes a slot until the request has ended or its deadline has passed. */
   #start([token, seconds, body]: Request): void {
     const millis = Math.max(seconds * 1000 - DEADLINE_MARGIN_MILLIS, seconds * 500);
-    let timer: NodeJS.Timeout;
-    const deadline = new Promise<void>((resolve) => (timer = setTimeout(resolve, Math.min(millis, LONGEST_TIMER_MILLIS))));
+    const { promise: deadline, resolve: expire } = Promise.withResolvers<void>();
+    const timer = setTimeout(expire, Math.min(millis, LONGEST_TIMER_MILLIS));
     const slot = Promise.race([this.#work(token, Buffer.from(body, "base64"), deadline), deadline]).finally(() => {
       clearTimeout(timer);
       this.#running.delete(slot);

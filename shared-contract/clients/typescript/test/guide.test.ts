@@ -66,7 +66,7 @@ test("the examples work after init", async (t) => {
 
 test("each snippet in the guide is short and comes from a test", () => {
   const unindented = (text: string): string => text.replaceAll(/^ +/gm, "");
-  const files = ["test", "test-node22", "test-next"].flatMap((folder) => readdirSync(join(CLIENT, folder)).map((name) => join(CLIENT, folder, name)));
+  const files = ["test", "test-latest-orms", "test-next"].flatMap((folder) => readdirSync(join(CLIENT, folder)).map((name) => join(CLIENT, folder, name)));
   const tests = unindented(files.filter((file) => file.endsWith(".ts")).map((file) => readFileSync(file, "utf8")).join("\n"));
   // The first block only imports.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;

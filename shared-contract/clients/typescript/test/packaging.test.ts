@@ -15,7 +15,7 @@ const PROGRAM = `
   await outbox.append(null, "shop.order.placed", "a", 1, { total: 42 }, { version: 2 });
   console.log(outbox instanceof Outbox, Inbox.name, JSON.stringify(outbox.events[0].payload));`;
 
-/** Jest's default loader, like Node.js before 20.19, cannot require an ES module. */
+/** Jest's default loader cannot require an ES module. */
 const COMMONJS = PROGRAM.replace("await outbox", "void outbox").replace("});\n  console", "}).then(() => console").replace(/;$/, ");");
 
 function run(cwd: string, program: string, ...args: string[]): string {

@@ -1,4 +1,4 @@
-/** Every framework that runs on Node.js 20, against PostgreSQL. */
+/** The frameworks, against PostgreSQL. ../test-latest-orms has Prisma 8 and MikroORM 7. */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";

@@ -47,7 +47,7 @@ recipe_TypeScript() {
     export npm_config_audit=false npm_config_fund=false npm_config_engine_strict=true
     (cd "$work/source" && npm install --ignore-scripts && npm pack --pack-destination "$work")
     echo '{"type": "module"}' > package.json
-    npm install "$work"/countersign-*.tgz pg@8 @types/pg@8 @types/node@20 typescript@5.9
+    npm install "$work"/countersign-*.tgz pg@8 @types/pg@8 @types/node@26 typescript@7
     block bash | bash -e
     cat > main.ts <<TYPESCRIPT
 import pg from "pg";
@@ -60,7 +60,7 @@ $code
 await client.query("COMMIT");
 await client.end();
 TYPESCRIPT
-    npx tsc --strict --skipLibCheck --module nodenext --target es2022 main.ts
+    npx tsc --strict --skipLibCheck --module nodenext --target es2025 --types node main.ts
     node main.js
 }
 
@@ -81,7 +81,7 @@ POM
   <modelVersion>4.0.0</modelVersion>
   <groupId>shop</groupId><artifactId>shop</artifactId><version>1</version>
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>
@@ -89,9 +89,9 @@ POM
   </dependencies>
   <build><plugins>
     $plugin
-    <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.14.1</version></plugin>
+    <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.16.0</version></plugin>
     <plugin>
-      <groupId>org.codehaus.mojo</groupId><artifactId>exec-maven-plugin</artifactId><version>3.5.1</version>
+      <groupId>org.codehaus.mojo</groupId><artifactId>exec-maven-plugin</artifactId><version>3.8.1</version>
       <configuration><mainClass>shop.Main</mainClass></configuration>
       <executions><execution><phase>compile</phase><goals><goal>java</goal></goals></execution></executions>
     </plugin>

@@ -11,17 +11,17 @@
       <plugin>
         <groupId>org.flywaydb</groupId>
         <artifactId>flyway-maven-plugin</artifactId>
-        <version>11.8.2</version>
+        <version>13.15.0</version>
         <dependencies>
           <dependency>
             <groupId>org.flywaydb</groupId>
             <artifactId>flyway-database-postgresql</artifactId>
-            <version>11.8.2</version>
+            <version>13.15.0</version>
           </dependency>
           <dependency>
             <groupId>org.postgresql</groupId>
             <artifactId>postgresql</artifactId>
-            <version>42.7.7</version>
+            <version>42.7.15</version>
           </dependency>
         </dependencies>
       </plugin>

@@ -30,7 +30,7 @@ final class Agroal {
 
             var settings = dataSource.unwrap(AgroalDataSource.class).getConfiguration().connectionPoolConfiguration();
             return settings.transactionIntegration().getClass() == TransactionIntegration.none().getClass();
-        } catch (SQLException | UnsupportedOperationException opaque) {
+        } catch (SQLException | UnsupportedOperationException _) {
             return false; // an application's own wrapper may not reveal its pool
         }
     }

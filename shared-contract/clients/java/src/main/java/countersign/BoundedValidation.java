@@ -45,7 +45,7 @@ final class BoundedValidation extends ExecutionContext {
     private static final Set<String> IN_PLACE = Set.of("$ref", "$dynamicRef", "allOf", "anyOf", "oneOf", "not", "if",
             "then", "else", "dependentSchemas", "dependencies");
     /** The library does not pass its context to patterns. */
-    private static final ThreadLocal<BoundedValidation> CURRENT = new ThreadLocal<>();
+    private static final ScopedValue<BoundedValidation> CURRENT = ScopedValue.newInstance();
 
     private final long limit;
     private final boolean caches;
@@ -78,17 +78,14 @@ final class BoundedValidation extends ExecutionContext {
     static List<Error> errors(Schema schema, JsonNode payload, boolean caches) {
         long limit = BASE_STEPS + STEPS_PER_VALUE * size(payload);
         var validation = new BoundedValidation(schema.createExecutionContext().getExecutionConfig(), limit, caches);
-        CURRENT.set(validation);
 
         try {
-            schema.validate(validation, payload);
+            ScopedValue.where(CURRENT, validation).run(() -> schema.validate(validation, payload));
             return deepest(validation.getErrors());
         } catch (ValidationLimitExceededException error) {
             throw new TooComplex(limit + " steps", error.getInstanceLocation());
-        } catch (StackOverflowError error) {
+        } catch (StackOverflowError _) {
             throw new TooComplex("the call stack", validation.position);
-        } finally {
-            CURRENT.remove();
         }
     }
 

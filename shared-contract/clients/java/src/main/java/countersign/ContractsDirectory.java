@@ -19,7 +19,7 @@ final class ContractsDirectory {
         if (found.size() > 1) {
             throw new IOException("several directories have contracts; pass one of them: " + found);
         }
-        return found.isEmpty() ? root : found.get(0);
+        return found.isEmpty() ? root : found.getFirst();
     }
 
     /** The text of a contract's file, without a byte order mark. */
@@ -35,7 +35,7 @@ final class ContractsDirectory {
         List<String> names;
         try (var entries = Files.list(directory)) {
             names = entries.map(entry -> entry.getFileName().toString()).toList();
-        } catch (IOException unreadable) {
+        } catch (IOException _) {
             return Stream.empty();
         }
 

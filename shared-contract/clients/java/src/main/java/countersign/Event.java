@@ -68,7 +68,7 @@ public record Event(
                 return of(HEADERS, name -> node(headers.get(name)), value, writtenAt, parse(value));
             }
             return fromEnvelope(value, writtenAt);
-        } catch (RuntimeException error) {
+        } catch (RuntimeException _) {
             throw new InboxException.MalformedEvent(
                     "the record needs a JSON value and an event id in a known wire format");
         }

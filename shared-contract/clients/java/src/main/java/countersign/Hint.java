@@ -122,7 +122,7 @@ final class Hint extends Exception {
             if (!value.isMissingNode()) {
                 cause = "the body has the JSON type " + typeOf(value) + ", and is not an envelope";
             }
-        } catch (JacksonException notJson) {
+        } catch (JacksonException _) {
             // The cause says so.
         }
         return cause + "; pass the whole request body as it was received, before anything else reads or encodes it";

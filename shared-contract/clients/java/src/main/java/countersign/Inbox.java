@@ -156,7 +156,7 @@ public final class Inbox {
         try {
             connection.commit();
             return false;
-        } catch (SQLException refused) {
+        } catch (SQLException _) {
             return true;
         }
     }

@@ -35,14 +35,12 @@ public final class KafkaEvents {
     }
 
     private static byte[] bytes(Object value) {
-        if (value == null) {
-            return new byte[0];
-        } else if (value instanceof byte[] bytes) {
-            return bytes;
-        } else if (value instanceof String text) {
-            return text.getBytes(UTF_8);
-        }
-        throw new IllegalArgumentException("the inbox needs the record's original value, not a "
-                + value.getClass().getName() + "; use ByteArrayDeserializer or StringDeserializer");
+        return switch (value) {
+            case null -> new byte[0];
+            case byte[] bytes -> bytes;
+            case String text -> text.getBytes(UTF_8);
+            default -> throw new IllegalArgumentException("the inbox needs the record's original value, not a "
+                    + value.getClass().getName() + "; use ByteArrayDeserializer or StringDeserializer");
+        };
     }
 }

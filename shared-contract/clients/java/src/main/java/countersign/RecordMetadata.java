@@ -30,7 +30,7 @@ public final class RecordMetadata {
     public static RecordMetadata fromWebhook(Map<String, ?> headers) {
         Map<String, String> request = new HashMap<>();
         headers.forEach((name, values) -> {
-            Object first = values instanceof List<?> list && !list.isEmpty() ? list.get(0) : values;
+            Object first = values instanceof List<?> list && !list.isEmpty() ? list.getFirst() : values;
             if (first instanceof String value) {
                 request.put(name.toLowerCase(Locale.ROOT), value);
             }

@@ -67,7 +67,7 @@ final class SpringHooks {
 
     /** Whether the running {@code afterCommit} hook certainly belongs to the current transaction. */
     private boolean beganOutsideHook() {
-        Class<?> hook = inHook.get(inHook.size() - 1).getDeclaringClass();
+        Class<?> hook = inHook.getLast().getDeclaringClass();
         // A new transaction has its own hooks, though one may be of that class. @Transactional names it after its method.
         String name = String.valueOf(TransactionSynchronizationManager.getCurrentTransactionName());
         return TransactionSynchronizationManager.getSynchronizations().stream().anyMatch(hook::isInstance)

@@ -136,7 +136,7 @@ public final class SpringInbox {
             throw new IllegalTransactionStateException("handle needs a transaction with one PostgreSQL connection; use"
                     + " a JdbcTransactionManager or JpaTransactionManager that has a DataSource and synchronization on");
         }
-        return bound.sources().get(bound.managed().get(0));
+        return bound.sources().get(bound.managed().getFirst());
     }
 
     private static ConnectionHolder holderOf(DataSource dataSource) {

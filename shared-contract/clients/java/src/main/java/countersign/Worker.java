@@ -91,7 +91,7 @@ final class Worker {
             claimed.forEach(this::start);
 
             long idleMillis = claimed.isEmpty() ? (System.nanoTime() - lastActivity) / 1_000_000 : 0;
-            if (wakeUp.tryAcquire(Math.max(1, Math.min(idleMillis / 4, 100)), MILLISECONDS) || !claimed.isEmpty()) {
+            if (wakeUp.tryAcquire(Math.clamp(idleMillis / 4, 1, 100), MILLISECONDS) || !claimed.isEmpty()) {
                 lastActivity = System.nanoTime();
             }
             wakeUp.drainPermits();
@@ -171,7 +171,7 @@ final class Worker {
         Thread.interrupted(); // a pool may refuse an interrupted thread
         try {
             dataSource.getConnection().close();
-        } catch (SQLException | RuntimeException ignored) {
+        } catch (SQLException | RuntimeException _) {
             // The next claim reports a pool that fails.
         }
     }

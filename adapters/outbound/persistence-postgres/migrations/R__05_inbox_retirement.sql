@@ -54,20 +54,33 @@ $$;
 CREATE OR REPLACE FUNCTION abandoned_in_log(consumer text, topic_name text, successor text, successor_start bigint)
     RETURNS bigint LANGUAGE plpgsql STABLE
 AS $$
+DECLARE
+    most      constant integer := 10000;
+    abandoned bigint := 0;
+    -- The positions of the next events past the subscription's checkpoint, and the last one's offset.
+    page      bigint[];
+    page_end  bigint := -1;
 BEGIN
-    RETURN cardinality(ARRAY(
-        WITH unread AS MATERIALIZED (
-            SELECT l.position FROM outbox_log_reader r JOIN outbox_log l USING (destination)
-              JOIN outbox_event e USING (position)
-             WHERE (r.consumer_id, '@' || r.destination) = (consumer, topic_name)
-               AND l.record_offset >= r.next_offset AND accepts_now(consumer, topic_name, e.contract_id)
-               -- The successor began after the event, or does not accept it. A null successor accepts nothing.
-               AND (l.record_offset < successor_start OR NOT accepts_now(successor, topic_name, e.contract_id))
-             ORDER BY l.record_offset LIMIT 10000
-        )
-        -- Those of them that the subscription has neither finished nor stored.
-        SELECT unnest(unconsumed_events(consumer, ARRAY(TABLE unread)))
-        EXCEPT SELECT unnest(stored_events(consumer, ARRAY(TABLE unread)))));
+    -- A subscription can be far ahead of its checkpoint, so a whole page may be finished.
+    LOOP
+        SELECT array_agg(position), max(record_offset) INTO page, page_end
+          FROM (SELECT l.position, l.record_offset
+                  FROM outbox_log_reader r JOIN outbox_log l USING (destination) JOIN outbox_event e USING (position)
+                 WHERE (r.consumer_id, '@' || r.destination) = (consumer, topic_name)
+                   AND l.record_offset >= greatest(r.next_offset, page_end + 1)
+                   AND accepts_now(consumer, topic_name, e.contract_id)
+                   -- The successor began after the event, or does not accept it. A null successor accepts nothing.
+                   AND (l.record_offset < successor_start OR NOT accepts_now(successor, topic_name, e.contract_id))
+                 ORDER BY l.record_offset LIMIT most) AS unread;
+        EXIT WHEN page IS NULL;
+
+        -- Count those that the subscription has neither finished nor stored.
+        abandoned := abandoned + cardinality(ARRAY(
+            SELECT unnest(unconsumed_events(consumer, page)) EXCEPT SELECT unnest(stored_events(consumer, page))));
+        EXIT WHEN abandoned >= most;
+    END LOOP;
+
+    RETURN least(abandoned, most);
 END $$;
 
 -- Returns the offset after the last record that a relay has written to a Kafka partition, or null if there is none.

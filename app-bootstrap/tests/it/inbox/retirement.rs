@@ -76,6 +76,28 @@ async fn unread_events_are_abandoned_only_on_request(app: TestApp) {
     assert!(result.contains("unread events abandoned: 10"), "{result}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_events_behind_many_finished_ones_are_counted_on_the_log() {
+    let app = super::log::app().await;
+    let _billing = fall_behind(&app).await;
+    let relay = app.serve_profile(RELAY_ONLY);
+    let append = r#"SELECT countersign.append('shop.order.placed', 'order-1',
+                        '{"customer": "Ada", "total": "1", "lines": []}')
+                      FROM generate_series(1, 10000)"#;
+    sql(&app, append).await;
+    wait_until_delivered(&app).await;
+    relay.stop().await;
+
+    // The subscription has finished all but the last ten, without moving its checkpoint.
+    let finish = "INSERT INTO countersign.inbox_consumption
+                  SELECT 'billing', 0, 'system', event_id, '' FROM countersign.outbox_event
+                   ORDER BY position DESC OFFSET 10 ON CONFLICT DO NOTHING";
+    sql(&app, finish).await;
+
+    let message = assert_rejected(&app, RETIRE);
+    assert!(message.contains("unread events that nobody takes over: 10."), "{message}");
+}
+
 /// Gives `billing` another destination, which has these settings.
 async fn assert_refuses_to_change_destination(app: TestApp, settings: &str) {
     let _billing = fall_behind(&app).await;

@@ -100,7 +100,12 @@ impl ConnectionLog {
     pub fn diagnose(&self, error: &impl Display) -> Option<Failure> {
         let error = error.to_string();
         let is_unconnected = UNCONNECTED.iter().any(|code| error.contains(&code.to_string()));
-        let reason = self.failure().filter(|_| is_unconnected)?.to_string();
+        self.unavailability().filter(|_| is_unconnected)
+    }
+
+    /// A failed connection, if there is one, as the failure of a request.
+    pub(crate) fn unavailability(&self) -> Option<Failure> {
+        let reason = self.failure()?.to_string();
         Some(Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason))
     }
 

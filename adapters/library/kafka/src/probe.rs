@@ -120,7 +120,8 @@ impl Connection {
 
                 // This client has never had an answer, so a failed connection is the cause even if
                 // the last attempt happened to end in a timeout.
-                return Err(diagnostics.diagnose(&Code::BrokerTransportFailure).unwrap_or(failure));
+                let cause = diagnostics.connections.and_then(|log| log.unavailability());
+                return Err(cause.unwrap_or(failure));
             }
         }
 

@@ -1,15 +1,13 @@
 #!/usr/bin/env bash
 # Cross-builds a debug binary for Linux on ARM, and runs the demo and a relay under QEMU: arm.sh [COMMIT]
 #
-# It builds COMMIT, or HEAD. It needs Debian or Ubuntu on x86-64, micromamba, and the servers of `cargo xtask services up`.
+# It builds COMMIT, or HEAD. It needs Debian or Ubuntu on x86-64, and the servers of `cargo xtask services up`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 commit=${1:-HEAD}
 work=$PWD/target/arm
 triple=aarch64-unknown-linux-gnu
 binary=$work/$triple/debug/countersign
-# conda-forge's release of the compiler, which is one behind the workspace's.
-rust_release=1.94
 events=200
 
 if [ ! -e target/services/env ]; then
@@ -27,8 +25,7 @@ install_tools() {
         "${as_root[@]}" apt-get -q update
         "${as_root[@]}" apt-get -q -y install --no-install-recommends g++-aarch64-linux-gnu qemu-user-static jq
     fi
-    [ -x "$work/rust/bin/cargo" ] || micromamba create --quiet --yes --prefix "$work/rust" --override-channels \
-        --channel conda-forge "rust=$rust_release" "rust-std-$triple=$rust_release"
+    rustup target add $triple
 }
 
 build() (
@@ -43,9 +40,8 @@ build() (
     # librdkafka's configure script reads only the plain variables, so the host's compiler gets its own.
     export CC=$work/cc CXX=aarch64-linux-gnu-g++ HOST_CC=cc
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-    export RUSTC=$work/rust/bin/rustc CARGO_INCREMENTAL=0 LIBZ_SYS_STATIC=1
-    "$work/rust/bin/cargo" build --locked --ignore-rust-version --target $triple --target-dir "$work" \
-        --package app-bootstrap --bin countersign
+    export CARGO_INCREMENTAL=0 LIBZ_SYS_STATIC=1
+    cargo build --locked --target $triple --target-dir "$work" --package app-bootstrap --bin countersign
 )
 
 emulated=(qemu-aarch64-static -L /usr/aarch64-linux-gnu "$binary")

@@ -8,10 +8,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$PWD/target/tools
 export PATH=$tools/bin:$PATH:/usr/sbin
-# Downloaded when the installed Go is older than the Go client's go.mod allows.
-go_release=1.25.5
-# Downloaded when another major version of Node.js is installed.
-node_release=20.19.5
 nextest_release=0.9.132
 deny_release=0.19.0
 auditable_release=0.7.7
@@ -20,7 +16,6 @@ helm_release=4.2.0
 syft_release=1.44.0
 
 has() { command -v "$1" > /dev/null; }
-has_jdk() { [[ $(javac -version 2>&1) =~ javac\ ([0-9]+) ]] && ((BASH_REMATCH[1] >= 17)); }
 in_apt() { [[ $(LC_ALL=C apt-cache policy "^$1\$") =~ Candidate:\ [0-9] ]]; }
 
 # need PACKAGE COMMAND...: marks PACKAGE for installation unless COMMAND succeeds.
@@ -65,30 +60,15 @@ install_packages() {
     done
 }
 
-# Go publishes its toolchains as modules, which an older Go can download and verify.
-install_go() {
-    local module folder
-    module=golang.org/toolchain@v0.0.1-go$go_release.linux-$(go env GOARCH)
-    folder=$tools/modules/$module
-    echo "downloading Go $go_release"
-    mkdir -p "$tools/bin"
-    GOMODCACHE=$tools/modules go mod download -modcacherw "$module"
-    chmod -R +x "$folder/bin" "$folder/pkg/tool"
-    ln -sf "$folder/bin/go" "$tools/bin/go"
-}
-
-install_node() {
-    echo "downloading Node.js $node_release"
-    rm -rf "$tools/node"
-    mkdir -p "$tools/bin"
-    if has micromamba; then
-        micromamba create --quiet --yes --prefix "$tools/node" --override-channels --channel conda-forge \
-            "nodejs=$node_release"
-    else
-        npm install --silent --ignore-scripts --no-audit --no-fund --global --prefix "$tools/node" \
-            "node-linux-$(node -p process.arch)@$node_release"
+# check_toolchain NAME COMMAND...: warns unless the first version that COMMAND prints is at least NAME's in mise.toml.
+check_toolchain() {
+    local needed found=none
+    needed=$(sed -En "s/^$1 = \"[a-z-]*([0-9.]+)\"/\1/p" .config/mise.toml)
+    if [[ $("${@:2}" 2> /dev/null) =~ (^v|\ go|\ )([0-9][0-9.]*) ]]; then
+        found=${BASH_REMATCH[2]}
+        if printf '%s\n' "$needed" "$found" | sort -CV; then return; fi
     fi
-    ln -sf "$tools/node/bin/node" "$tools/bin/node"
+    echo "warning: the tests need $1 $needed or later, and found $found. Install it, for example with 'mise install'." >&2
 }
 
 # install_tool NAME CONDA_PACKAGE COMMAND...: takes conda-forge's build if possible, because COMMAND compiles for minutes.
@@ -110,19 +90,14 @@ need_go_tool() {
     has "$1" || install_tool "$1" "$2=$4" go install "$3/cmd/$1@v$4"
 }
 
-for program in curl eatmydata git make mount nginx npm openssl patch perl pgbouncer prometheus strace unzip; do
+for program in curl eatmydata git make mount nginx openssl patch perl pgbouncer prometheus strace unzip; do
     need "$program" has "$program"
 done
 need build-essential has c++
 need ca-certificates has update-ca-certificates
-need default-jdk-headless has_jdk
-need golang-go has go
 need libfaketime compgen -G '/usr/lib/*/faketime/libfaketime.so.1'
-need maven has mvn
 need postgresql-client has psql
 need procps type -P kill
-need python3-pip python3 -m pip --version
-need python3-venv python3 -c 'import ensurepip'
 need util-linux has setpriv
 need bsdutils has script
 need zlib1g-dev test -e /usr/include/zlib.h
@@ -164,12 +139,12 @@ if ((${#packages[@]} + ${#servers[@]} > 0)); then
             "Tests that use these will fail: ${packages[*]} ${servers[*]}" >&2
     fi
 fi
-if has go && ! printf '%s\n' "go${go_release%.*}" "$(go env GOVERSION)" | sort -CV; then
-    install_go
-fi
-if has npm && [[ $(node --version) != "v${node_release%%.*}".* ]]; then
-    install_node
-fi
+check_toolchain go go version
+check_toolchain java javac --version
+check_toolchain maven mvn --batch-mode --version
+check_toolchain node node --version
+check_toolchain python python3 --version
+
 if [[ " $* " == *" deny "* ]] && ! cargo deny --version > /dev/null 2>&1; then
     install_cargo_tool cargo-deny "$deny_release"
 fi

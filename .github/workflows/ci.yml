@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The suite installs Debian's packages, including Chromium. The journal's full-disk test needs user namespaces.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged
     timeout-minutes: 90
     steps:
@@ -32,6 +32,7 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
+      - uses: jdx/mise-action@v4
       # A release is tested without a cache.
       - uses: Swatinem/rust-cache@v2
         if: github.ref_type != 'tag'

@@ -26,7 +26,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The builder's glibc is the oldest that the binary runs on.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged
     timeout-minutes: 360
     steps:
@@ -35,6 +35,7 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
+      - uses: jdx/mise-action@v4
       - run: mkdir -p target && cargo xtask test --release-tier 2>&1 | tee target/tests.log
         shell: bash
       - run: cargo xtask dist

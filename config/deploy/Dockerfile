@@ -2,7 +2,7 @@
 # In a release's unpacked archive:  docker build --build-arg BINARY=prebuilt -t countersign .
 ARG BINARY=build
 
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 RUN cargo install --locked cargo-auditable@0.7.7
 WORKDIR /source
 COPY . .

@@ -6,7 +6,6 @@
 
 use outbound_messaging_nats::{Connection, Settings, Worker};
 use serde::{Deserialize, Serialize};
-use std::convert::Infallible;
 
 /// The fields that an answer repeats from its request.
 #[derive(Deserialize, Serialize)]
@@ -35,7 +34,7 @@ struct Answer {
     approved: bool,
 }
 
-async fn inspect(ask: Ask) -> Result<Answer, Infallible> {
+async fn inspect(ask: Ask) -> Result<Answer, !> {
     let approved = ask.site.starts_with("hall");
     println!("{} (Rust): {}, approved: {approved}", ask.correlation.peer, ask.site);
     Ok(Answer { correlation: ask.correlation, approved })

@@ -218,7 +218,7 @@ async fn pg_boss(events: usize, PgBoss { workers, batch_size }: PgBoss) -> f64 {
     let mut install = Command::new("npm");
     install.args(["ci", "--engine-strict", "--ignore-scripts", "--no-audit", "--no-fund"]);
     let installed = install.current_dir(&folder).stdout(Stdio::null()).status().unwrap();
-    assert!(installed.success(), "cannot install pg-boss, which needs Node.js 22.12 or later");
+    assert!(installed.success(), "cannot install pg-boss");
 
     let (app, receiver) = (TestApp::new().await, Receiver::start(Duration::ZERO));
     let mut worker = tokio::process::Command::new("node");

@@ -346,11 +346,7 @@ async fn run(operations: &Operations, file: &Path, policy: Policy, stop: oneshot
 }
 
 /// Applies changes to the groups, the revocations and the evidence.
-async fn follow_policy(
-    operations: &Operations,
-    file: &Path,
-    mut current: Policy,
-) -> std::convert::Infallible {
+async fn follow_policy(operations: &Operations, file: &Path, mut current: Policy) -> ! {
     let read = || library_input::PROFILE.read(file).ok();
     let mut text = None;
     let mut nats = None;

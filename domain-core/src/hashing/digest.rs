@@ -52,8 +52,8 @@ impl Sha256Digest {
             return Err(DigestError::Text);
         }
         let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            *byte = (nibble(pair[0])? << 4) | nibble(pair[1])?;
+        for (byte, &[high, low]) in bytes.iter_mut().zip(digits.as_chunks().0) {
+            *byte = (nibble(high)? << 4) | nibble(low)?;
         }
         Ok(Self(bytes))
     }

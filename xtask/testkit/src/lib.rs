@@ -48,8 +48,10 @@ pub fn root() -> &'static Path {
 
 /// A path in the build folder of the running test, such as `target/debug`.
 pub fn built(name: &str) -> PathBuf {
+    // Cargo puts a test below that folder's `build`.
     let test = std::env::current_exe().unwrap();
-    test.ancestors().nth(2).unwrap().join(name)
+    let build = test.ancestors().find(|folder| folder.ends_with("build")).unwrap();
+    build.with_file_name(name)
 }
 
 /// The `countersign` binary. Cargo builds it only for the tests of its own package.

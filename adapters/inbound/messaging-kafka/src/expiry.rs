@@ -11,7 +11,6 @@ use library_consumer::time::Sleep;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Weak;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -29,9 +28,9 @@ pub(crate) async fn watch(
     settings: &ClientSettings,
     client: Weak<Client>,
     session: &Session,
-) -> Infallible {
+) -> ! {
     if !session.is_paused {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
 
     loop {

@@ -9,7 +9,6 @@ use crate::source::TopicSource;
 use application_core::inbox::consume::chain;
 use application_core::relay::ports::LONGEST_HORIZON;
 use domain_core::severity::code;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -21,9 +20,9 @@ const BATCH_ROWS: u32 = 10_000;
 
 /// Runs the cleanup periodically until the future is dropped.
 /// A replay leaves it to the live consumer.
-pub(crate) async fn clean_up(member: &Member, source: &dyn TopicSource) -> Infallible {
+pub(crate) async fn clean_up(member: &Member, source: &dyn TopicSource) -> ! {
     if member.replay.is_some() {
-        return std::future::pending().await;
+        std::future::pending::<!>().await;
     }
 
     let mut schedule = interval(INTERVAL);

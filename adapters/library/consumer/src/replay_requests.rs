@@ -7,7 +7,6 @@ use crate::member::Member;
 use crate::time::{Sleep, Uptime};
 use application_core::inbox::replay::{Observation, ReplayBroker, ReplayObserver, Replays};
 use domain_core::severity::code;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 /// Logs the replays of a live member.
@@ -16,7 +15,7 @@ struct ReplayLog<'a> {
 }
 
 /// Runs until the future is dropped.
-pub async fn serve_replays(live: &Member, broker: &dyn ReplayBroker) -> Infallible {
+pub async fn serve_replays(live: &Member, broker: &dyn ReplayBroker) -> ! {
     let subscription = Arc::clone(&live.subscription);
     let mut topics = vec![live.topic.as_str()];
     topics.extend(live.dead_letter_topic.as_deref());

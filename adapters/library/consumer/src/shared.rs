@@ -21,7 +21,6 @@ use application_core::inbox::replay::Plan;
 use application_core::store::StoreError;
 use contracts::{Preparation, Subscription};
 use domain_core::inbox::Ownership;
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -188,7 +187,7 @@ impl Shared {
     }
 
     /// Saves checkpoints periodically until the future is dropped.
-    pub(crate) async fn keep_checkpoints(&self) -> Infallible {
+    pub(crate) async fn keep_checkpoints(&self) -> ! {
         let checkpoints = &self.checkpoints;
         let mut saved_at = Instant::now();
         let mut forgot_at = Instant::now();

@@ -37,7 +37,7 @@ impl Buffer {
             // A record that can never fit must reach the client, which rejects it.
             let bytes = if bytes > limit { 0 } else { bytes };
             let add = |used| Some(used + bytes).filter(|used| *used <= limit);
-            if self.0.fetch_update(Relaxed, Relaxed, add).is_err() {
+            if self.0.try_update(Relaxed, Relaxed, add).is_err() {
                 break;
             }
 

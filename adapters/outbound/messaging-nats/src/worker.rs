@@ -13,7 +13,6 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -54,7 +53,7 @@ impl Worker {
     ///
     /// # Errors
     /// [`Closed`]. Outages are retried.
-    pub async fn run<R, A, E, F>(&self, handler: impl Fn(R) -> F) -> Result<Infallible, Closed>
+    pub async fn run<R, A, E, F>(&self, handler: impl Fn(R) -> F) -> Result<!, Closed>
     where
         R: DeserializeOwned,
         A: Serialize,
@@ -97,7 +96,7 @@ impl Worker {
     }
 
     /// Keeps a pull request open, whose messages arrive at `inbox`.
-    async fn keep_pulling(&self, inbox: String) -> Result<Infallible, Closed> {
+    async fn keep_pulling(&self, inbox: String) -> Result<!, Closed> {
         let Connection { api, client, .. } = &self.connection;
         let next = format!("{api}.CONSUMER.MSG.NEXT.{}.{}", self.stream, self.consumer);
         let pull =

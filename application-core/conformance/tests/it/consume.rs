@@ -35,7 +35,7 @@ impl DeadLetters for DeadLetterTopic {
     async fn send(&self, record: &Record, _: &Trouble, _: Duration) -> Result<(), BrokerError> {
         let failing = |left: u32| left.checked_sub(1);
         let order = Ordering::Relaxed;
-        if self.failures.fetch_update(order, order, failing).is_ok() {
+        if self.failures.try_update(order, order, failing).is_ok() {
             return Err("not acknowledged".to_owned().into());
         }
         self.sent.lock().expect("nobody panicked").push(record.offset);

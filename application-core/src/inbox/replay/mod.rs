@@ -25,7 +25,6 @@ use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
 use futures_util::future::join;
 use plan::Selector;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,11 +75,11 @@ impl Replays<'_> {
     ///
     /// Store errors while polling are not reported, because the live consumer meets and reports the
     /// same ones.
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         join(self.count_requests(), self.run_requests()).await.0
     }
 
-    async fn count_requests(&self) -> Infallible {
+    async fn count_requests(&self) -> ! {
         loop {
             if let Ok(Some(replay)) = self.store.uncounted(&self.topics).await {
                 let report = self.count(&replay).await.unwrap_or_else(|error| {
@@ -95,7 +94,7 @@ impl Replays<'_> {
         }
     }
 
-    async fn run_requests(&self) -> Infallible {
+    async fn run_requests(&self) -> ! {
         loop {
             if let Ok(Some(replay)) = self.store.running(&self.topics).await
                 && let Some(ranges) = &replay.parts

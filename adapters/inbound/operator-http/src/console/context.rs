@@ -14,7 +14,6 @@ use axum::{Extension, Router};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use url::form_urlencoded::{Serializer, byte_serialize, parse};
 
 /// The signed-in principal, and an API client that acts as it.
@@ -32,9 +31,9 @@ pub(crate) struct Context {
 pub(crate) struct Forwarded;
 
 impl FromRequestParts<Router> for Context {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, api: &Router) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, api: &Router) -> Result<Self, !> {
         let who = parts
             .extensions
             .get::<Principal>()
@@ -179,9 +178,9 @@ impl Params {
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Params {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, !> {
         let RawQuery(query) = RawQuery::from_request_parts(parts, state).await?;
         Ok(Self::read(query.unwrap_or_default().as_bytes()))
     }
@@ -217,9 +216,9 @@ fn console_page(url: &str) -> Option<String> {
 }
 
 impl<S: Send + Sync> FromRequest<S> for Form {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Infallible> {
+    async fn from_request(request: Request, _: &S) -> Result<Self, !> {
         let (head, body) = request.into_parts();
         // The guard has already read the body and limited its size.
         let body = to_bytes(body, usize::MAX).await.unwrap_or_default();

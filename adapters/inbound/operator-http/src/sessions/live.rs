@@ -25,7 +25,6 @@ use domain_core::identity::SessionId;
 use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
 use serde_json::Value;
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
@@ -78,7 +77,7 @@ pub(super) async fn follow(
 
     let events = stream::unfold(follower, async |mut follower| {
         let event = follower.next().await?;
-        Some((Ok::<_, Infallible>(event), follower))
+        Some((Ok::<_, !>(event), follower))
     });
     let events = Sse::new(events).keep_alive(KeepAlive::default());
     Ok(events.into_response())

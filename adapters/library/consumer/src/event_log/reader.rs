@@ -17,7 +17,6 @@ use application_core::inbox::consume::chain;
 use application_core::inbox::ports::ReadLimit;
 use application_core::store::StoreError;
 use domain_core::inbox::Grant;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
@@ -45,7 +44,7 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Reads from the offset `next` on, until the future is dropped.
-    pub(super) async fn run(&self, mut next: i64) -> Infallible {
+    pub(super) async fn run(&self, mut next: i64) -> ! {
         let drained = Arc::new(Notify::new());
         let on_room = Arc::clone(&drained);
         self.shared.prefetcher.set(move || on_room.notify_one());

@@ -11,7 +11,6 @@ use application_core::inbox::consume::chain;
 use application_core::inbox::ports::EventLog;
 use application_core::relay::{FastPolls, Observation, RelayObserver};
 use application_core::watchdog::Liveness;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -58,7 +57,7 @@ impl LogWatch {
     }
 
     /// Polls until the future is dropped.
-    pub async fn run(&self, store: &dyn EventLog, liveness: &Liveness) -> Infallible {
+    pub async fn run(&self, store: &dyn EventLog, liveness: &Liveness) -> ! {
         let clock = Uptime::start();
         // This shortens the interval while events keep arriving.
         let mut polls = FastPolls::default();

@@ -8,7 +8,6 @@
 //! the next process replays the record.
 
 use std::any::Any;
-use std::convert::Infallible;
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -117,7 +116,7 @@ impl Worker {
 
     /// Replays the file, catches up with the commits made meanwhile (the *cut-over*), and then
     /// follows new ones.
-    fn follow(&mut self) -> Result<Infallible, Halt> {
+    fn follow(&mut self) -> Result<!, Halt> {
         let registration_head = self.file_through;
         self.process_through(&registration_head)?;
 

@@ -16,8 +16,8 @@ pub(crate) const CONCURRENT_APPENDS: u64 = 5;
 /// An example program, which cargo builds beside the tests.
 pub(crate) fn example_path(name: &str) -> PathBuf {
     let tests = std::env::current_exe().expect("this binary");
-    let profile = tests.ancestors().nth(2).expect("the profile's folder");
-    profile.join("examples").join(name)
+    let build = tests.ancestors().find(|folder| folder.ends_with("build"));
+    build.expect("the profile's `build` folder").with_file_name("examples").join(name)
 }
 
 /// The result of an appender that exited on its own.

@@ -5,7 +5,6 @@ use super::connection::Connection;
 use crate::PostgresStore;
 use crate::migrate::MigrationProgress::{self, Notice};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +22,7 @@ impl Blockers {
     /// neither the lock nor its holder. It needs a second connection. Without one, the step is only
     /// retried.
     #[expect(clippy::disallowed_methods, reason = "a lock wait can only be polled")]
-    pub(super) async fn watch(&mut self, store: &PostgresStore) -> Infallible {
+    pub(super) async fn watch(&mut self, store: &PostgresStore) -> ! {
         loop {
             sleep(WATCH_INTERVAL).await;
             let find = || sqlx::query(include_str!("blockers.sql"));

@@ -26,7 +26,10 @@ export function withHint<Failure>(error: Failure, hint: string | undefined): Fai
 
 /** Inserts the hint between the error's message and its frames. */
 export function addToStack(error: Partial<Error>, hint: string): void {
-  Reflect.set(error, "stack", (error.stack ?? "").replace(/\n {4}at |$/, (frames) => `\nHint: ${hint}${frames}`));
+  const stack = (error.stack ?? "").replace(/\n {4}at |$/, (frames) => `\nHint: ${hint}${frames}`);
+  if (!Reflect.set(error, "stack", stack)) {
+    Reflect.defineProperty(error, "stack", { value: stack }); // postgres.js 3 leaves the stack read-only
+  }
 }
 
 /** Explains the SQLSTATE of a statement that could not call its function. */

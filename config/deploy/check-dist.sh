@@ -76,7 +76,7 @@ first_event "$PWD/root/usr/bin" sql "$DATABASE_URL" --file append.sql
 
 project wheel
 python3 -m venv venv
-venv/bin/pip install --quiet --disable-pip-version-check 'django>=5.2,<6' dj-database-url 'psycopg[binary]' "$dist"/*.whl
+venv/bin/pip install --quiet --disable-pip-version-check 'django>=6.1,<7' dj-database-url 'psycopg[binary]' "$dist"/*.whl
 venv/bin/django-admin startproject shop .
 echo 'import dj_database_url; DATABASES = {"default": dj_database_url.config()}' >> shop/settings.py
 first_event "$PWD/venv/bin" append_from_guide Django
@@ -89,7 +89,7 @@ first_event "$PWD/node_modules/.bin" append_from_guide Node.js
 project jar
 cp "$dist"/*.pom pom.xml
 cp "$dist"/*.jar .
-mvn --quiet --batch-mode org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+mvn --quiet --batch-mode org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies \
     -DoutputDirectory=. -DincludeScope=runtime
 cat > Main.java << 'END'
 import java.util.List;

@@ -29,7 +29,7 @@ fi
 glibc=$(readelf --version-info "$binary" | grep -Eo 'GLIBC_[0-9]+\.[0-9]+' | cut -d _ -f 2 | sort -V | tail -n 1)
 
 python3 -m venv "$tools"
-"$tools/bin/pip" install --quiet --disable-pip-version-check build==1.3.0 wheel==0.45.1
+"$tools/bin/pip" install --quiet --disable-pip-version-check build==1.6.1 wheel==0.48.0
 # Copies what every package includes.
 documents() { install -D -m 644 -t "$1" README.md CHANGELOG.md SECURITY.md ${license:+LICENSE*}; }
 

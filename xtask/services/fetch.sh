@@ -123,7 +123,7 @@ download_debezium() {
 }
 
 download_registry() {
-    mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy -DoutputDirectory=. \
+    mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy -DoutputDirectory=. \
         -Dartifact=io.apicurio:apicurio-registry-app:2.3.1.Final:tar.gz:all
 }
 
@@ -143,7 +143,7 @@ jars() {
         done < <(printf '%s\n' "$@")
         echo '</dependencies></project>'
     } > pom.xml
-    mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+    mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies \
         -DoutputDirectory=. -DincludeScope=runtime
     rm pom.xml
 }

@@ -12,7 +12,7 @@ if [ "$language" = python ]; then
     "$work/venv/bin/python" -m pip install --quiet --disable-pip-version-check -r requirements.txt >&2
     exec "$work/venv/bin/python" read.py "$@"
 fi
-mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath \
+mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath \
     "-Dmdep.outputFile=$work/classpath" >&2
 classpath=$(cat "$work/classpath")
 javac -Xlint:all,-classfile -Werror -proc:none -cp "$classpath" -d "$work" Read.java

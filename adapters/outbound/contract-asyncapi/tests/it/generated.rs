@@ -82,11 +82,11 @@ fn typescript_compiles_and_passes_its_cases() {
 /// The TypeScript compiler, fetched once for this target folder.
 fn compiler() -> PathBuf {
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join("typescript");
-    let compiler = home.join("node_modules/typescript/lib/tsc.js");
+    let compiler = home.join("node_modules/typescript/bin/tsc");
     if !compiler.is_file() {
         std::fs::create_dir_all(&home).unwrap();
         run(Command::new("npm")
-            .args(["install", "--ignore-scripts", "--no-audit", "--no-fund", "typescript@5.9.3"])
+            .args(["install", "--ignore-scripts", "--no-audit", "--no-fund", "typescript@7.1.2"])
             .arg("--prefix")
             .arg(&home));
     }

@@ -35,7 +35,7 @@ async fn headers_with_underscores_and_dots_survive_nginx_and_gunicorn() {
         shell
     };
     let client = testkit::root().join("shared-contract/clients/python");
-    let install = "python3 -m pip install --quiet --target packages gunicorn==23.0.0 jsonschema-rs psycopg psycopg-binary";
+    let install = "python3 -m pip install --quiet --target packages gunicorn==27.0.1 jsonschema-rs psycopg psycopg-binary";
     assert!(shell(install.to_owned()).status().unwrap().success());
 
     fs::write(app.path().join("app.py"), APPLICATION.replace("NAMES", &format!("{names:?}")))

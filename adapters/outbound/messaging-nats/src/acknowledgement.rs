@@ -51,15 +51,17 @@ impl PublishAck {
     }
 
     fn is_from_other_stream(&self, target: Target<'_>) -> bool {
-        self.seq > 0
-            && (target.stream.is_some_and(|name| name != self.stream)
-                || target.domain.is_some_and(|name| name != self.domain))
+        let has_other_name =
+            !self.stream.is_empty() && target.stream.is_some_and(|name| name != self.stream);
+        let has_other_domain =
+            self.seq > 0 && target.domain.is_some_and(|name| name != self.domain);
+        has_other_name || has_other_domain
     }
 
-    /// The failure for an acknowledgement that came from another stream than the target.
+    /// The failure for a response that came from another stream than the target.
     fn other_stream_failure(&self) -> Failure {
         Failure::Unknown(format!(
-            "acknowledged by stream {:.255} in domain \"{:.255}\", but not yet by the configured stream",
+            "answered by stream {:.255} in domain \"{:.255}\", but not yet by the configured stream",
             self.stream, self.domain
         ))
     }
@@ -169,7 +171,10 @@ impl Connection {
                 if response.status == Some(StatusCode::NO_RESPONDERS) {
                     return Err(Failure::Refused(NO_RESPONDERS_REASON.to_owned()));
                 } else if ack.seq == 0 {
-                    fallback = Ok(ack);
+                    // Another stream's rejection does not replace an earlier one.
+                    if fallback.is_err() || !ack.is_from_other_stream(target) {
+                        fallback = Ok(ack);
+                    }
                 } else if !ack.is_from_other_stream(target) {
                     return Ok(ack);
                 } else if fallback.is_err() {

@@ -38,6 +38,25 @@ fn consumer(name: &str) -> Consumer {
 }
 
 /// A message for stream `S` whose id is its payload.
+/// Two connected servers, with the JetStream domains `hub` and `leaf`.
+fn hub_and_leaf(version: (&str, &str)) -> (Nats, Nats) {
+    let [port] = testkit::ports::reserve::<1>();
+    let listen = format!("leafnodes {{ listen: '127.0.0.1:{port}' }}");
+    let hub = Nats::configured(version, &format!("jetstream {{ domain: hub }}\n{listen}"));
+    let connect = format!("leafnodes {{ remotes: [{{ url: 'nats://127.0.0.1:{port}' }}] }}");
+    let leaf = Nats::configured(version, &format!("jetstream {{ domain: leaf }}\n{connect}"));
+    (hub, leaf)
+}
+
+/// Waits until the leaf knows of the hub's streams.
+fn await_hub(leaf: &Nats, stream: &str) {
+    // Until then, the response is a "no responders" status, which has headers.
+    testkit::nats::until("the leaf reaches the hub", || {
+        leaf.request(&format!("$JS.hub.API.STREAM.INFO.{stream}"), "")
+            .filter(|response| response.headers.is_empty())
+    });
+}
+
 fn message(subject: &str, payload: &str) -> Outgoing {
     Outgoing {
         subject: subject.to_owned(),

@@ -9,7 +9,9 @@
 //! and the consumers `ask` and `answer`. A `message` has its payload as its id.
 
 use crate::server::{Message, Nats, VERSIONS};
-use crate::{TIMEOUT, consumer, eventually, message, prepare, receive_one};
+use crate::{
+    TIMEOUT, await_hub, consumer, eventually, hub_and_leaf, message, prepare, receive_one,
+};
 use application_core::nats::ports::{
     Disposition, Outgoing, Published, Response, Source, Transport as _,
 };
@@ -18,6 +20,7 @@ use serde_json::json;
 use std::io::{BufReader, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
+use testkit::stream::Stream;
 
 /// The oldest supported server and the newest tested one, each as its version and its checksums.
 const OLDEST: (&str, &str) = VERSIONS[0];
@@ -46,12 +49,9 @@ async fn stores_each_id_once_and_reports_refusals() {
         assert!(stored("1").await, "a full stream recognizes a stored id");
         assert!(!stored("2").await, "{} on {nodes} nodes acknowledged a refused id", version.0);
 
-        // These are refused too: a subject without a stream, another expected stream, and a message
-        // that is too large.
+        // These are refused too: a subject without a stream, and a message that is too large.
         assert_refused(&publish(&connection, message("other", "3")).await, "no stream captures");
 
-        let elsewhere = Outgoing { stream: Some("T".to_owned()), ..message("s.ask", "4") };
-        assert_refused(&publish(&connection, elsewhere).await, "10060");
         // Twice the server's default `max_payload`.
         let large = Outgoing { payload: "5".repeat(2 << 20), ..message("s.ask", "5") };
         assert_refused(&publish(&connection, large).await, "max payload");
@@ -71,6 +71,37 @@ async fn stores_each_id_once_and_reports_refusals() {
         eventually("the refused message is stored", async || stored("2").await).await;
         assert_eq!(nats.answer("STREAM.INFO.S", &json!({}))["state"]["messages"], 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_streams_rejection_counts_only_if_no_acknowledgement_follows() {
+    let (hub, leaf) = hub_and_leaf(NEWEST);
+    Stream(&hub, "S").create("s.ask", json!({}));
+    // This stream is nearer, so it usually responds first. It rejects what is meant for another.
+    Stream(&leaf, "LOCAL").create("s.*", json!({}));
+    await_hub(&leaf, "S");
+
+    let domain = Some("hub".to_owned());
+    let settings = Settings { servers: vec![leaf.url()], domain, ..Settings::default() };
+    let connection = Connection::open(&settings).await.unwrap();
+
+    let mut outcomes = Vec::new();
+    for id in 1..=20 {
+        outcomes.push(publish(&connection, message("s.ask", &id.to_string())).await);
+    }
+
+    // The first response from the leaf's stream leaves one outcome open.
+    outcomes.retain(|outcome| *outcome != Published::Acknowledged);
+    assert!(matches!(outcomes[..], [] | [Published::Unknown(_)]), "{outcomes:?}");
+    assert_eq!(Stream(&hub, "S").info()["state"]["messages"], 20);
+
+    // Only the leaf's stream captures this subject. The first attempt may again be left open.
+    let elsewhere = || publish(&connection, message("s.answer", "21"));
+    let outcome = match elsewhere().await {
+        Published::Unknown(_) => elsewhere().await,
+        outcome => outcome,
+    };
+    assert_refused(&outcome, "10060");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@
 //! Its `offsets` are the acknowledged stream sequences. `event(id, 0)` is an event without padding.
 
 use super::{Generations, binding, event, lane, publish, settings, start};
+use crate::{await_hub, hub_and_leaf};
 use application_core::relay::ports::BatchOutcome;
 use outbound_messaging_nats::jetstream::JetStream;
 use outbound_messaging_nats::{Connection, Settings};
@@ -16,27 +17,12 @@ use testkit::stream::Stream;
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_configured_domain_acknowledges() {
     for version in versions() {
-        let [port] = testkit::ports::reserve::<1>();
-        let hub = Nats::configured(
-            version,
-            &format!("jetstream {{ domain: hub }}\nleafnodes {{ listen: '127.0.0.1:{port}' }}"),
-        );
-
-        let leaf = Nats::configured(
-            version,
-            &format!(
-                "jetstream {{ domain: leaf }}\nleafnodes {{ remotes: [{{ url: 'nats://127.0.0.1:{port}' }}] }}"
-            ),
-        );
+        let (hub, leaf) = hub_and_leaf(version);
         Stream(&hub, "S0").create("s0", json!({}));
 
         // The same name and subject, but its sequences reveal which stream has acknowledged.
         Stream(&leaf, "S0").create("s0", json!({"first_seq": 1000}));
-        // Until then, the response is a "no responders" status, which has headers.
-        until("the leaf reaches the hub", || {
-            leaf.request("$JS.hub.API.STREAM.INFO.S0", "")
-                .filter(|response| response.headers.is_empty())
-        });
+        await_hub(&leaf, "S0");
 
         let settings = Settings { domain: Some("hub".to_owned()), ..settings(&leaf) };
         let (connection, bindings) =

@@ -25,6 +25,9 @@ pub(crate) fn check() -> Result<bool> {
     let statics = [Suite::Format, Suite::Xtask, Suite::Clippy];
     let mut report = suites(&statics, &Selection::default())?;
     if report.total.failed == 0 {
+        // The journal's tests run its examples.
+        Step::build("the examples' build", nextest::on_build("build --examples"))?;
+
         let tests = Step::new("tests without servers", nextest::run_serverless()?);
         report.run(vec![tests.within(LONG_LIMIT)], &[]);
     }

@@ -47,17 +47,15 @@ impl Libraries {
             // from the metadata.
             let library = find(".rmeta").map(|file| Path::new(file).with_extension("rlib"));
             if let Some(file) = library.or(find(std::env::consts::DLL_SUFFIX).map(PathBuf::from)) {
+                search_paths.push(format!("-Ldependency={}", file.parent().unwrap().display()));
                 let name = message["target"]["name"].as_str().unwrap().to_owned();
                 built.entry(name).or_default().push(file);
             }
         }
 
-        let application = &built["app_bootstrap"][0];
-        let directory = application.parent().unwrap();
-        search_paths.push(format!("-Ldependency={}", directory.display()));
-
         // A crate that macros use too is built twice.
         // The application's metadata names the copy that fits by its hash.
+        let application = &built["app_bootstrap"][0];
         let linked = fs::read(application.with_extension("rmeta")).unwrap();
         let linked = String::from_utf8_lossy(&linked);
         let is_linked = |file: &PathBuf| {

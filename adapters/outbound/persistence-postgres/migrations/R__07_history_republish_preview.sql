@@ -11,9 +11,12 @@
 -- - A report is the result of comparing a topic with the outbox. A filter can name one, to select its missing events.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Returns the positions of the events that `resend` leaves alone: queued, parked, skipped and compensated ones, and
--- those that a CDC connector has yet to deliver. A preview subtracts them, which is much cheaper than a lookup in
--- `outbox_status` for each event.
+-- Returns the positions of the events that a republish must not send, because they were never delivered. A preview
+-- subtracts them, which is much cheaper than a lookup in `outbox_status` for each event. In this order, they are:
+-- - Queued for the relay.
+-- - Parked: failed, or waiting behind a failed event.
+-- - Skipped by an operator, or compensated, which is replaced by another event.
+-- - Pending at a CDC connector. Only one with an epoch publishes to consumers.
 CREATE OR REPLACE FUNCTION undelivered_positions() RETURNS SETOF bigint
     LANGUAGE sql STABLE ROWS 10000 SET search_path FROM CURRENT
 AS $$
@@ -89,6 +92,7 @@ BEGIN
 
         WITH reader AS MATERIALIZED (
             -- Whether each subscription now accepts each contract. One that has recorded no filter counts as accepting.
+            -- A former filter has `until_offsets`.
             SELECT s.consumer_id, c.contract_id, c.payload_version,
                    (SELECT bool_or(filter_accepts(f.contracts, c.contract_id)) FROM inbox_filter f
                      WHERE f.consumer_id = s.consumer_id AND f.until_offsets IS NULL) IS NOT FALSE AS accepts
@@ -178,7 +182,8 @@ CREATE OR REPLACE FUNCTION select_republish(
 AS $$
 #variable_conflict use_variable
 DECLARE
-    -- An event that this function does not see is sent in a batch that opens after this time.
+    -- An event that this function does not see is sent in a relay's batch that opens after this time. The republish
+    -- later reads the batches from `batches_to` on, to find such events.
     started           timestamptz := clock_timestamp();
 
     -- The filter. Its times are in Unix microseconds.
@@ -258,6 +263,7 @@ BEGIN
            CASE WHEN key_events IS NULL THEN first_event - 1 ELSE last_event END, started
       FROM outbox_gate g;
 
+    -- Items are the events that are still to be sent. This stores those among `key_events`, and none if that is null.
     PERFORM add_republish_items(bulk, key_events);
 
     -- Only a key with several events can arrive out of order. The check ends ten seconds after the preview began.

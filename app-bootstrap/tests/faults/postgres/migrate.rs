@@ -89,6 +89,7 @@ async fn completes_a_schema_only_restore() {
 
     app.run(&["preflight"]);
     append_numbered(&app.url, 1, 5).await;
+    // A freeze stops only appends. It updates one of the initial rows, which must be there again.
     app.run(&["outbox", "freeze", "--reference", "CHG-1", "--reason", "test"]);
     let _relay = app.serve();
     assert_numbered_in_order(&app, 5).await;
@@ -101,6 +102,7 @@ async fn completes_a_schema_only_restore() {
 async fn converges_from_partial_schemas_without_history() {
     let mut app = TestApp::ready().await;
     let (url, expected) = (app.url.clone(), schema(&app.url));
+    // Migration 6 creates no table, so its presence cannot be detected. The first release ends at 9.
     for count in [1, 5, 6, 7, 9, 10, 99] {
         app.url = create_database(&url, &count.to_string(), "").await;
         apply_files(&app.url, count).await;
@@ -142,8 +144,8 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     // directly.
     let publish = format!(
         "SELECT countersign.publish_destination('shop-events', '{name}', {}, 100000); \
-         SELECT countersign.publish_contract('shop.order.placed', 1, 'shop-events', 'order', true, '7 days', \
-                                             'internal', '{{}}')",
+         SELECT countersign.publish_contract('shop.order.placed', 1, 'shop-events', 'order', ordered => true, \
+                    requeue_horizon => '7 days', sensitivity => 'internal', schema => '{{}}')",
         crate::app::PARTITIONS
     );
     execute(&owner, &publish).await;

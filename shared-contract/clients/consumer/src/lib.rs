@@ -160,10 +160,11 @@ impl Consumer {
     }
 
     fn with_store(name: &str, store: PostgresStore) -> Self {
+        let max_record_bytes = usize::MAX;
         Self {
             name: name.to_owned(),
             store: store.with_required_role("countersign_consumer"),
-            subscription: Subscription::new(usize::MAX),
+            subscription: Subscription::new(max_record_bytes),
             handlers: Handlers::default(),
             findings: Vec::new(),
             connections: CONNECTIONS,
@@ -322,7 +323,10 @@ impl Consumer {
     }
 
     /// Declares that the provider changes the database's address in a failover, as Heroku does.
-    /// A database at a new address is then not taken for a copy, and neither is a snapshot.
+    ///
+    /// By default, a consumer stops on a database at a new address, which may be a copy whose
+    /// consumption would take events from the original. With this setting it continues, also on a
+    /// restored snapshot.
     #[must_use]
     pub fn changing_address(mut self) -> Self {
         self.store = self.store.with_changing_address();
@@ -412,8 +416,9 @@ impl Consumer {
         let handlers = Arc::new(handlers);
         let dispatch = Arc::clone(&handlers).dispatch(identity.to_string());
 
+        let stored_records_per_partition = PostgresInbox::MOST_STORED;
         let mut inbox = store
-            .inbox(identity.clone(), dispatch, connections, PostgresInbox::MOST_STORED)
+            .inbox(identity.clone(), dispatch, connections, stored_records_per_partition)
             .allowing_commits(move |event| handlers.may_commit(event));
         if let Some(timeout) = handler_timeout {
             inbox = inbox.with_handler_timeout(timeout);

@@ -2,6 +2,10 @@
 //! is an application's own outbox table. A trigger queues its rows, and the plan's *mapping* turns
 //! their columns into events. Rows that were written without the trigger are *missed*.
 //!
+//! A table that a poller used to publish is read through a SQL *view*, and its trigger has a
+//! function of its own for that. The *capture mode* is `queue`, or `inline` if the trigger appends
+//! the event itself.
+//!
 //! An update applies to an `ACTIVE` adoption, which stays active. It takes two transactions:
 //!
 //! | From | Transaction | To |
@@ -40,6 +44,8 @@ impl PostgresStore {
     /// The store fails.
     #[doc(hidden)]
     pub async fn lacks_adoption_trigger(&self, table: &str) -> Result<bool, StoreError> {
+        // The function returns a row for each trigger. It adds one without a name if the table was
+        // renamed with its trigger, and a new table has taken its place.
         let found =
             "SELECT FROM countersign.adoption_triggers($1) HAVING bool_and(name IS NOT NULL)";
         Ok(self.statement(|| sqlx::query(found).bind(table)).await?.is_empty())
@@ -99,7 +105,8 @@ impl PostgresStore {
                 return busy(tx).await.map(|_| None);
             }
 
-            // The trigger's function is generated for the table, whose columns may have changed.
+            // In this mode and without a view, the trigger's function is generated for the table,
+            // whose columns may have changed. IS NULL only gives the result a plain type.
             let redefine_function = "SELECT countersign.define_queue_function(name, \
                            countersign.adopted_table(name)) IS NULL \
                              FROM countersign.outbox_adoption WHERE name = $1 \

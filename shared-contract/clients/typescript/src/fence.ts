@@ -21,7 +21,7 @@ export const nextTurn: () => Promise<void> = setImmediate;
 interface Query {
   strings: string[];
   handler: (query: Query) => void;
-  reject: (error: Error & { severity?: string; code?: string }) => void;
+  reject: (error: Error) => void;
 }
 
 /** The access of one `handle` call to its connection. */
@@ -119,7 +119,7 @@ export class Fence {
       this.#standIn = StandIn.acquire(driver as PgClient, this.#pgQuery(driver as PgClient));
       return this.#standIn.proxy as Driver;
     }
-    return has(driver, "unsafe") && !has(driver, "rollback") ? (this.#postgresJs(driver as Method) as Driver) : driver;
+    return isPostgresJs3(driver) ? (this.#postgresJs(driver as Method) as Driver) : driver;
   }
 
   #pgQuery(client: PgClient): Method {
@@ -188,7 +188,7 @@ export class Fence {
       const { reject } = query;
       query.reject = (error) => {
         // A write to the closing socket, even a ROLLBACK, can keep postgres.js 3 from reconnecting.
-        if (error.severity === "FATAL" || SOCKET_ERRORS.includes(error.code ?? "")) {
+        if (isConnectionLoss(error)) {
           [this.#isOpen, this.#isLost] = [false, true];
         }
         reject(error);
@@ -198,6 +198,27 @@ export class Fence {
       query.reject(lateStatement());
     }
   }
+}
+
+/**
+ * Call it after a failure in a transaction without a fence, before the framework rolls back. postgres.js 3 would write
+ * ROLLBACK to a lost connection, which ends the process. It fails the transaction anyway when its socket closes.
+ */
+export async function abortUnfenced(tx: Handle, error: unknown): Promise<void> {
+  const driver = (tx as { session?: { client?: object } }).session?.client ?? tx; // Drizzle's
+  const cause = (error as Partial<Error> | undefined)?.cause; // Drizzle wraps the driver's error
+  if (isPostgresJs3(driver) && isConnectionLoss(cause ?? error)) {
+    await forever();
+  }
+}
+
+function isPostgresJs3(driver: object): boolean {
+  return has(driver, "unsafe") && !has(driver, "rollback");
+}
+
+function isConnectionLoss(error: unknown): boolean {
+  const { severity, code = "" } = Object(error) as { severity?: string; code?: string };
+  return severity === "FATAL" || SOCKET_ERRORS.includes(code);
 }
 
 /** When a callback settles, postgres.js 3 commits or rolls back whichever transaction its connection has by then. */

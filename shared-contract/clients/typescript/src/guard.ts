@@ -7,7 +7,7 @@
 
 import { types } from "node:util";
 import { sharedSet } from "./copies.js";
-import { copyWith, Fence, forever } from "./fence.js";
+import { abortUnfenced, copyWith, Fence, forever } from "./fence.js";
 import { AlreadyInTransaction, TransactionAborted, TransactionEnded } from "./handler-errors.js";
 import { diagnostics, type Handle, has, type Transaction, transactionOf } from "./transactions.js";
 
@@ -122,12 +122,8 @@ export async function runGuarded(
 
   // A statement that the handler did not await, or an ORM's hook, can still fail between CLOSE and COMMIT. The server
   // then answers COMMIT with ROLLBACK, which most frameworks neither report nor expose.
-  if (wrote && framework && isCommitted) {
-    await framework(async (later) => {
-      if (!(await isCommitted(transactionOf(later)))) {
-        throw new TransactionAborted();
-      }
-    });
+  if (wrote && framework && isCommitted && !(await runUnfenced(framework, isCommitted))) {
+    throw new TransactionAborted();
   }
   return wrote;
 }
@@ -141,9 +137,19 @@ export async function runAlone(database: object, ambient: Begin | undefined, use
     return use({ query: async (text, values) => (await pool.query(text, values)).rows });
   }
 
-  let result = "";
+  return runUnfenced(framework, (transaction) => use({ ...transaction, probe: false }));
+}
+
+/** Runs this library's own statements in a transaction of the framework. */
+async function runUnfenced<Result>(framework: Begin, use: (transaction: Transaction) => Promise<Result>): Promise<Result> {
+  let result!: Result;
   await framework(async (tx) => {
-    result = await use({ ...transactionOf(tx), probe: false });
+    try {
+      result = await use(transactionOf(tx));
+    } catch (error) {
+      await abortUnfenced(tx, error);
+      throw error;
+    }
   });
   return result;
 }

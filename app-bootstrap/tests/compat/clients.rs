@@ -19,7 +19,11 @@ const SCRIPT_PARTS: [&str; 2] = [
 /// lists. Each has the file, its released text and the replacement, and the comment above it states
 /// the new behaviour. Some disable a test, by renaming it or removing its `@Test`. An edited suite
 /// must pass with both the released and the current library.
-const INTENDED_BREAKS: [(&str, &str, &str); 20] = [
+const INTENDED_BREAKS: [(&str, &str, &str); 22] = [
+    // The libraries need newer languages. A Go module then updates its `go.mod`, and the released
+    // Python tests are not written in the newer style.
+    ("go/test.sh", "for module in . test; do", "go -C test mod tidy\nfor module in . test; do"),
+    ("python/test.sh", ".venv/bin/python -m ruff check --no-cache", ""),
     // `receive`, which records that an event was applied, can no longer commit by itself. These
     // tests' setup relied on that.
     ("go/test/frameworks_test.go", "countersign.receive(", "countersign.receive_in_transaction("),
@@ -127,7 +131,14 @@ pub(crate) fn checkout_with_current_schema(commit: &str, test_name: &str) -> Pat
 /// Runs a released suite with the released library, as a service that has not upgraded does.
 pub(crate) fn run_unchanged_suite(commit: &str, language: &str) {
     let tree = checkout_with_current_schema(commit, &format!("{language}-unchanged"));
-    run_test_script(&tree, language);
+
+    // On Node.js 26, the released library cannot add a hint to an error of postgres.js 3.
+    let all = "Object.entries(FRAMEWORKS)";
+    let others = format!(r#"{all}.filter(([name]) => !name.includes("postgres.js 3"))"#);
+    edit(&tree, "typescript/test/hints.test.ts", all, &others);
+
+    // The released Go library finds invalid UTF-8 only with the JSON encoder of its time.
+    run(test_script(&tree, language).env("GOEXPERIMENT", "nojsonv2"));
 }
 
 /// Runs a released suite with the current library.
@@ -161,16 +172,21 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
             }
         }
     }
-    run_test_script(&tree, language);
+    run(&mut test_script(&tree, language));
 }
 
-/// Applies the [`INTENDED_BREAKS`] to a tree, and runs the language's `test.sh` in it.
-fn run_test_script(tree: &Path, language: &str) {
+/// Replaces a text in a file of a tree's clients.
+fn edit(tree: &Path, file: &str, released: &str, replacement: &str) {
+    let file = tree.join("shared-contract/clients").join(file);
+    let text = read(&file);
+    assert!(text.contains(released), "{} lacks {released}", file.display());
+    fs::write(file, text.replace(released, replacement)).unwrap();
+}
+
+/// Applies the [`INTENDED_BREAKS`] to a tree, and returns the command for the language's `test.sh`.
+fn test_script(tree: &Path, language: &str) -> Command {
     for (file, released, current) in INTENDED_BREAKS {
-        let file = tree.join("shared-contract/clients").join(file);
-        let text = read(&file);
-        assert!(text.contains(released), "{} lacks {released}", file.display());
-        fs::write(file, text.replace(released, current)).unwrap();
+        edit(tree, file, released, current);
     }
 
     // The suites look for the binary in their own tree.
@@ -180,6 +196,8 @@ fn run_test_script(tree: &Path, language: &str) {
     for arguments in [["init", "--quiet"], ["add", "--all"]] {
         run(Command::new("git").args(arguments).current_dir(tree));
     }
-    let script = format!("shared-contract/clients/{language}/test.sh");
-    run(Command::new("sh").arg(tree.join(script)));
+
+    let mut command = Command::new("sh");
+    command.arg(tree.join(format!("shared-contract/clients/{language}/test.sh")));
+    command
 }

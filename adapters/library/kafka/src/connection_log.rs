@@ -12,11 +12,15 @@ use rdkafka::types::RDKafkaErrorCode as Code;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// The errors of a request for which no connection was open.
 const UNCONNECTED: [Code; 3] = [Code::BrokerTransportFailure, Code::AllBrokersDown, Code::Resolve];
+/// The errors of a request that got no answer in time. librdkafka retries a request after a
+/// disconnect, so it can also time out for lack of a connection.
+const TIMED_OUT: [Code; 2] = [Code::OperationTimedOut, Code::TimedOutQueue];
 /// A broker that needs a login ends a connection without one at its first request, within this time.
-const FIRST_REQUEST_MILLIS: u64 = 2_000;
+const FIRST_REQUEST: Duration = Duration::from_secs(2);
 /// A TLS record starts with its type, and then the protocol's version.
 const TLS_ALERT: u8 = 0x15;
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -40,6 +44,9 @@ struct State {
     failures: BTreeMap<(String, String), Diagnosis>,
     /// The addresses whose latest connection ended as if it needed a login.
     suspects: BTreeSet<String>,
+    /// When each open connection was established, by the librdkafka thread that owns it. Several
+    /// connections can have the same address.
+    established: BTreeMap<String, Instant>,
 }
 
 impl ConnectionLog {
@@ -54,10 +61,22 @@ impl ConnectionLog {
     /// Updates the failures from one line of librdkafka's log.
     pub(crate) fn record(&self, level: RDKafkaLogLevel, facility: &str, line: &str) {
         // Only debug lines count, because a failure may be logged again at a higher level.
-        let is_debug = matches!(level, RDKafkaLogLevel::Debug);
-        let Some((address, text)) = split_line(line).filter(|_| is_debug) else { return };
+        if !matches!(level, RDKafkaLogLevel::Debug) {
+            return;
+        }
 
+        // A coordinator's connection may have lost its address by the time it closes.
         let mut state = self.state();
+        if let ("STATE", Some((thread, change))) = (facility, line.split_once("]: ")) {
+            if change.ends_with("-> UP") {
+                // A connection that has renewed its login is still the same one.
+                state.established.entry(thread.to_owned()).or_insert_with(Instant::now);
+            } else if change.ends_with("-> DOWN") {
+                state.established.remove(thread);
+            }
+        }
+
+        let Some((address, text)) = split_line(line) else { return };
         match facility {
             "CONNECT" => {
                 let target = text.strip_prefix("Connecting to ip");
@@ -99,13 +118,11 @@ impl ConnectionLog {
     /// Why a request failed with this error, if that was for lack of a connection.
     pub fn diagnose(&self, error: &impl Display) -> Option<Failure> {
         let error = error.to_string();
-        let is_unconnected = UNCONNECTED.iter().any(|code| error.contains(&code.to_string()));
-        self.unavailability().filter(|_| is_unconnected)
-    }
+        let is_one_of = |codes: &[Code]| codes.iter().any(|code| error.contains(&code.to_string()));
+        let is_unconnected =
+            is_one_of(&UNCONNECTED) || (is_one_of(&TIMED_OUT) && !self.has_lasting_connection());
 
-    /// A failed connection, if there is one, as the failure of a request.
-    pub(crate) fn unavailability(&self) -> Option<Failure> {
-        let reason = self.failure()?.to_string();
+        let reason = self.failure().filter(|_| is_unconnected)?.to_string();
         Some(Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason))
     }
 
@@ -131,6 +148,11 @@ impl ConnectionLog {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a connection has outlasted its first request. A timeout then means a slow broker.
+    fn has_lasting_connection(&self) -> bool {
+        self.state().established.values().any(|since| since.elapsed() >= FIRST_REQUEST)
     }
 
     /// The failure that got furthest; steps are ordered as a connection takes them. A failure at an
@@ -171,13 +193,15 @@ fn phase(text: &str) -> &str {
     state.split([')', ',']).next().unwrap_or_default()
 }
 
-/// Whether the broker ended a connection just after it was established.
+/// Whether the broker ended a connection just after it was established. A read or a write may be
+/// the first to notice.
 fn is_dropped_at_once(text: &str) -> bool {
     let after = text.rsplit_once("(after ").and_then(|(_, rest)| rest.split_once("ms in state "));
     let millis = after.and_then(|(millis, _)| millis.parse::<u64>().ok());
-    text.starts_with("Disconnected")
+    ["Disconnected", "Send failed", "Receive failed"].iter().any(|start| text.starts_with(start))
+        && text.contains("(_TRANSPORT)")
         && phase(text) == "UP"
-        && millis.is_some_and(|millis| millis < FIRST_REQUEST_MILLIS)
+        && millis.is_some_and(|millis| Duration::from_millis(millis) < FIRST_REQUEST)
 }
 
 /// The step at which a connection failed; `None` if the client closed it, or it had been working.
@@ -232,6 +256,13 @@ mod tests {
     const NAME: &str = "[thrd:localhost:9092/bootstrap]: localhost:9092/bootstrap";
     const REFUSED: &str = "Connect to ipv6#[::1]:9092 failed: Connection refused \
                            (after 0ms in state CONNECT) (_TRANSPORT)";
+    const UP: (&str, &str) = ("STATE", "Broker changed state APIVERSION_QUERY -> UP");
+    const DOWN: (&str, &str) = ("STATE", "Broker changed state UP -> DOWN");
+    const CLOSED: (&str, &str) = (
+        "FAIL",
+        "Disconnected: connection closed by peer: receive 0 after POLLIN \
+         (after 3ms in state UP) (_TRANSPORT)",
+    );
 
     fn log_of(lines: &[(&str, &str)]) -> ConnectionLog {
         let connection = Connection::plaintext(&["LOCALHOST:9092"]);
@@ -262,22 +293,54 @@ mod tests {
 
     #[test]
     fn suspects_a_missing_login_only_if_the_disconnect_repeats() {
-        let text = "Disconnected: connection closed by peer: receive 0 after POLLIN \
- (after 3ms in state UP) (_TRANSPORT)";
-        let (closed, up) = (("FAIL", text), ("STATE", "Broker changed state CONNECT -> UP"));
         let step = |lines: &[_]| log_of(lines).failure().map(|failure| failure.step());
 
-        assert_eq!(step(&[up, closed]), None);
-        assert_eq!(step(&[up, closed, ("FAIL", REFUSED)]), Some(Step::Connection));
-        assert_eq!(step(&[up, closed, up, closed, up]), Some(Step::Login));
+        assert_eq!(step(&[UP, CLOSED]), None);
+        assert_eq!(step(&[UP, CLOSED, ("FAIL", REFUSED)]), Some(Step::Connection));
+        assert_eq!(step(&[UP, CLOSED, UP, CLOSED, UP]), Some(Step::Login));
     }
 
     #[test]
-    fn blames_no_connection_for_a_slow_answer_or_after_a_recovery() {
-        assert_eq!(log_of(&[("FAIL", REFUSED)]).diagnose(&Code::OperationTimedOut), None);
+    fn a_disconnect_counts_also_if_a_write_notices_it() {
+        let broken = ("FAIL", "Send failed: Broken pipe (after 0ms in state UP) (_TRANSPORT)");
 
-        let recovered =
-            log_of(&[("FAIL", REFUSED), ("STATE", "Broker changed state APIVERSION_QUERY -> UP")]);
+        for lines in [[UP, CLOSED, UP, broken], [UP, broken, UP, CLOSED]] {
+            assert_eq!(log_of(&lines).failure().map(|failure| failure.step()), Some(Step::Login));
+        }
+    }
+
+    #[test]
+    fn diagnoses_a_timeout_while_the_broker_keeps_disconnecting() {
+        let lines = [UP, CLOSED, DOWN, UP, CLOSED, DOWN, UP];
+
+        // The request may time out between two connections, or during one.
+        for lines in [&lines[..6], &lines] {
+            for code in [Code::OperationTimedOut, Code::TimedOutQueue] {
+                let reason = log_of(lines).diagnose(&code).expect("a diagnosis").reason;
+                assert!(reason.contains("may require a login"), "{reason}");
+            }
+        }
+    }
+
+    #[test]
+    fn blames_no_connection_for_the_slow_answer_of_another_broker() {
+        let log = log_of(&[("FAIL", REFUSED)]);
+        let other = |(facility, text)| {
+            let line = format!("[thrd:other:9092/2]: other:9092/2: {text}");
+            log.record(RDKafkaLogLevel::Debug, facility, &line);
+        };
+
+        other(UP);
+        log.state().established.values_mut().for_each(|at| *at -= FIRST_REQUEST);
+        assert_eq!(log.diagnose(&Code::OperationTimedOut), None);
+
+        other(DOWN);
+        assert!(log.diagnose(&Code::OperationTimedOut).is_some());
+    }
+
+    #[test]
+    fn blames_no_connection_after_a_recovery() {
+        let recovered = log_of(&[("FAIL", REFUSED), UP]);
         assert_eq!(recovered.diagnose(&Code::BrokerTransportFailure), None);
         assert_eq!(recovered.explain_timeout("timed out"), "timed out");
     }

@@ -117,11 +117,7 @@ impl Connection {
             if start.elapsed() >= self.timeout {
                 let failure = unanswered(error.rdkafka_error_code());
                 let failure = Failure { class: FailureClass::BrokerUnavailable, ..failure };
-
-                // This client has never had an answer, so a failed connection is the cause even if
-                // the last attempt happened to end in a timeout.
-                let cause = diagnostics.connections.and_then(|log| log.unavailability());
-                return Err(cause.unwrap_or(failure));
+                return Err(diagnostics.diagnose(&error).unwrap_or(failure));
             }
         }
 

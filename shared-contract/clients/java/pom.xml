@@ -3,8 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>countersign</groupId>
   <artifactId>countersign</artifactId>
-  <!-- Programs that install from a checkout declare this version. dist.sh gives the package its release's version. -->
-  <version>0.1.0</version>
+  <version>0.2.0</version>
   <name>Countersign</name>
   <description>Appends events to the outbox, in the transaction that you already have.</description>
 
@@ -220,6 +219,9 @@
         <version>3.7.0</version>
         <configuration>
           <workingDirectory>${project.basedir}/../..</workingDirectory>
+          <systemPropertyVariables>
+            <countersign.jar>${project.build.directory}/${project.build.finalName}.jar</countersign.jar>
+          </systemPropertyVariables>
         </configuration>
       </plugin>
     </plugins>

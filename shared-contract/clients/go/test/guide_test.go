@@ -212,7 +212,7 @@ func TestInstallsFromAGitURL(t *testing.T) {
 			tx.Commit()
 		}`)
 	run("go", "mod", "init", "shop")
-	run("go", "mod", "edit", "-require", "countersign@v0.1.0",
+	run("go", "mod", "edit", "-require", "countersign@v0.0.0",
 		"-replace", "countersign=git.invalid/countersign.git/shared-contract/clients/go@"+commit)
 	run("go", "run", "-mod=mod", ".")
 	equal(t, d.committed(), "{} {7}")

@@ -34,7 +34,7 @@ class PackagingTest {
     /** Also shows that a reformatted schema is the published contract. */
     @Test
     void theJarWorksOutsideTheCheckoutWithoutFrameworks(@TempDir Path directory) throws Exception {
-        Path jar = Files.copy(Path.of("clients/java/target/countersign-0.1.0.jar"), directory.resolve("client.jar"));
+        Path jar = Files.copy(Path.of(System.getProperty("countersign.jar")), directory.resolve("client.jar"));
         String dependencies = Stream.of(System.getProperty("java.class.path").split(File.pathSeparator))
                 .filter(Pattern.compile("/(networknt|ethlo|tools/jackson|jackson-annotations|snakeyaml|slf4j|postgresql)/")
                         .asPredicate())
@@ -68,6 +68,20 @@ class PackagingTest {
             Database.succeed(java);
             database.assertCommitted(List.of(), List.of(7));
         }
+    }
+
+    @ParameterizedTest
+    @CsvSource({
+        "clients/java/pom.xml, <version>%s<", "clients/java/test-quarkus/pom.xml, <version>%s<",
+        "frameworks/micronaut/pom.xml, <version>%s<", "clients/recipes.sh, <version>%s<",
+        "clients/java/README.md, countersign:%s`", "../docs/guides/java.md, countersign:%s`",
+        "clients/go/test/go.mod, countersign v%s", "../docs/guides/go.md, countersign v%s",
+        "clients/go/README.md, countersign@v%s", "clients/recipes.sh, countersign@v%s"})
+    void theJavaAndGoClientsHaveTheVersionOfTheRelease(Path file, String declaration) throws Exception {
+        String version = Pattern.compile("(?m)^version = \"(.+)\"").matcher(Files.readString(Path.of("../Cargo.toml")))
+                .results().findFirst().orElseThrow().group(1);
+
+        assertTrue(Files.readString(file).contains(declaration.formatted(version)), file + " does not name " + version);
     }
 
     @Test

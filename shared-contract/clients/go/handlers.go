@@ -2,12 +2,10 @@ package countersign
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 )
 
 var (
@@ -38,11 +36,27 @@ type Route[Tx any] struct {
 	contract string
 	version  int
 	handle   func(context.Context, Tx, Event) error
+	// Nil if the start-up check has no model to check.
+	model      reflect.Type
+	isExternal bool
 }
 
-// On handles one version of a contract, with its payload decoded by encoding/json.
+// Unchecked returns a route whose model [Inbox.CheckHandlers] and [Inbox.Run] accept as it is.
+func (r Route[Tx]) Unchecked() Route[Tx] {
+	r.model = nil
+	return r
+}
+
+// External returns a route for another team's contract, which [Inbox.CheckHandlers] need not find.
+func (r Route[Tx]) External() Route[Tx] {
+	r.isExternal = true
+	return r
+}
+
+// On handles one version of a contract, with its payload decoded by encoding/json. An integer also reads 3.0 and 1e3,
+// and an `any` gets a json.Number in place of a float64 that would be rounded.
 func On[Tx, Payload any](eventType EventType[Payload], handler func(context.Context, Tx, TypedEvent[Payload]) error) Route[Tx] {
-	route := Route[Tx]{contract: eventType.Contract, version: eventType.version()}
+	route := Route[Tx]{contract: eventType.Contract, version: eventType.version(), model: reflect.TypeFor[Payload]()}
 	if handler != nil {
 		route.handle = func(ctx context.Context, tx Tx, event Event) error {
 			typed, err := decode[Payload](event)
@@ -57,7 +71,7 @@ func On[Tx, Payload any](eventType EventType[Payload], handler func(context.Cont
 
 // OnContract handles the versions of a contract that have no handler of their own.
 func OnContract[Tx any](contract string, handler func(context.Context, Tx, Event) error) Route[Tx] {
-	return Route[Tx]{contract, anyVersion, handler}
+	return Route[Tx]{contract: contract, version: anyVersion, handle: handler}
 }
 
 func (h Handlers[Tx]) check() error {
@@ -116,28 +130,4 @@ func (h Handlers[Tx]) index(contract string, version int) int {
 
 func (h Handlers[Tx]) hasContract(contract string) bool {
 	return slices.ContainsFunc(h, func(route Route[Tx]) bool { return route.contract == contract })
-}
-
-func decode[Payload any](event Event) (TypedEvent[Payload], error) {
-	typed := TypedEvent[Payload]{Event: event}
-	if len(event.Payload) == 0 || string(event.Payload) == "null" {
-		return typed, nil
-	}
-
-	if err := json.Unmarshal(event.Payload, &typed.Payload); err != nil {
-		return typed, fmt.Errorf("%w: %v does not fit %v: %s; correct the type or the producer, and retry the event",
-			ErrInvalidPayload, event, reflect.TypeFor[Payload](), decodingFinding(err))
-	}
-	return typed, nil
-}
-
-// decodingFinding leaves out the error's own text, which may quote the payload.
-func decodingFinding(err error) string {
-	mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err)
-	if !ok {
-		return fmt.Sprintf("payload: cannot be unmarshaled (%T)", err)
-	}
-
-	path := strings.FieldsFunc(mismatch.Field, func(r rune) bool { return r == '.' })
-	return fmt.Sprintf("payload%s: expected %v", new(schema).pointer(path), mismatch.Type)
 }

@@ -1,8 +1,6 @@
 package countersign
 
 import (
-	"cmp"
-	"encoding"
 	"encoding/json"
 	"encoding/json/jsontext"
 	jsonv2 "encoding/json/v2"
@@ -10,24 +8,33 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
-	"strings"
-)
-
-var (
-	jsonMarshaler = reflect.TypeFor[json.Marshaler]()
-	textMarshaler = reflect.TypeFor[encoding.TextMarshaler]()
 )
 
 // addressable returns a pointer to a copy of the payload, because encoding/json skips a marshaler with a pointer
-// receiver unless it can take the value's address.
+// receiver unless it can take the value's address. It returns the payload itself if a pointer would lose fields.
 func addressable(payload any) any {
 	value := reflect.ValueOf(payload)
-	if !value.IsValid() || value.Kind() == reflect.Pointer {
+	if !value.IsValid() || value.Kind() == reflect.Pointer || addressDropsFields(value.Type()) {
 		return payload
 	}
-	pointer := reflect.New(value.Type())
-	pointer.Elem().Set(value)
-	return pointer.Interface()
+	return pointerTo(value).Interface()
+}
+
+// addressDropsFields applies pointerDropsFields to a type and to the parts that get an address with it.
+func addressDropsFields(kind reflect.Type) bool {
+	switch {
+	case marshalerOf(kind) != nil:
+		return pointerDropsFields(kind)
+	case kind.Kind() == reflect.Array:
+		return addressDropsFields(kind.Elem())
+	case kind.Kind() == reflect.Struct:
+		for field := range kind.Fields() {
+			if _, isWritten := newMember(field); isWritten && addressDropsFields(field.Type) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // marshal is json.Marshal, and also reports whether the payload has invalid UTF-8, which json.Marshal silently replaces.
@@ -64,14 +71,20 @@ func findLoss(payload any) *loss {
 }
 
 func (seen lossSearch) in(value reflect.Value) *loss {
-	if !value.IsValid() || marshals(value.Type()) {
+	if !value.IsValid() {
 		return nil
 	}
-	if marshals(reflect.PointerTo(value.Type())) {
-		if value.CanAddr() {
-			return nil
-		}
-		return &loss{problem: fmt.Sprintf("only a pointer to %s has its marshaler, which would be skipped; pass a pointer", value.Type())}
+
+	kind := value.Type()
+	switch marshaler := marshalerOf(kind); {
+	case marshaler == nil:
+	case value.CanAddr() || kind.Implements(marshaler):
+		return nil
+	case pointerDropsFields(kind): // inFields checks the embedded marshaler.
+	case reflect.DeepEqual(written(value), written(pointerTo(value))):
+		return nil
+	default:
+		return &loss{problem: fmt.Sprintf("only a pointer to %s has its marshaler, which would be skipped; make this value a pointer", kind)}
 	}
 
 	switch value.Kind() {
@@ -80,7 +93,7 @@ func (seen lossSearch) in(value reflect.Value) *loss {
 	case reflect.Pointer:
 		return seen.in(seen.follow(value))
 	case reflect.Slice, reflect.Array:
-		if value.Type().Elem().Kind() == reflect.Uint8 {
+		if kind.Elem() == reflect.TypeFor[byte]() {
 			return nil
 		}
 		for index := range value.Len() {
@@ -89,17 +102,13 @@ func (seen lossSearch) in(value reflect.Value) *loss {
 			}
 		}
 	case reflect.Map:
-		for entries := value.MapRange(); entries.Next(); {
-			if found := seen.in(entries.Value()); found != nil {
-				return found.under(fmt.Sprint(entries.Key()))
-			}
-		}
+		return seen.inEntries(value)
 	case reflect.Struct:
-		if hidesAllData(value.Type()) {
+		if hidesAllData(kind) {
 			return &loss{problem: fmt.Sprintf(
-				"%s has no exported fields, and would be written as {}; export them, add a MarshalJSON method, or convert the value", value.Type())}
+				"%s has no exported fields, and would be written as {}; export them, add a MarshalJSON method, or convert the value", kind)}
 		}
-		return seen.inFields(value)
+		return seen.inFields(value, value, nil)
 	}
 	return nil
 }
@@ -114,24 +123,30 @@ func (seen lossSearch) follow(pointer reflect.Value) reflect.Value {
 	return target
 }
 
-func (seen lossSearch) inFields(value reflect.Value) *loss {
-	for index := range value.NumField() {
-		field, member := value.Type().Field(index), value.Field(index)
-		tag := field.Tag.Get("json")
-		name, options, _ := strings.Cut(tag, ",")
+func (seen lossSearch) inEntries(value reflect.Value) *loss {
+	keyType := value.Type().Key()
+	hasMarshaler := marshalerOf(keyType) != nil
+	for key, entry := range value.Seq2() {
+		if hasMarshaler && altersKey(key) {
+			return &loss{problem: fmt.Sprintf("the marshaler of %s would be skipped for a map's keys; convert them to strings", keyType)}
+		}
+		if found := seen.in(entry); found != nil {
+			return found.under(fmt.Sprint(key))
+		}
+	}
+	return nil
+}
 
+// inFields searches a struct that is outer itself, or is inlined in it at a path.
+func (seen lossSearch) inFields(outer, value reflect.Value, path []int) *loss {
+	for field, content := range value.Fields() {
 		var found *loss
-		switch {
-		case tag == "-" || strings.Contains(options, "omitzero") && member.IsZero():
-		case field.Anonymous && name == "" && reflect.Indirect(member).Kind() == reflect.Struct:
-			if member.Kind() == reflect.Pointer {
-				member = seen.follow(member)
-			}
-			if member.IsValid() {
-				found = seen.inFields(member)
-			}
+		switch member, isWritten := newMember(field); {
+		case !isWritten || member.has("omitzero") && content.IsZero():
+		case member.isInlined():
+			found = seen.inInlined(outer, embedded(value, field), slices.Concat(path, field.Index))
 		case field.IsExported():
-			found = seen.in(member).under(cmp.Or(name, field.Name))
+			found = seen.in(content).under(member.name)
 		}
 		if found != nil {
 			return found
@@ -140,22 +155,27 @@ func (seen lossSearch) inFields(value reflect.Value) *loss {
 	return nil
 }
 
-func marshals(kind reflect.Type) bool {
-	return kind.Implements(jsonMarshaler) || kind.Implements(textMarshaler)
-}
-
-// hidesAllData reports whether a struct has data, and all of it is unexported without the tag `json:"-"`.
-func hidesAllData(kind reflect.Type) bool {
-	hasData := false
-	for field := range kind.Fields() {
-		field := field
-		if field.IsExported() || field.Anonymous {
-			return false
-		}
-		hasData = hasData || field.Type.Size() > 0 && field.Tag.Get("json") != "-"
+func (seen lossSearch) inInlined(outer, value reflect.Value, path []int) *loss {
+	if value.Kind() == reflect.Pointer {
+		value = seen.follow(value)
+	}
+	if !value.IsValid() {
+		return nil
 	}
 
-	// An empty Protobuf message has only its runtime's fields.
-	_, isMessage := reflect.PointerTo(kind).MethodByName("ProtoReflect")
-	return hasData && !isMessage
+	marshaler := marshalerOf(value.Type())
+	if marshaler != nil && !isPromoted(value.Type(), marshaler) && altersMembers(outer, value, path) {
+		return &loss{problem: fmt.Sprintf("%s embeds %s, whose marshaler would be skipped; make that a named field, or give %[1]s"+
+			" a MarshalJSON method of its own", outer.Type(), value.Type())}
+	}
+	return seen.inFields(outer, value, path)
+}
+
+// embedded returns a struct's field without the restrictions that reflection puts on an unexported one.
+func embedded(value reflect.Value, field reflect.StructField) reflect.Value {
+	content := pointerTo(pointerTo(value).Elem().FieldByIndex(field.Index)).Elem()
+	if value.CanAddr() {
+		return content
+	}
+	return reflect.ValueOf(content.Interface())
 }

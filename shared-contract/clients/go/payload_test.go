@@ -27,3 +27,10 @@ func TestFindsInvalidUTF8ThatEncodingJSONReplaced(t *testing.T) {
 		}
 	}
 }
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}

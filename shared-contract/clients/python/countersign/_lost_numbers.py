@@ -1,6 +1,7 @@
 """Finds NaN and the infinities in a Pydantic model, which by default writes them as null."""
 
 import json
+from functools import lru_cache
 from math import isfinite
 from typing import Any
 
@@ -8,17 +9,32 @@ from ._hints import field_name
 
 
 def reject_lost_numbers(model: Any, text: str) -> None:
-    """Raises `ValueError` if `text`, the model's JSON, has null in place of such a number."""
-    if "null" not in text or not hasattr(type(model), "__pydantic_serializer__"):
+    """Raises `ValueError` if `text`, the model's JSON, has null where its serializers returned such a number."""
+    kind: Any = type(model)
+    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
+    if "null" not in text or config.get("ser_json_inf_nan") == "null":
         return
 
-    written = json.loads(text)
-    dumped = model.__pydantic_serializer__.to_python(model, by_alias=True, warnings=False)
-    for name, value, counterpart in _members(dumped, written) or [("root", dumped, written)]:
-        if _has_lost_number(value, counterpart):
-            raise ValueError(
-                f"{type(model).__name__}.{field_name(name)} has NaN or an infinity, which JSON cannot represent;"
-                " check its calculation, or pass None")
+    try:
+        kept = _number_keeper(kind).to_python(model, mode="json", by_alias=True, warnings=False)
+        written = json.loads(text)
+        members = _members(kept, written) or [("root", kept, written)]
+        lost = [name for name, value, counterpart in members if _has_lost_number(value, counterpart)]
+    except Exception:  # noqa: BLE001 (a failure of the check refuses nothing)
+        return
+
+    if lost:
+        raise ValueError(
+            f"{kind.__name__}.{field_name(lost[0])} has NaN or an infinity, which JSON cannot represent;"
+            " check its calculation, or pass None")
+
+
+@lru_cache(maxsize=1024)
+def _number_keeper(model: Any) -> Any:
+    """The model's own serializer, except that it keeps these numbers."""
+    from pydantic_core import SchemaSerializer
+
+    return SchemaSerializer(model.__pydantic_core_schema__, {"ser_json_inf_nan": "constants"})
 
 
 def _has_lost_number(value: object, written: object) -> bool:
@@ -28,9 +44,9 @@ def _has_lost_number(value: object, written: object) -> bool:
 
 
 def _members(value: object, written: object) -> list[tuple[object, object, object]]:
-    """The name, the value and the JSON of each member. A custom serializer may have changed the shape."""
-    if isinstance(value, dict) and isinstance(written, dict) and len(value) == len(written):
-        return list(zip(value, value.values(), written.values(), strict=True))
-    if isinstance(value, list | tuple | set | frozenset) and isinstance(written, list) and len(value) == len(written):
+    """The name, the value and the JSON of each member. An override of `model_dump_json` may have changed the shape."""
+    if isinstance(value, dict) and isinstance(written, dict):
+        return [(name, member, written[name]) for name, member in value.items() if name in written]
+    if isinstance(value, list) and isinstance(written, list) and len(value) == len(written):
         return list(zip(range(len(value)), value, written, strict=True))
     return []

@@ -6,7 +6,10 @@ Proven misuse raises. Anything that a correct program might also do is only a `T
 import sys
 import warnings
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextvars import ContextVar
+from functools import cache, wraps
+from inspect import markcoroutinefunction
 from types import FrameType
 from typing import Any
 
@@ -64,6 +67,7 @@ def check_session_binds(session: Any, connection: Any, abort: Callable[[Any], No
 
 
 _uncommitted: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
+_is_closing_without_error = ContextVar("countersign_is_closing_without_error", default=False)
 
 
 def expect_commit(connection: Any) -> None:
@@ -74,12 +78,44 @@ def expect_commit(connection: Any) -> None:
     """
     from sqlalchemy import event
 
+    if connection.dialect.is_async:
+        _watch_async_closes()
+
     transaction = connection.get_transaction()
     _uncommitted[transaction] = weakref.finalize(transaction, _warning(_NEVER_STORED))
     if not event.contains(connection, "rollback", _on_rollback):
         event.listen(connection, "rollback", _on_rollback)
         for name in ("commit", "commit_twophase", "rollback_twophase"):
             event.listen(connection, name, _on_end)
+
+
+@cache
+def _watch_async_closes() -> None:
+    """`async with` calls `close()`, but runs it in another task, where the application's exception is not visible.
+
+    This wraps the classes' methods, because an `AsyncConnection` has no room for an attribute of its own.
+    """
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
+
+    kinds: list[Any] = [AsyncConnection, AsyncSession]
+    for kind in kinds:
+        kind.close = _noting_errors(kind.close)
+
+
+def _noting_errors(close: Callable[[Any], Awaitable[None]]) -> Callable[[Any], Awaitable[None]]:
+    async def run(handle: Any, is_without_error: bool) -> None:
+        token = _is_closing_without_error.set(is_without_error)
+        try:
+            await close(handle)
+        finally:
+            _is_closing_without_error.reset(token)
+
+    @markcoroutinefunction
+    @wraps(close)
+    def call(handle: Any) -> Coroutine[Any, Any, None]:
+        return run(handle, sys.exception() is None)
+
+    return call
 
 
 def _on_end(connection: Any, *_: object) -> None:
@@ -91,10 +127,7 @@ def _on_end(connection: Any, *_: object) -> None:
 def _on_rollback(connection: Any) -> None:
     from sqlalchemy import exc
 
-    # The event is the same for rollback() and close().
-    requested = any(
-        frame.f_code.co_name == "rollback" and _module(frame).startswith("sqlalchemy.") for frame in _frames())
-    is_dropped = not requested and sys.exc_info()[0] is None and connection.get_transaction() in _uncommitted
+    is_dropped = connection.get_transaction() in _uncommitted and _is_closed_without_error(connection)
     _on_end(connection)
 
     if is_dropped and _wrote_only_events(connection):
@@ -102,6 +135,14 @@ def _on_rollback(connection: Any) -> None:
         connection.connection.rollback()
         connection.invalidate()
         raise exc.InvalidRequestError(_NEVER_STORED)
+
+
+def _is_closed_without_error(connection: Any) -> bool:
+    """SQLAlchemy's event is the same for rollback() and close()."""
+    if connection.dialect.is_async:
+        return _is_closing_without_error.get()
+    return sys.exception() is None and not any(
+        frame.f_code.co_name == "rollback" and _module(frame).startswith("sqlalchemy.") for frame in _frames())
 
 
 def _wrote_only_events(connection: Any) -> bool:

@@ -11,9 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-/// Recorded by a release and never edited.
-const FIXTURES: &str = "app-bootstrap/tests/compat/fixtures/";
-
 /// The contents of each file by its path from the repository's root. A binary file is empty.
 struct Repository(BTreeMap<String, String>);
 
@@ -90,14 +87,10 @@ impl Repository {
     }
 }
 
-/// Whether a file is a compatibility fixture or a numbered migration.
+/// Whether a file is a numbered migration, which is never edited.
 fn is_frozen(path: &str) -> bool {
-    let is_numbered = |(_, name): (_, &str)| name.starts_with(|c: char| c.is_ascii_digit());
-    path.starts_with(FIXTURES)
-        || ["/migrations/", "/packaged/"]
-            .iter()
-            .filter_map(|folder| path.rsplit_once(folder))
-            .any(is_numbered)
+    let name = path.rsplit_once("/migrations/").map(|(_, name)| name);
+    name.is_some_and(|name| name.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 /// The path from the root that `link` denotes in the file `from`; `None` if it leaves the
@@ -204,7 +197,6 @@ fn reports_missing_files_and_headings() {
         ("docs/a.md", page),
         ("docs/b.md", "## Usage\n```sh\n# Top\n```\n"),
         ("src/lib.rs", ""),
-        ("app-bootstrap/tests/compat/fixtures/a.md", "[old](c.md)"),
     ]);
     assert_eq!(
         repository.broken_links(),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const MIGRATIONS: &str = "adapters/outbound/persistence-postgres/migrations";
+const HINTS: &str = "shared-contract/golden/hints.json";
 /// The Python and Java packages build their migration script from these files and the migrations,
 /// so they must match.
 const SCRIPT_PARTS: [&str; 2] = [
@@ -19,97 +20,7 @@ const SCRIPT_PARTS: [&str; 2] = [
 /// lists. Each has the file, its released text and the replacement, and the comment above it states
 /// the new behaviour. Some disable a test, by renaming it or removing its `@Test`. An edited suite
 /// must pass with both the released and the current library.
-const INTENDED_BREAKS: [(&str, &str, &str); 22] = [
-    // The libraries need newer languages. A Go module then updates its `go.mod`, and the released
-    // Python tests are not written in the newer style.
-    ("go/test.sh", "for module in . test; do", "go -C test mod tidy\nfor module in . test; do"),
-    ("python/test.sh", ".venv/bin/python -m ruff check --no-cache", ""),
-    // `receive`, which records that an event was applied, can no longer commit by itself. These
-    // tests' setup relied on that.
-    ("go/test/frameworks_test.go", "countersign.receive(", "countersign.receive_in_transaction("),
-    (
-        "java/src/test/java/countersign/FrameworksTest.java",
-        "countersign.receive(",
-        "countersign.receive_in_transaction(",
-    ),
-    (
-        "java/src/test/java/countersign/HandleTest.java",
-        "countersign.receive(",
-        "countersign.receive_in_transaction(",
-    ),
-    (
-        "python/test/test_transactions.py",
-        "countersign.receive(",
-        "countersign.receive_in_transaction(",
-    ),
-    // That rule is checked at commit, and until then a migration cannot alter the receipts' table.
-    (
-        "python/test/test_receiver.py",
-        "EVENT)\n        connection.execute(script",
-        "EVENT)\n        connection.commit()\n        connection.execute(script",
-    ),
-    // An append locks its aggregate, so a hook that runs before the write keeps the order too.
-    ("python/test/test_model_hooks.py", "[2 if keeps_order else 1]", "[2]"),
-    // Checking an outbox that has no contracts is now an error instead of a warning.
-    (
-        "go/test/contracts_test.go",
-        "check(must(countersign.Load(fstest.MapFS{})).CheckContracts(ctx, connection))",
-        "",
-    ),
-    (
-        "go/test/contracts_test.go",
-        "logged(\"has no contracts\"), \"1\"",
-        "logged(\"has no contracts\"), \"0\"",
-    ),
-    (
-        "java/src/test/java/countersign/ContractsTest.java",
-        "new Outbox(Files.createDirectory(root.resolve(\"empty\"))).checkContracts(connection);",
-        "",
-    ),
-    ("java/src/test/java/countersign/ContractsTest.java", "\"the outbox has no contracts\"", ""),
-    ("python/test/test_contracts.py", "def test_the_check_warns", "def skip_the_check_warns"),
-    (
-        "typescript/test/contracts.test.ts",
-        "await new Outbox(temporaryDirectory(t)).checkContracts(framework.pool as object);",
-        "process.emitWarning(\"has no contracts\");",
-    ),
-    // A payload that would lose data is rejected, and a `bigint` is accepted.
-    (
-        "java/src/test/java/countersign/SerializationTest.java",
-        "@Test\n    void warnsOncePerClass",
-        "void warnsOncePerClass",
-    ),
-    ("typescript/test/payloads.test.ts", "test(\"warns once", "void test.skip(\"warns once"),
-    ("typescript/test/countersign.test.ts", "[\"a\", { total: 1n }], ", ""),
-    // An append after Spring's commit is stored, and one that nothing would commit fails.
-    (
-        "java/src/test/java/countersign/CompletionTest.java",
-        "@Test\n    void rejectsAnAppend",
-        "void rejectsAnAppend",
-    ),
-    (
-        "java/src/test/java/countersign/CompletionTest.java",
-        "@Test\n    void logsAnAppend",
-        "void logsAnAppend",
-    ),
-    (
-        "java/src/test/java/countersign/CompletionTest.java",
-        "@Test\n    void warnsOfABound",
-        "void warnsOfABound",
-    ),
-    // Closing a SQLAlchemy session fails if it discards only events.
-    (
-        "python/test/test_misuse.py",
-        "def test_sqlalchemy_warns_of_an_event",
-        "def skip_sqlalchemy_warns_of_an_event",
-    ),
-    // The test helper marks a database while it is empty.
-    (
-        "go/test/receiver_test.go",
-        "must(migrations.UpByOne(ctx))",
-        "must(migrations.UpByOne(ctx)); must(d.Exec(\"SELECT countersign.prepare_test_database('{}')\"))",
-    ),
-];
+const INTENDED_BREAKS: &[(&str, &str, &str)] = &[];
 
 /// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current
 /// schema. `test_name` keeps the trees of concurrent tests apart.
@@ -131,20 +42,16 @@ pub(crate) fn checkout_with_current_schema(commit: &str, test_name: &str) -> Pat
 /// Runs a released suite with the released library, as a service that has not upgraded does.
 pub(crate) fn run_unchanged_suite(commit: &str, language: &str) {
     let tree = checkout_with_current_schema(commit, &format!("{language}-unchanged"));
-
-    // On Node.js 26, the released library cannot add a hint to an error of postgres.js 3.
-    let all = "Object.entries(FRAMEWORKS)";
-    let others = format!(r#"{all}.filter(([name]) => !name.includes("postgres.js 3"))"#);
-    edit(&tree, "typescript/test/hints.test.ts", all, &others);
-
-    // The released Go library finds invalid UTF-8 only with the JSON encoder of its time.
-    run(test_script(&tree, language).env("GOEXPERIMENT", "nojsonv2"));
+    run(&mut test_script(&tree, language));
 }
 
 /// Runs a released suite with the current library.
 pub(crate) fn run_suite(commit: &str, language: &str) {
     let client = format!("shared-contract/clients/{language}");
     let tree = checkout_with_current_schema(commit, language);
+
+    // A release may reword its messages.
+    fs::copy(root().join(HINTS), tree.join(HINTS)).unwrap();
 
     // The library's files are replaced, and the released tests and documentation stay.
     let is_library = |file: &&str| {

@@ -9,25 +9,38 @@ const FIRST_JOURNAL: &str = "13cdc63";
 
 #[test]
 fn released_migrations_are_unchanged() {
-    // A release's packaged script is committed after the release, so each file is compared with
-    // the commit that added it.
-    let scripts = "adapters/*/packaged/[0-9]*";
-    let additions = run(git().args(["log", "--format=%h", "--diff-filter=A", "--", scripts]));
-    let scripts = additions.lines().map(|commit| (commit.to_owned(), scripts));
     let migrations = releases().into_iter().flat_map(|release| {
         ["adapters/*/migrations/[0-9]*", "adapters/*/migrations/*/[0-9]*"]
             .map(|files| (release.commit.clone(), files))
     });
 
-    for (commit, files) in migrations.chain(scripts) {
-        // The filter `a` leaves out added files, so only changes and deletions are listed.
-        let diff = ["diff", "--name-status", "--no-renames", "--diff-filter=a"];
-        let changed = run(git().args(diff).args([&commit, "--", files]));
+    for (commit, files) in migrations {
+        let changed = changed_since(&commit, files);
         assert!(
             changed.is_empty(),
             "databases have applied these as of {commit}; add a new migration instead:\n{changed}"
         );
     }
+}
+
+/// An archive is committed after its release, so it is compared with the commit that added it.
+#[test]
+fn released_fixtures_are_unchanged() {
+    let archives = format!("{}/*.tar.gz", testkit::releases::ARCHIVES);
+    let additions = run(git().args(["log", "--format=%h", "--diff-filter=A", "--", &archives]));
+    assert!(!additions.is_empty(), "no commit has added {archives}");
+
+    for commit in additions.lines() {
+        let changed = changed_since(commit, &archives);
+        assert!(changed.is_empty(), "a release has recorded these; restore them:\n{changed}");
+    }
+}
+
+/// The files of a commit that have been changed or deleted since.
+fn changed_since(commit: &str, files: &str) -> String {
+    // The filter `a` leaves out added files.
+    let diff = ["diff", "--name-status", "--no-renames", "--diff-filter=a"];
+    run(git().args(diff).args([commit, "--", files]))
 }
 
 /// Only a higher migration number stops an earlier `migrate` from reinstalling its own functions.

@@ -15,17 +15,8 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use serde_json::Value;
 use sqlx::AssertSqlSafe;
+use testkit::releases::ROLES;
 
-/// Roles belong to the server, so the dump only refers to them.
-pub(crate) const ROLES: &str = "
-    DO $$ DECLARE role text; BEGIN
-        FOREACH role IN ARRAY ARRAY['business', 'relay', 'operator', 'reader', 'consumer', 'executor'] LOOP
-            BEGIN
-                EXECUTE 'CREATE ROLE countersign_' || role;
-            EXCEPTION WHEN duplicate_object OR unique_violation THEN NULL;
-            END;
-        END LOOP;
-    END $$";
 /// One query per table, which renders the columns that exist now. `migrate` has to rewrite its
 /// digests of the schema, counts the discrepancies again, and drops the unused `offset_base`.
 const ROW_QUERIES: &str = "
@@ -171,7 +162,7 @@ async fn assert_released_append_works(app: &TestApp, receiver: &Receiver) {
 async fn restore(release: &Release) -> TestApp {
     let app = TestApp::new().await;
     std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
-    copy_directory(&release.fixtures.join("postgres"), app.path());
+    copy_directory(&release.fixtures().join("postgres"), app.path());
     app.edit("localhost:9092", &app.brokers.replace(',', "\", \""));
     app.edit("shop.events", &app.topic);
     load(&app).await;

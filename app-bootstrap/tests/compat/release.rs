@@ -1,4 +1,4 @@
-//! The releases under test. Each directory in `fixtures/` is named after the commit that wrote it.
+//! The releases under test. Each archive in `fixtures/` is named after the commit that wrote it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,24 +6,37 @@ use std::process::Command;
 
 pub(crate) struct Release {
     pub(crate) commit: String,
-    pub(crate) fixtures: PathBuf,
 }
 
-const FIXTURES: &str = "app-bootstrap/tests/compat/fixtures";
+/// A release whose fixtures are being written.
+pub(crate) struct Recording {
+    commit: String,
+    /// The fixtures so far.
+    pub(crate) folder: PathBuf,
+}
+
 /// The code that writes stored data, as Git pathspecs.
 const PRODUCT: [&str; 4] = ["*/src/*.rs", "adapters/*/src/*", "adapters/*/migrations/*", ":!xtask"];
 
+impl Release {
+    /// The folder with its unpacked fixtures.
+    pub(crate) fn fixtures(&self) -> PathBuf {
+        testkit::releases::fixtures(&self.commit)
+    }
+}
+
+impl Recording {
+    /// Adds a directory's contents to the release's archive, in its folder `name`.
+    pub(crate) fn add(&self, name: &str, directory: &Path) {
+        copy_directory(directory, &self.folder.join(name));
+        testkit::releases::pack(&self.commit, &self.folder);
+    }
+}
+
 /// Every recorded release, oldest first.
 pub(crate) fn releases() -> Vec<Release> {
-    let entries = fs::read_dir(root().join(FIXTURES)).unwrap();
-    let mut releases: Vec<_> = entries
-        .map(Result::unwrap)
-        .filter(|entry| entry.path().is_dir())
-        .map(|entry| Release {
-            commit: entry.file_name().into_string().unwrap(),
-            fixtures: entry.path(),
-        })
-        .collect();
+    let commits = testkit::releases::commits().into_iter();
+    let mut releases: Vec<_> = commits.map(|commit| Release { commit }).collect();
     assert!(!releases.is_empty(), "no release has fixtures");
 
     let depth = |release: &Release| run(git().args(["rev-list", "--count", &release.commit]));
@@ -46,17 +59,22 @@ pub(crate) fn oldest_and_newest<T>(mut items: Vec<T>) -> Vec<T> {
 
 /// The release that `COUNTERSIGN_RECORD_RELEASE` asks to record. This build must have its product
 /// code.
-pub(crate) fn recording() -> Option<Release> {
+pub(crate) fn recording() -> Option<Recording> {
     let name = std::env::var("COUNTERSIGN_RECORD_RELEASE").ok()?;
     let commit = run(git().args(["rev-parse", "--short", &name])).trim().to_owned();
     let changes = run(git().args(["diff", "--name-only", &commit, "--"]).args(PRODUCT));
     assert!(changes.is_empty(), "changed since {commit}:\n{changes}");
 
-    let fixtures = root().join(FIXTURES).join(&commit);
-    let committed = run(git().arg("ls-files").arg(&fixtures));
+    let archive = testkit::releases::archive(&commit);
+    let committed = run(git().arg("ls-files").arg(&archive));
     assert!(committed.is_empty(), "{commit} is already recorded");
-    fs::create_dir_all(&fixtures).unwrap();
-    Some(Release { commit, fixtures })
+
+    // Without the archive, the recording starts again.
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("compat/{commit}-recording"));
+    if folder.exists() && !archive.exists() {
+        fs::remove_dir_all(&folder).unwrap();
+    }
+    Some(Recording { commit, folder })
 }
 
 /// Extracts a commit below `target/`, where it stays for debugging until the next run of the same

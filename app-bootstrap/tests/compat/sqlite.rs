@@ -33,7 +33,7 @@ async fn released_database_migrates_whole_and_resumes() {
     for release in oldest_and_newest(releases()) {
         let scratch = tempfile::tempdir().unwrap();
         let (directory, file) = (scratch.path(), scratch.path().join("countersign.db"));
-        copy_directory(&release.fixtures.join("sqlite"), directory);
+        copy_directory(&release.fixtures().join("sqlite"), directory);
         let mut database = connect(&file).await;
 
         // Without this, old events would have expired. `column` also runs statements without rows.

@@ -17,7 +17,7 @@ expect() {
 }
 
 # The last release's values give the same manifests. That also holds with its defaults, which --reuse-values keeps.
-git -C ../../.. archive --prefix released/ 74346a99:config/deploy/helm/countersign | tar -x -C "$work"
+git -C ../../.. archive --prefix released/ 6105b3ce:config/deploy/helm/countersign | tar -x -C "$work"
 cp --remove-destination countersign/alerts.yml "$work/released"
 cp -r "$work/current" "$work/reused"
 cp "$work/released/values.yaml" "$work/reused"

@@ -86,9 +86,9 @@ eventually prints 'Running +2Gi' kubectl get pods --selector app.kubernetes.io/n
 iptables --delete "${outage[@]}"
 assert_healthy
 
-step "an upgrade from 0.1.9's chart with --reuse-values, which warns of an unknown value"
+step "an upgrade from 0.2.0's chart with --reuse-values, which warns of an unknown value"
 uninstall countersign
-git -C "$root" archive --prefix released/ 74346a99 config/deploy | tar -x
+git -C "$root" archive --prefix released/ 6105b3ce config/deploy | tar -x
 helm install countersign released/$chart --values values.yaml
 assert_healthy
 prints 'WARNING.*replicaCount' upgrade --set podAnnotations.revision=second,replicaCount=3

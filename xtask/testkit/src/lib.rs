@@ -23,6 +23,7 @@ pub mod plant;
 pub mod pooler;
 pub mod ports;
 pub mod postgres;
+pub mod releases;
 pub mod report;
 pub mod server;
 #[cfg(feature = "product")]

@@ -12,7 +12,6 @@ mod sqlite;
 
 use crate::interface::Interface;
 use crate::release::{current_files, read, recording, root};
-use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script};
 pub(crate) use postgres::dump;
 
 const RECORD: &str = "app-bootstrap/tests/compat/interface.txt";
@@ -31,11 +30,7 @@ async fn released_interface_still_exists() {
         let manual = manual();
         interface.retain(|subject| is_documented(subject, &manual));
         std::fs::write(root().join(RECORD), interface.to_string()).unwrap();
-        crate::release::copy_directory(scratch.path(), &release.fixtures);
-        // Applications' migrations will keep asking the client packages for this version.
-        let script =
-            format!("adapters/outbound/persistence-postgres/packaged/{SCHEMA_VERSION:04}.sql");
-        std::fs::write(root().join(script), migration_script()).unwrap();
+        release.add("", scratch.path());
     }
 
     let missing = interface.missing(&read(root().join(RECORD))).join("\n");

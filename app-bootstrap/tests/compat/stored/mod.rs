@@ -24,6 +24,7 @@ mod schedule_keys;
 mod scheduling;
 mod snapshot;
 mod unions;
+mod workers;
 
 use crate::app::TestApp;
 use crate::interface::Interface;
@@ -38,12 +39,12 @@ async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(
         let scratch = tempfile::tempdir().unwrap();
         record(scratch.path()).await;
         if scratch.path().join("dump.sql").exists() {
-            snapshot::replace_dump_with_patch(scratch.path(), &release.fixtures);
+            snapshot::replace_dump_with_patch(scratch.path(), &release.folder);
         }
-        crate::release::copy_directory(scratch.path(), &release.fixtures.join(name));
+        release.add(name, scratch.path());
     }
 
-    let fixtures = releases().into_iter().map(|release| release.fixtures.join(name));
+    let fixtures = releases().into_iter().map(|release| release.fixtures().join(name));
     let fixtures: Vec<_> = fixtures.filter(|fixture| fixture.exists()).collect();
     assert!(!fixtures.is_empty(), "no release has recorded {name}");
 

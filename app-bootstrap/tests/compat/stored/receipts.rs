@@ -4,10 +4,11 @@
 
 use super::scenario;
 use crate::app::TestApp;
-use crate::postgres::{ROLES, execute};
+use crate::postgres::execute;
 use crate::release::read;
 use crate::service::run_command;
 use std::path::Path;
+use testkit::releases::ROLES;
 
 /// A whole dump, because it has little in common with that of the full schema.
 const DUMP: &str = "receipts.sql";

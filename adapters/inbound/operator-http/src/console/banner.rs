@@ -13,7 +13,7 @@ use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::Response;
 use library_operator_api::target::Target;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -100,7 +100,7 @@ pub(super) fn title_prefix() -> String {
 }
 
 /// The banner for a page's header.
-pub(super) fn markup() -> Markup {
+pub(super) fn markup() -> Html {
     let Visible { environment, location } = visible();
     html! { @if environment.is_some() || location.is_some() { p.deployment {
         @if let Some(environment) = environment { span.environment { (environment) } " " }

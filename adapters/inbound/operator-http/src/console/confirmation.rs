@@ -9,7 +9,7 @@ use axum::extract::Request;
 use axum::http::header::SET_COOKIE;
 use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use url::form_urlencoded::{byte_serialize, parse};
 
 /// A longer message might not fit a cookie once it is encoded.
@@ -50,7 +50,7 @@ pub(super) async fn provide(request: Request, next: Next) -> Response {
 }
 
 /// The message of the previous action; nothing if there is none.
-pub(super) fn markup() -> Markup {
+pub(super) fn markup() -> Html {
     let message = MESSAGE.try_with(Clone::clone).ok().flatten();
     html! {
         @if let Some(message) = message {

@@ -10,33 +10,33 @@ use super::{confirmation, reads, suggestions};
 use application_core::operator::actions::retry_warning;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Each action's button with its effect, or with the reason why it is unavailable. The URL of an
 /// action's form is `base_url`, followed by the action's `word`.
-pub(crate) fn buttons(base_url: &str, actions: &[Action]) -> Markup {
+pub(crate) fn buttons(base_url: &str, actions: &[Action]) -> Html {
     prefilled_buttons(base_url, "", actions)
 }
 
 /// Like [`buttons`], with a query string that prefills the forms.
-pub(crate) fn prefilled_buttons(base_url: &str, query: &str, actions: &[Action]) -> Markup {
+pub(crate) fn prefilled_buttons(base_url: &str, query: &str, actions: &[Action]) -> Html {
     let separator = if query.is_empty() { "" } else { "?" };
     let form_url = |action: &Action| format!("{base_url}/{}{separator}{query}", action.word);
     button_list(actions.iter().map(|action| button(&form_url(action), action)).collect())
 }
 
 /// Like [`buttons`], with the URL of each action's form.
-pub(crate) fn linked_buttons<'a>(actions: impl IntoIterator<Item = &'a LinkedAction>) -> Markup {
+pub(crate) fn linked_buttons<'a>(actions: impl IntoIterator<Item = &'a LinkedAction>) -> Html {
     button_list(
         actions.into_iter().map(|linked| button(&linked.form_url, &linked.action)).collect(),
     )
 }
 
-fn button_list(buttons: Vec<Markup>) -> Markup {
+fn button_list(buttons: Vec<Html>) -> Html {
     html! { @if !buttons.is_empty() { ul.acts { @for button in buttons { li { (button) } } } } }
 }
 
-fn button(form_url: &str, action: &Action) -> Markup {
+fn button(form_url: &str, action: &Action) -> Html {
     html! {
         @match &action.unavailable {
             None => a.button data-destructive[action.destructive] href=(form_url) { (action.name) }
@@ -52,7 +52,7 @@ fn button(form_url: &str, action: &Action) -> Markup {
 /// Where an action's form stands in the console.
 pub(crate) struct Placement<'a> {
     /// Names the event, record or job that the action is about, above the form.
-    pub(crate) subject: &'a Markup,
+    pub(crate) subject: &'a Html,
     /// The URL of the link "Go back", unless the form knows the page from which it was opened.
     pub(crate) back: &'a str,
     /// The page that follows a successful action, if that is not the one to go back to.
@@ -108,7 +108,7 @@ pub(crate) fn form_page(
     context: &Context,
     action: &Action,
     refused: Option<&ErrorPage>,
-    body: &Markup,
+    body: &Html,
 ) -> Response {
     let status = refused.map_or(200, |error| error.0.status);
     let status = StatusCode::from_u16(status).unwrap_or_default();
@@ -122,8 +122,8 @@ pub(crate) fn sheet(
     form: &Form,
     refused: Option<&ErrorPage>,
     back: &str,
-    subject: &Markup,
-) -> Markup {
+    subject: &Html,
+) -> Html {
     let fields = action.all_fields();
     let names: Vec<_> = fields.iter().map(|field| field.name).collect();
 
@@ -160,7 +160,7 @@ pub(crate) fn label_errors(mut error: ErrorPage, action: &Action) -> ErrorPage {
 }
 
 /// A field's label, hint and control, with the value entered so far.
-fn input(field: &Field, params: &Params, error: Option<&ErrorPage>) -> Markup {
+fn input(field: &Field, params: &Params, error: Option<&ErrorPage>) -> Html {
     // After `label_errors`, each message starts with the label of its field.
     let label = format!("{}: ", field.label);
     let invalid =

@@ -1,6 +1,6 @@
 //! The console's navigation: a row of sections, and a row with the pages of the current section.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 struct Section {
     name: &'static str,
@@ -51,7 +51,7 @@ const SECTIONS: &[Section] = &[
 ];
 
 /// The links to the sections. `path` is the current page's.
-pub(crate) fn sections(path: &str) -> Markup {
+pub(crate) fn sections(path: &str) -> Html {
     html! {
         nav aria-label="Console" {
             @for section in SECTIONS {
@@ -62,7 +62,7 @@ pub(crate) fn sections(path: &str) -> Markup {
 }
 
 /// The links to the pages of the current section, if it has several.
-pub(crate) fn pages(path: &str) -> Markup {
+pub(crate) fn pages(path: &str) -> Html {
     let current = SECTIONS.iter().find(|section| section.tabs.len() > 1 && section.contains(path));
     html! {
         @if let Some(section) = current {

@@ -10,10 +10,10 @@ use super::{banner, confirmation, navigation, runbooks};
 use crate::api::ApiError;
 use application_core::operator::Principal;
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{self, IntoResponse, Response};
 use domain_core::severity::code;
 use library_operator_api::wire::{Current, Problem};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -33,7 +33,7 @@ enum Visitor<'a> {
 }
 
 /// A page for the signed-in principal.
-pub(crate) fn page(context: &Context, title: &str, body: &Markup) -> Response {
+pub(crate) fn page(context: &Context, title: &str, body: &Html) -> Response {
     let principal = &context.who;
     let visitor = if context.forwarded {
         Visitor::SignedInAtProxy(principal)
@@ -44,13 +44,13 @@ pub(crate) fn page(context: &Context, title: &str, body: &Markup) -> Response {
 }
 
 /// A runbook's page, which needs no sign-in.
-pub(crate) fn layout(principal: Option<&Principal>, title: &str, body: &Markup) -> Response {
+pub(crate) fn layout(principal: Option<&Principal>, title: &str, body: &Html) -> Response {
     let visitor = principal.map_or(Visitor::Anonymous, Visitor::SignedIn);
     page_with_navigation(visitor, "/console/runbooks", title, body)
 }
 
 /// `path` is the page's own, which the navigation highlights.
-fn page_with_navigation(visitor: Visitor<'_>, path: &str, title: &str, body: &Markup) -> Response {
+fn page_with_navigation(visitor: Visitor<'_>, path: &str, title: &str, body: &Html) -> Response {
     let content = html! {
         header {
             (banner::markup())
@@ -67,7 +67,7 @@ fn page_with_navigation(visitor: Visitor<'_>, path: &str, title: &str, body: &Ma
 }
 
 /// The search box and the user's name, or else a link to sign in.
-fn visitor_controls(visitor: Visitor<'_>) -> Markup {
+fn visitor_controls(visitor: Visitor<'_>) -> Html {
     let (Visitor::SignedIn(principal) | Visitor::SignedInAtProxy(principal)) = visitor else {
         return html! { p.who { a href="/console" { "Sign in" } } };
     };
@@ -87,7 +87,7 @@ fn visitor_controls(visitor: Visitor<'_>) -> Markup {
 }
 
 /// A page without navigation, for signing in and for errors.
-fn standalone_page(status: StatusCode, title: &str, body: &Markup) -> Response {
+fn standalone_page(status: StatusCode, title: &str, body: &Html) -> Response {
     let content = html! {
         main.narrow {
             p.brand { (brand()) }
@@ -100,12 +100,12 @@ fn standalone_page(status: StatusCode, title: &str, body: &Markup) -> Response {
 }
 
 /// The product's icon and name.
-fn brand() -> Markup {
+fn brand() -> Html {
     html! { img src="/console/icon.svg" alt="" width="28" height="28"; "Countersign" }
 }
 
 /// A complete HTML document, with the console's stylesheet and script.
-fn document(title: &str, body: &Markup) -> Html<String> {
+fn document(title: &str, body: &Html) -> response::Html<String> {
     let markup = html! {
         (DOCTYPE)
         html lang="en" {
@@ -120,7 +120,7 @@ fn document(title: &str, body: &Markup) -> Html<String> {
             body { (body) }
         }
     };
-    Html(markup.into_string())
+    response::Html(markup.into_string())
 }
 
 // The sign-in pages.
@@ -189,7 +189,7 @@ pub(crate) fn redirect(target: &str) -> Response {
             body { a href=(target) { "Continue" } }
         }
     };
-    Html(markup.into_string()).into_response()
+    response::Html(markup.into_string()).into_response()
 }
 
 // Error pages.
@@ -254,7 +254,7 @@ impl ErrorPage {
     }
 
     /// The error as part of a page.
-    pub(crate) fn markup(&self) -> Markup {
+    pub(crate) fn markup(&self) -> Html {
         let Self(problem) = self;
         // For a record that is no longer held, `current` has only its event's id, and no state.
         let current = problem.current.as_ref().filter(|current| current.event_id.is_none());
@@ -281,7 +281,7 @@ impl ErrorPage {
 
 /// The state that caused an action's rejection. An event's *generation* advances with each requeue,
 /// and the outbox's *epoch* with each change of the system that publishes it.
-fn current_state(current: &Current) -> Markup {
+fn current_state(current: &Current) -> Html {
     let event_version = current.delivery_generation.zip(current.row_version);
     html! {
         p {
@@ -300,7 +300,7 @@ fn current_state(current: &Current) -> Markup {
 
 /// Renders a message in which backticks mark code. Each `countersign` command in it gets the flags
 /// that point it at this deployment.
-pub(crate) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Html {
     let message = banner::target().message(text);
     html! {
         @for (index, part) in message.split('`').enumerate() {
@@ -318,29 +318,29 @@ pub(crate) fn quantity(count: &str, plural: &str) -> String {
 }
 
 /// A state in words. Its tooltip has the name that the CLI and the API use.
-pub(crate) fn badge(state: &str) -> Markup {
+pub(crate) fn badge(state: &str) -> Html {
     html! { span.state data-state=(state) title=(state) { (label(state)) } }
 }
 
 /// Shows an RFC 3339 time in UTC, to the second. The script appends the reader's local time.
-pub(crate) fn timestamp(at: &str) -> Markup {
+pub(crate) fn timestamp(at: &str) -> Html {
     let shown = at.get(.."YYYY-MM-DDThh:mm:ss".len()).unwrap_or(at).replace('T', " ");
     html! { time datetime=(at) { (shown) " UTC" } }
 }
 
 /// A box with the CLI command that does the same as a page or a form.
-pub(crate) fn command(text: &str) -> Markup {
+pub(crate) fn command(text: &str) -> Html {
     html! { div.command { span.fine { "CLI equivalent" } (bare_command(text)) } }
 }
 
 /// A CLI command without a caption, with the flags that point it at this deployment.
-pub(crate) fn bare_command(text: &str) -> Markup {
+pub(crate) fn bare_command(text: &str) -> Html {
     code_element(&banner::target().command(text))
 }
 
 /// A `<code>` element. If the text has this server's URL, `data-server` marks it for the script to
 /// correct, because the server may not know its public URL behind a proxy.
-fn code_element(text: &str) -> Markup {
+fn code_element(text: &str) -> Html {
     let server = banner::target().server.filter(|url| text.contains(url));
     html! { code data-server=[server] { (text) } }
 }

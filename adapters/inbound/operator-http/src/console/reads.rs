@@ -9,7 +9,7 @@ use super::words::indented;
 use axum::response::Response;
 use library_operator_api::attempts::FailedAttempts;
 use library_operator_api::payload::Payload;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 /// The last segments of the forms' URLs.
@@ -22,7 +22,7 @@ pub(super) fn result(
     word: &str,
     result: Value,
     back: &str,
-    subject: &Markup,
+    subject: &Html,
 ) -> Option<Response> {
     let (title, body) = match word {
         PAYLOAD => ("Payload", payload(&serde_json::from_value(result).ok()?, back)),
@@ -32,7 +32,7 @@ pub(super) fn result(
     Some(page(context, title, &body))
 }
 
-fn payload(payload: &Payload, back: &str) -> Markup {
+fn payload(payload: &Payload, back: &str) -> Html {
     html! {
         p.subject { a href=(back) { (payload.event_id) } " " (badge(&payload.sensitivity)) }
         pre { (indented(&payload.payload)) }
@@ -40,7 +40,7 @@ fn payload(payload: &Payload, back: &str) -> Markup {
     }
 }
 
-fn responses(failed: &FailedAttempts, back: &str, subject: &Markup) -> Markup {
+fn responses(failed: &FailedAttempts, back: &str, subject: &Html) -> Html {
     html! { div data-no-refresh {
         (subject)
         @if failed.attempts.is_empty() { p.empty { "No attempt of this record has failed." } } @else {
@@ -51,7 +51,7 @@ fn responses(failed: &FailedAttempts, back: &str, subject: &Markup) -> Markup {
 }
 
 /// A record's failed attempts with their responses.
-pub(crate) fn attempts(failed: &FailedAttempts) -> Markup {
+pub(crate) fn attempts(failed: &FailedAttempts) -> Html {
     html! {
         p.fine { "Failed attempts, newest first, each with the start of the webhook's response or of the worker's error." }
         ol.story { @for attempt in failed.attempts.iter().rev() { li {

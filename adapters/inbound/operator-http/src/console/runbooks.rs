@@ -10,7 +10,7 @@
 use domain_core::delivery::State as EventState;
 use domain_core::inbox::TroubleClass;
 use domain_core::severity::code;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use pulldown_cmark::{Alignment, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -54,7 +54,7 @@ struct Runbook {
 
 /// A runbook's title and content, or the index's.
 /// `CODE.md` is accepted too, as the API's `runbook` field spells it.
-pub(crate) fn find(name: Option<&str>) -> Option<(&'static str, Markup)> {
+pub(crate) fn find(name: Option<&str>) -> Option<(&'static str, Html)> {
     let name = name.map_or(INDEX, |name| name.trim_end_matches(".md"));
     // Held records show their failure class, and one runbook covers them all.
     let name = match TroubleClass::from_name(name) {
@@ -62,18 +62,18 @@ pub(crate) fn find(name: Option<&str>) -> Option<(&'static str, Markup)> {
         _ => name,
     };
     let runbook: &'static Runbook = RUNBOOKS.get(name)?;
-    let body = html! { article.runbook { (PreEscaped(&runbook.html)) } };
+    let body = html! { article.runbook { (Html::from_already_escaped(runbook.html.clone())) } };
     Some((runbook.title.as_str(), body))
 }
 
 /// A link to the runbook for a code, or nothing if it has none.
-pub(crate) fn link(code: &str) -> Markup {
+pub(crate) fn link(code: &str) -> Html {
     html! { @if let Some(url) = url(code) { a.to-runbook href=(url) { "Runbook: " (code) } } }
 }
 
 /// A link to the runbook for an event that needs an operator.
 /// `failure` starts with the failure class.
-pub(crate) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
+pub(crate) fn link_for_event(state: &str, failure: Option<&str>) -> Html {
     match EventState::from_name(state) {
         Some(EventState::LegacyRecordedUnverified) => link(code::UNVERIFIED_EVENTS),
         Some(EventState::Exhausted | EventState::Hold) => link_for_failure(failure),
@@ -82,7 +82,7 @@ pub(crate) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
 }
 
 /// A link to the runbook of a failure's class, or else to the general one for failed events.
-pub(crate) fn link_for_failure(failure: Option<&str>) -> Markup {
+pub(crate) fn link_for_failure(failure: Option<&str>) -> Html {
     let class = failure.and_then(|failure| failure.split(':').next());
     link(class.filter(|class| url(class).is_some()).unwrap_or(code::TROUBLE))
 }

@@ -7,7 +7,7 @@ use super::action::Action;
 use super::context::{Params, segment, url};
 use super::page::{ErrorPage, quantity};
 use super::words;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A selected row is the parameter with this prefix and its id.
 /// The value is the version that the operator saw.
@@ -16,40 +16,40 @@ pub(crate) const PREFIX: &str = "row.";
 pub(crate) const MAX_SELECTED: usize = 100;
 
 /// A table with one header row.
-pub(crate) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {
+pub(crate) fn table(label: &str, head: &Html, rows: &Html) -> Html {
     html! { table.list aria-label=(label) { thead { tr { (head) } } tbody { (rows) } } }
 }
 
 /// A time for a column whose header names UTC. The script adds the reader's local time as a
 /// tooltip.
-pub(crate) fn time(at: &str) -> Markup {
+pub(crate) fn time(at: &str) -> Html {
     let shown = at.get(.."YYYY-MM-DDThh:mm:ss".len()).unwrap_or(at).replace('T', " ");
     html! { time.brief datetime=(at) { (shown) } }
 }
 
 /// An operator's name, which a table does not break.
-pub(crate) fn person(name: &str) -> Markup {
+pub(crate) fn person(name: &str) -> Html {
     html! { span.person title=(name) { (name) } }
 }
 
 /// A link to an event's page.
-pub(crate) fn event_link(id: &str) -> Markup {
+pub(crate) fn event_link(id: &str) -> Html {
     html! { a.id href={ "/console/events/" (segment(id)) } title=(id) { (id) } }
 }
 
 /// A link to an aggregate's history. `aggregate` is its type, a space and its id.
-pub(crate) fn aggregate_link(aggregate: &str) -> Markup {
+pub(crate) fn aggregate_link(aggregate: &str) -> Html {
     let (kind, id) = aggregate.split_once(' ').unwrap_or(("", aggregate));
     html! { span.kind { (kind) " " } a href=(url("/console/history", &[("aggregate", id)])) title=(aggregate) { (id) } }
 }
 
 /// The header of the column of checkboxes. The script adds a checkbox that selects all rows.
-pub(crate) fn select_header() -> Markup {
+pub(crate) fn select_header() -> Html {
     html! { th.pick { span.unseen { "Select" } } }
 }
 
 /// A row's checkbox. It submits the version that the operator saw.
-pub(crate) fn checkbox(id: &str, seen: &str) -> Markup {
+pub(crate) fn checkbox(id: &str, seen: &str) -> Html {
     html! { input type="checkbox" name={ (PREFIX) (id) } value=(seen) aria-label={ "Select " (id) }; }
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn toolbar(
     filter: &Params,
     (selected_path, selected_actions): (&str, &[Action]),
     (all_path, all_actions): (&str, &[Action]),
-) -> Markup {
+) -> Html {
     // The empty prefix selects every parameter, so the form submits the whole filter. The page's
     // script enforces `data-most`, and enables the `data-needs-selection` buttons.
     html! {
@@ -84,7 +84,7 @@ pub(crate) fn toolbar(
 }
 
 /// A toolbar's link to an action's form, which is below `path`. `query` selects or prefills it.
-pub(crate) fn link_button(path: &str, query: &str, action: &Action) -> Markup {
+pub(crate) fn link_button(path: &str, query: &str, action: &Action) -> Html {
     let separator = if query.is_empty() { "" } else { "?" };
     html! {
         @if action.unavailable.is_some() {
@@ -132,7 +132,7 @@ impl Filter {
         (name, label)
     }
 
-    fn input(self, params: &Params) -> Markup {
+    fn input(self, params: &Params) -> Html {
         let (name, label) = self.name_and_label();
         let value = params.get(name);
         html! {
@@ -152,7 +152,7 @@ impl Filter {
 }
 
 /// A collapsed filter form, whose summary shows the values that are set.
-pub(crate) fn filter(path: &str, params: &Params, fields: &[Filter]) -> Markup {
+pub(crate) fn filter(path: &str, params: &Params, fields: &[Filter]) -> Html {
     let names = fields.iter().map(|field| field.name_and_label());
     let set = names.filter_map(|(name, label)| Some((label, params.get(name)?)));
     html! {
@@ -172,7 +172,7 @@ pub(crate) fn label_filter_errors(error: ErrorPage, fields: &[Filter]) -> ErrorP
 }
 
 /// The number of rows shown, and links to the first and the next page. `noun` is in the plural.
-pub(crate) fn pagination(params: &Params, shown: usize, noun: &str, next: Option<&str>) -> Markup {
+pub(crate) fn pagination(params: &Params, shown: usize, noun: &str, next: Option<&str>) -> Html {
     html! {
         nav.turn aria-label="Pagination" {
             @if shown > 0 { span.fine { (quantity(&shown.to_string(), noun)) " on this page" } }

@@ -9,7 +9,7 @@ use axum::response::Response;
 use library_operator_api::status::{
     AdoptedTableLine, ContractLine, DeploymentStatus, DestinationLine, RelayLine,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(crate) async fn show(context: Context) -> Result<Response, ErrorPage> {
     let status: DeploymentStatus = context.get("/status").await?;
@@ -37,7 +37,7 @@ pub(crate) async fn show(context: Context) -> Result<Response, ErrorPage> {
     Ok(page(&context, "Deployment", &body))
 }
 
-fn relays(relays: &[RelayLine]) -> Markup {
+fn relays(relays: &[RelayLine]) -> Html {
     let has_clusters = relays.iter().any(|relay| relay.cluster_id.is_some());
     let head = html! {
         th { "Process" } th { "State" } th { "Version" } th.number { "Partitions" } th { "Destinations" }
@@ -57,7 +57,7 @@ fn relays(relays: &[RelayLine]) -> Markup {
     table("Relay processes", &head, &rows)
 }
 
-fn destinations(destinations: &[DestinationLine]) -> Markup {
+fn destinations(destinations: &[DestinationLine]) -> Html {
     let head = html! {
         th { "Destination" } th { "State" } th { "Topic" } th.number { "Partitions" } th.number { "Relays" }
         th.number { "Pending" } th.number { "Oldest" } th.number { "Failed" }
@@ -82,7 +82,7 @@ fn destinations(destinations: &[DestinationLine]) -> Markup {
     table("Destinations", &head, &rows)
 }
 
-fn contracts(contracts: &[ContractLine]) -> Markup {
+fn contracts(contracts: &[ContractLine]) -> Html {
     let head = html! {
         th { "Contract" } th.number { "Version" } th { "Aggregate" } th { "Order" } th { "Sensitivity" } th { "Destination" }
     };
@@ -100,7 +100,7 @@ fn contracts(contracts: &[ContractLine]) -> Markup {
     table("Contracts", &head, &rows)
 }
 
-fn adopted_tables(tables: &[AdoptedTableLine]) -> Markup {
+fn adopted_tables(tables: &[AdoptedTableLine]) -> Html {
     let head =
         html! { th { "Table" } th { "State" } th.number { "Queued" } th.number { "Quarantined" } };
     let rows = html! { @for item in tables {

@@ -14,11 +14,11 @@ use application_core::operator::actions::ActionKind;
 use domain_core::inbox::Resume;
 use domain_core::severity::code;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Renders urgent problems (severity `page`), then those that can wait (`ticket`), then notices.
 /// Empty without any.
-pub(crate) fn section(principal: &Principal, status: &DeploymentStatus) -> Markup {
+pub(crate) fn section(principal: &Principal, status: &DeploymentStatus) -> Html {
     let mut problems = Vec::from_iter(&status.problems);
     problems.sort_by_key(|problem| problem.severity.as_deref() == Some("ticket"));
     html! {
@@ -44,7 +44,7 @@ struct Offer {
 }
 
 /// A problem with its remedy: a link to a console page if there is one, or else its CLI commands.
-fn problem(problem: &StatusProblem, actions: &[Offer]) -> Markup {
+fn problem(problem: &StatusProblem, actions: &[Offer]) -> Html {
     let console_link = console_link(problem);
     let text = match console_link {
         Some(_) => without_commands(&problem.text),

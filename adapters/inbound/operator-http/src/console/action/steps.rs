@@ -11,7 +11,7 @@ use application_core::shell;
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::permission::Permission;
 use library_operator_api::bulk_records::Requested;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// A bulk action or replay, as far as its buttons depend on it.
@@ -144,7 +144,7 @@ impl Steps<'_> {
 }
 
 /// The request and the approvals, as entries of a list of facts.
-pub(crate) fn request_facts(request: Option<&Requested>, approvals: &[Requested]) -> Markup {
+pub(crate) fn request_facts(request: Option<&Requested>, approvals: &[Requested]) -> Html {
     html! {
         @if let Some(request) = request {
             dt { "Requested" } dd { "by " strong { (request.by) } " on " (timestamp(&request.at)) }

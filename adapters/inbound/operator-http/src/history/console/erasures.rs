@@ -10,7 +10,7 @@ use application_core::shell;
 use axum::extract::Path;
 use axum::response::Response;
 use library_operator_api::erasure::{Erasure, ErasureCounts, ErasureList, ErasureOffsets};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const LIST_URL: &str = "/console/erasures";
 
@@ -28,7 +28,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     Ok(page(&context, "Erasures", &body))
 }
 
-fn row(erasure: &Erasure) -> Markup {
+fn row(erasure: &Erasure) -> Html {
     let counts = counts(erasure);
     html! {
         tr {
@@ -121,7 +121,7 @@ pub(crate) async fn step(
     serve_form(&context, actions, &word, form, placement).await
 }
 
-fn summary(erasure: &Erasure) -> Markup {
+fn summary(erasure: &Erasure) -> Html {
     let started = has_started(erasure);
     let counts = counts(erasure);
 
@@ -151,7 +151,7 @@ fn summary(erasure: &Erasure) -> Markup {
     }
 }
 
-fn counts_in_words(counts: &ErasureCounts) -> Markup {
+fn counts_in_words(counts: &ErasureCounts) -> Html {
     html! {
         (quantity(&count(counts.events), "events")) " (" (count(counts.undelivered)) " undelivered), "
         (quantity(&count(counts.held_records), "stored consumer records"))
@@ -159,7 +159,7 @@ fn counts_in_words(counts: &ErasureCounts) -> Markup {
     }
 }
 
-fn records(offsets: &ErasureOffsets) -> Markup {
+fn records(offsets: &ErasureOffsets) -> Html {
     let head =
         html! { th { "Topic" } th.number { "Partition" } th.number { "Offset" } th { "Event" } };
     let rows = html! { @for item in &offsets.offsets { tr {

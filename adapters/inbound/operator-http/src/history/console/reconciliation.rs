@@ -10,9 +10,9 @@ use application_core::operator::actions::ActionKind;
 use library_operator_api::reconciliation::{
     Discrepancy, DiscrepancyList, ReconciliationAccount, ReconciliationStatus,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 
-pub(crate) async fn section(context: &Context, params: &Params) -> Result<Markup, ErrorPage> {
+pub(crate) async fn section(context: &Context, params: &Params) -> Result<Html, ErrorPage> {
     let status: ReconciliationStatus = context.get("/reconciliation").await?;
     if status.accounts.is_empty() {
         return Ok(html! {});
@@ -40,7 +40,7 @@ pub(crate) async fn section(context: &Context, params: &Params) -> Result<Markup
     })
 }
 
-fn account_row(account: &ReconciliationAccount) -> Markup {
+fn account_row(account: &ReconciliationAccount) -> Html {
     html! {
         tr {
             td.name { (account.destination.as_deref().unwrap_or_default()) }
@@ -58,7 +58,7 @@ fn account_row(account: &ReconciliationAccount) -> Markup {
     }
 }
 
-fn discrepancy_row(entry: &Discrepancy) -> Markup {
+fn discrepancy_row(entry: &Discrepancy) -> Html {
     html! {
         tr {
             td { @if entry.kind == "UNEXPLAINED" { code { (entry.event_id) } } @else { (event_link(&entry.event_id)) } }

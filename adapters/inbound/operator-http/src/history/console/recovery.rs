@@ -13,7 +13,7 @@ use axum::response::Response;
 use domain_core::topic::LogTopic;
 use library_operator_api::status::DeploymentStatus;
 use library_operator_api::verification::{Verification, VerificationItems, VerificationList};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The Recovery page: its actions, the findings of the background check, and the verifications.
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
@@ -46,7 +46,7 @@ async fn has_topic(context: &Context) -> Result<bool, ErrorPage> {
     Ok(!are_logs && banner::development().is_none())
 }
 
-fn row(report: &Verification) -> Markup {
+fn row(report: &Verification) -> Html {
     // Until it is done, a zero would read as a result.
     let result = |events: u64| html! { @if report.state == "DONE" { span.blocks[events > 0] { (count(events)) } } };
     html! {
@@ -110,7 +110,7 @@ pub(crate) async fn report(
     Ok(page(&context, "Verification", &body))
 }
 
-fn summary(report: &Verification) -> Markup {
+fn summary(report: &Verification) -> Html {
     let done = report.state == "DONE";
     // Each has a label, a count and whether it is alarming, which `data-still` highlights.
     let figures = [
@@ -150,7 +150,7 @@ fn summary(report: &Verification) -> Markup {
     }
 }
 
-fn events(items: &VerificationItems) -> Markup {
+fn events(items: &VerificationItems) -> Html {
     let head = html! { th { "Event" } th { "Problem" } th { "Acknowledged at" } };
     let rows = html! { @for item in &items.events { tr {
         td { (event_link(&item.event_id)) }

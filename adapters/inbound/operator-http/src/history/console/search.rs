@@ -11,7 +11,7 @@ use crate::operator::console::{event::replacement, scheduled};
 use axum::response::Response;
 use domain_core::delivery::State;
 use library_operator_api::history::{ErasureNote, HistoryLine, HistoryPage, SubscriptionDelivery};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The filters, as the API and the CLI name them.
 const FILTER_NAMES: [&str; 8] =
@@ -86,7 +86,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
 }
 
 /// The actions that can select exactly the events that the filter matches.
-fn actions(context: &Context, params: &Params) -> Markup {
+fn actions(context: &Context, params: &Params) -> Html {
     // The filter as a query string, if it is set and uses only these names.
     let only = |names: &[&str]| {
         let query = params.only(names).query();
@@ -99,7 +99,7 @@ fn actions(context: &Context, params: &Params) -> Markup {
     } } }
 }
 
-fn erasure_notice(erasure: &ErasureNote) -> Markup {
+fn erasure_notice(erasure: &ErasureNote) -> Html {
     html! {
         p.notice {
             (badge("ERASED")) " Erasure "
@@ -109,7 +109,7 @@ fn erasure_notice(erasure: &ErasureNote) -> Markup {
     }
 }
 
-fn rows(events: &[HistoryLine]) -> Markup {
+fn rows(events: &[HistoryLine]) -> Html {
     let head = html! {
         th { "Aggregate" } th.number.wide { "Sequence" } th { "Event" } th { "Contract" } th { "State" }
         th { "Subscriptions or failure" } th { "Appended (UTC)" }
@@ -129,7 +129,7 @@ fn rows(events: &[HistoryLine]) -> Markup {
 
 /// The cell that says what has become of an event: the event with which an operator replaced it,
 /// or else its failure, or else its state at each subscription.
-fn outcomes(event: &HistoryLine) -> Markup {
+fn outcomes(event: &HistoryLine) -> Html {
     let failure =
         event.failure.as_ref().filter(|_| event.state != State::DeliveryRecorded.as_str());
     html! {
@@ -148,12 +148,12 @@ fn outcomes(event: &HistoryLine) -> Markup {
 
 /// A subscription's name. A replay that reprocesses events applies them under a new *effect
 /// generation*, which is appended as `@N`.
-pub(crate) fn consumer(delivery: &SubscriptionDelivery) -> Markup {
+pub(crate) fn consumer(delivery: &SubscriptionDelivery) -> Html {
     html! { (delivery.consumer) @if delivery.effect_generation > 0 { "@" (delivery.effect_generation) } }
 }
 
 /// An event's state at a subscription, linked to the record if it is held.
-pub(crate) fn outcome(delivery: &SubscriptionDelivery) -> Markup {
+pub(crate) fn outcome(delivery: &SubscriptionDelivery) -> Html {
     html! {
         @match delivery.record.as_ref().filter(|_| delivery.state == "HELD") {
             Some(record) => a href={ "/console/inbox/" (segment(record)) } { (badge(&delivery.state)) },

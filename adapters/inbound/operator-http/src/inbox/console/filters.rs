@@ -7,7 +7,7 @@
 use crate::console::context::Params;
 use crate::console::page::{count, quantity};
 use library_operator_api::records::RecordCounts;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The query parameters that filter both lists, as the API and the CLI name them.
 pub(crate) const RECORD_FILTER: [&str; 3] = ["subscription", "contract", "failure"];
@@ -54,7 +54,7 @@ impl List {
     }
 
     /// The counts by subscription, contract and cause, each of which links to its records.
-    pub(crate) fn counts(&self, params: &Params, counts: &RecordCounts) -> Markup {
+    pub(crate) fn counts(&self, params: &Params, counts: &RecordCounts) -> Html {
         let filter = params.only(&RECORD_FILTER);
         let labels = ["Subscription", "Contract", "Cause"];
 
@@ -86,7 +86,7 @@ impl List {
         shown: usize,
         total: u64,
         next: Option<&str>,
-    ) -> Markup {
+    ) -> Html {
         let page_url = |cursor: Option<&str>| self.url(&params.with(self.cursor_parameter, cursor));
 
         html! {
@@ -108,7 +108,7 @@ impl List {
 }
 
 /// The filters that are set, in words, such as "subscription **billing**". `None` if none is set.
-pub(crate) fn chosen(params: &Params) -> Option<Markup> {
+pub(crate) fn chosen(params: &Params) -> Option<Html> {
     let filters: Vec<_> =
         RECORD_FILTER.iter().filter_map(|name| Some((name, params.get(name)?))).collect();
     if filters.is_empty() {

@@ -23,7 +23,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use domain_core::severity::code;
 use library_operator_api::attempts::{RecordDetails, RetryList};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The Consumers page: the subscriptions, and their held and retrying records.
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
@@ -48,7 +48,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     Ok(page(&context, "Consumers", &body))
 }
 
-fn held_records(context: &Context, params: &Params, list: &HeldRecords) -> Markup {
+fn held_records(context: &Context, params: &Params, list: &HeldRecords) -> Html {
     let selected = actions_on_selected_records(&context.who);
     let all_matching = actions_on_matching_records(&context.who, params);
     let head = html! {
@@ -69,7 +69,7 @@ fn held_records(context: &Context, params: &Params, list: &HeldRecords) -> Marku
     }
 }
 
-fn row(held: &HeldLine) -> Markup {
+fn row(held: &HeldLine) -> Html {
     let details = held.details.as_ref();
     html! {
         tr {
@@ -83,7 +83,7 @@ fn row(held: &HeldLine) -> Markup {
     }
 }
 
-fn held_summary(held: &HeldLine) -> Markup {
+fn held_summary(held: &HeldLine) -> Html {
     let details = held.details.as_ref();
     html! {
         p.why { @if held.released { "Released and being retried. Previous failure: " } (held.failure) }
@@ -97,7 +97,7 @@ fn held_summary(held: &HeldLine) -> Markup {
 struct Failed {
     state: RecordState,
     row_version: i64,
-    summary: Markup,
+    summary: Html,
     details: RecordDetails,
 }
 

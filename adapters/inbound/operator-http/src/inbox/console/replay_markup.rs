@@ -5,16 +5,16 @@ use crate::console::action::steps::request_facts;
 use crate::console::page::{badge, count, prose, quantity};
 use crate::console::table::{person, table};
 use library_operator_api::replay::ReplayLine;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A table with a row for each replay.
-pub(super) fn list(replays: &[ReplayLine]) -> Markup {
+pub(super) fn list(replays: &[ReplayLine]) -> Html {
     let head =
         html! { th { "Replay" } th { "State" } th { "Selection and progress" } th { "Requested" } };
     table("Replays", &head, &html! { @for replay in replays { (row(replay)) } })
 }
 
-fn row(replay: &ReplayLine) -> Markup {
+fn row(replay: &ReplayLine) -> Html {
     html! {
         tr {
             td.name { a href=(url(&replay.id)) { (replay.consumer) " replays " (replay.topic) } }
@@ -34,7 +34,7 @@ fn row(replay: &ReplayLine) -> Markup {
 }
 
 /// Everything that an operator needs to approve or start a replay.
-pub(super) fn summary(replay: &ReplayLine) -> Markup {
+pub(super) fn summary(replay: &ReplayLine) -> Html {
     html! {
         p.subject { (replay.consumer) " replays " (replay.topic) " " (badge(&replay.state)) }
         (progress(replay))
@@ -48,7 +48,7 @@ pub(super) fn summary(replay: &ReplayLine) -> Markup {
 }
 
 /// Why the replay is stalled or waiting, how many events match, and what becomes of them.
-fn progress(replay: &ReplayLine) -> Markup {
+fn progress(replay: &ReplayLine) -> Html {
     html! {
         @if let Some(problem) = &replay.problem { p.why { (prose(problem)) } }
         @if let Some(awaited) = &replay.waits_for { p { "Waiting for " (prose(awaited)) "." } }

@@ -12,10 +12,10 @@ use application_core::operator::Principal;
 use application_core::operator::ports::HeldRecord;
 use library_operator_api::attempts::{FailedAttempt, OVERDUE, RecordDetails, RetryLine, RetryList};
 use library_operator_api::timestamp::is_past;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A page of the matching records in backoff; nothing if there are none.
-pub(crate) fn section(principal: &Principal, params: &Params, list: &RetryList) -> Markup {
+pub(crate) fn section(principal: &Principal, params: &Params, list: &RetryList) -> Html {
     let head = html! { th { "Aggregate" } th { "Subscription" } th { "Event" } th { "Latest error" } th.wide { "Next attempt (UTC)" } th { "Actions" } };
     html! { @if list.counts.total > 0 {
         h2 #retrying { "Retrying records" }
@@ -28,22 +28,22 @@ pub(crate) fn section(principal: &Principal, params: &Params, list: &RetryList) 
 
 /// Failed attempts, newest first, with their times in UTC. A webhook's reason includes the HTTP
 /// status.
-pub(crate) fn attempts(failures: &[FailedAttempt]) -> Markup {
+pub(crate) fn attempts(failures: &[FailedAttempt]) -> Html {
     html! { @for failure in failures.iter().rev() { p.attempt { (time(&failure.at)) " " (failure.reason) } } }
 }
 
 /// When a record is attempted next. `show` renders a time that has not passed yet.
-pub(crate) fn next_attempt(retry_at: &str, show: fn(&str) -> Markup) -> Markup {
+pub(crate) fn next_attempt(retry_at: &str, show: fn(&str) -> Html) -> Html {
     html! { @if is_past(retry_at) { (OVERDUE) } @else { (show(retry_at)) } }
 }
 
 /// A stored record's event id. Another service's event has no page here, so it is not a link.
-pub(crate) fn event(id: &str, details: Option<&RecordDetails>) -> Markup {
+pub(crate) fn event(id: &str, details: Option<&RecordDetails>) -> Html {
     html! { @if details.is_none_or(|details| details.in_outbox) { (event_link(id)) } @else { code title=(id) { (id) } } }
 }
 
 /// A stored record's aggregate, which links to its history if this outbox has the event.
-pub(crate) fn aggregate(details: &RecordDetails) -> Markup {
+pub(crate) fn aggregate(details: &RecordDetails) -> Html {
     html! { @if let Some(name) = &details.aggregate { @if details.in_outbox { (aggregate_link(name)) } @else { (name) } } }
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn identity(
     record: &str,
     event_id: Option<&str>,
     details: Option<&RecordDetails>,
-) -> Markup {
+) -> Html {
     let name = details.and_then(|details| details.aggregate.as_deref());
     html! {
         td.name { a href={ "/console/inbox/" (segment(record)) } title=(name.unwrap_or(record)) { (name.unwrap_or(record)) } }
@@ -62,7 +62,7 @@ pub(crate) fn identity(
     }
 }
 
-fn row(principal: &Principal, retry: &RetryLine) -> Markup {
+fn row(principal: &Principal, retry: &RetryLine) -> Html {
     let details = retry.details.clone().unwrap_or_default();
     let actions = record_buttons(principal, &retry.record, RecordState::Retrying, Some(&details));
     html! { tr {

@@ -16,9 +16,9 @@ use application_core::operator::actions::ActionKind;
 use domain_core::severity::code;
 use library_operator_api::status::DeploymentStatus;
 use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
-use maud::{Markup, html};
+use maud::{Html, html};
 
-pub(crate) fn section(principal: &Principal, subscriptions: &[SubscriptionLine]) -> Markup {
+pub(crate) fn section(principal: &Principal, subscriptions: &[SubscriptionLine]) -> Html {
     let head = html! {
         th { "Subscription" } th { "State" } th.wide { "Topic" } th.number { "Lag" } th.number { "Unread" }
         th.number { "Stored" } th.number { "Held" } th.number { "Retrying" }
@@ -34,7 +34,7 @@ pub(crate) fn section(principal: &Principal, subscriptions: &[SubscriptionLine])
     }
 }
 
-fn row(principal: &Principal, subscription: &SubscriptionLine) -> Markup {
+fn row(principal: &Principal, subscription: &SubscriptionLine) -> Html {
     // Any other state links to the runbook of its own name, if there is one.
     let runbook = match subscription.state.as_str() {
         "STALLED" => code::CONSUMER_WAITS,
@@ -64,7 +64,7 @@ fn row(principal: &Principal, subscription: &SubscriptionLine) -> Markup {
     }
 }
 
-fn state(subscription: &SubscriptionLine) -> Markup {
+fn state(subscription: &SubscriptionLine) -> Html {
     badge(if subscription.failing { "FAILING" } else { &subscription.state })
 }
 
@@ -74,7 +74,7 @@ fn records_url(subscription: &SubscriptionLine) -> String {
 }
 
 /// Links to the actions that suit a subscription's state and the principal's roles.
-fn actions(principal: &Principal, subscription: &SubscriptionLine) -> Markup {
+fn actions(principal: &Principal, subscription: &SubscriptionLine) -> Html {
     let is_paused = subscription.paused_seconds.is_some();
     // Each has a link's label, its action, and whether it suits the subscription's state.
     let offers = [
@@ -89,7 +89,7 @@ fn actions(principal: &Principal, subscription: &SubscriptionLine) -> Markup {
 }
 
 /// The overview's row for each subscription; nothing if there are none.
-pub(crate) fn overview(principal: &Principal, status: &DeploymentStatus) -> Markup {
+pub(crate) fn overview(principal: &Principal, status: &DeploymentStatus) -> Html {
     let count_cell = |number: u64, label: &str, list: String| {
         html! { td.number data-label=(label) {
             @if number == 0 { "0" } @else { a.blocks href=(list) aria-label={ (count(number)) " " (label) } { (count(number)) } }
@@ -113,7 +113,7 @@ pub(crate) fn overview(principal: &Principal, status: &DeploymentStatus) -> Mark
 }
 
 /// The consumers that only call `countersign.receive`; nothing if there are none.
-pub(crate) fn receive_only(consumers: &[ReceiveOnlyLine]) -> Markup {
+pub(crate) fn receive_only(consumers: &[ReceiveOnlyLine]) -> Html {
     let head = html! { th { "Consumer" } th { "Last receipt (UTC)" } th { "Event" } };
     let rows = html! { @for consumer in consumers { tr {
         td.name { strong { (consumer.name) } }

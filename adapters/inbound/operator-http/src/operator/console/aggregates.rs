@@ -9,7 +9,7 @@ use axum::response::Response;
 use domain_core::delivery::State;
 use domain_core::severity::code;
 use library_operator_api::view::{EventLine, Events};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The API stops counting the events behind an aggregate's first at this number.
 const COUNT_LIMIT: u64 = 1_000;
@@ -35,7 +35,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
 }
 
 /// An aggregate, represented by its first undelivered event.
-fn row(first: &EventLine) -> Markup {
+fn row(first: &EventLine) -> Html {
     // Only a pause holds back an event that is ready.
     let paused = first.state == State::Ready.as_str();
 

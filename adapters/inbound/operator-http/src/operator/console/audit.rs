@@ -10,7 +10,7 @@ use crate::operator::api::audit::AuditLine;
 use axum::response::Response;
 use library_operator_api::approvals::Approval;
 use library_operator_api::audit::AuditPage;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const FILTER_NAMES: [&str; 6] = ["action", "reference", "subject", "operator", "since", "until"];
 
@@ -49,7 +49,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     Ok(page(&context, "Audit", &body))
 }
 
-fn row(row: &AuditLine, approved: Option<&Approval>) -> Markup {
+fn row(row: &AuditLine, approved: Option<&Approval>) -> Html {
     let filtered_by = |name, text| url("/console/audit", &[(name, text)]);
     html! {
         tr {
@@ -67,7 +67,7 @@ fn row(row: &AuditLine, approved: Option<&Approval>) -> Markup {
 
 /// Shows an approval that a second operator gave differently from a reference that the acting
 /// operator typed.
-pub(crate) fn approval(approval: &Approval) -> Markup {
+pub(crate) fn approval(approval: &Approval) -> Html {
     html! {
         @if let Some(approver) = &approval.approved_by { span.approval.given { "approved by " (approver) } " " }
         @if let Some(reference) = &approval.unverified_reference {

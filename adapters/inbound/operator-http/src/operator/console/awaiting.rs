@@ -6,10 +6,10 @@ use crate::console::page::{ErrorPage, count, quantity};
 use crate::inbox::api::replay::Replays;
 use library_operator_api::bulk::BulkList;
 use library_operator_api::erasure::ErasureList;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::DeserializeOwned;
 
-pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
+pub(super) async fn section(context: &Context) -> Result<Html, ErrorPage> {
     let mut items = Vec::new();
     let bulks: Option<BulkList> = list_if_visible(context, "/bulk").await?;
     for bulk in bulks.iter().flat_map(|list| &list.selections) {
@@ -69,7 +69,7 @@ async fn list_if_visible<T: DeserializeOwned>(
 }
 
 /// A link to an action's page. `kind` is the path segment of such pages below `/console/`.
-fn item(kind: &str, id: &str, title: &str, approver: Option<&str>) -> Markup {
+fn item(kind: &str, id: &str, title: &str, approver: Option<&str>) -> Html {
     html! {
         li { div.first {
             a href={ "/console/" (kind) "/" (segment(id)) } { (title) }

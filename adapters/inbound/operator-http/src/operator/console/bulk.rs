@@ -23,7 +23,7 @@ use domain_core::bulk::BulkStep;
 use library_operator_api::bulk::BulkList;
 use library_operator_api::bulk::BulkProgress;
 use library_operator_api::view::OutboxStatus;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 /// The form that previews a bulk action on events.
@@ -120,7 +120,7 @@ pub(super) fn verb(bulk: &BulkProgress) -> String {
     }
 }
 
-fn row(bulk: &BulkProgress) -> Markup {
+fn row(bulk: &BulkProgress) -> Html {
     let filter_in_words = bulk.filter();
     html! {
         tr {
@@ -174,7 +174,7 @@ pub(crate) async fn step(
 
 /// A bulk action's state, selection and counts. `listed` is set if the operator picked its items
 /// one by one instead of by a filter.
-fn summary(bulk: &BulkProgress) -> Markup {
+fn summary(bulk: &BulkProgress) -> Html {
     let republish = bulk.republish.as_ref();
     let processed = bulk.applied + bulk.conflicted + bulk.failed;
     let filter_in_words = bulk.filter();

@@ -5,7 +5,7 @@
 use crate::console::page::{count, duration};
 use crate::operator::api::throughput::{DeliveryMinute, MinuteLine, SubscriptionThroughput};
 use library_operator_api::subscriptions::SubscriptionLine;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeSet;
 
 /// A chart's height in pixels.
@@ -23,7 +23,7 @@ const MAX_LATENCY_MS: u64 = 86_400_000;
 const LEAST_FAILED: f64 = 0.04;
 
 /// The charts of delivered events and of their latency. `minutes` starts with the oldest.
-pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
+pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Html {
     let peak_events = minutes.iter().map(|minute| minute.sent).max().unwrap_or(0);
     let event_bars = Vec::from_iter(minutes.iter().map(|minute| Bar {
         height: minute.sent as f64 / peak_events.max(1) as f64,
@@ -52,7 +52,7 @@ pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
 pub(crate) fn deliveries(
     subscriptions: &[SubscriptionLine],
     throughput: &SubscriptionThroughput,
-) -> Markup {
+) -> Html {
     // A subscription has a line for each of its topics.
     let names = BTreeSet::from_iter(subscriptions.iter().map(|subscription| &subscription.name));
     html! { @if !names.is_empty() {
@@ -62,7 +62,7 @@ pub(crate) fn deliveries(
     } }
 }
 
-fn delivery_chart(subscription: &str, minutes: Option<&[DeliveryMinute]>) -> Markup {
+fn delivery_chart(subscription: &str, minutes: Option<&[DeliveryMinute]>) -> Html {
     let name = format!("Deliveries to {subscription} per minute");
     let Some(minutes) = minutes else {
         return html! { figure { figcaption { span.name { (name) } " " strong { "no data" } " in the last hour" } } };
@@ -101,7 +101,7 @@ struct Bar {
     value: String,
 }
 
-fn chart(name: &str, peak: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
+fn chart(name: &str, peak: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Html {
     let now = bars.last().map_or("no data", |bar| bar.value.as_str());
     html! {
         figure {
@@ -113,7 +113,7 @@ fn chart(name: &str, peak: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup 
 
 /// Draws the bars, and a grid line for each latency in `marks`.
 /// Horizontal positions are relative, so that the chart can stretch without scaling its text.
-fn plot(name: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
+fn plot(name: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Html {
     let every_ten =
         bars.iter().rev().step_by(10).map(|bar| bar.value.as_str()).collect::<Vec<_>>().join(", ");
     let y = |height: f64| format!("{:.1}", HEIGHT * (1.0 - height));

@@ -12,7 +12,7 @@ use domain_core::consumption::Consumption;
 use domain_core::delivery::State;
 use library_operator_api::history::SubscriptionDelivery;
 use library_operator_api::view::EventDetails;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// How a sentence continues after the names of the subscriptions that have an event in one state.
 struct Predicate {
@@ -50,7 +50,7 @@ const PREDICATES: [Predicate; 7] = [
 
 /// Where a published event is, in a sentence for the broker and for each outcome.
 /// Nothing for an event in another state.
-pub(crate) fn summary(event: &EventDetails) -> Markup {
+pub(crate) fn summary(event: &EventDetails) -> Html {
     html! { @if event.state == State::DeliveryRecorded.as_str() {
         @let broker = if event.in_log { "The log in PostgreSQL" } else { banner::broker() };
         " " (broker) " has this event."
@@ -67,14 +67,14 @@ pub(crate) fn summary(event: &EventDetails) -> Markup {
 }
 
 /// The event's state at each consumer; nothing if there are none. The timeline has their attempts.
-pub(crate) fn section(event: &EventDetails) -> Markup {
+pub(crate) fn section(event: &EventDetails) -> Html {
     let head = html! { th { "Subscription" } th { "State" } th { "Details" } };
     let deliveries = &event.subscriptions;
     let rows = html! { @for delivery in deliveries { (row(delivery)) } };
     html! { @if !deliveries.is_empty() { (table("Subscriptions", &head, &rows)) } }
 }
 
-fn row(delivery: &SubscriptionDelivery) -> Markup {
+fn row(delivery: &SubscriptionDelivery) -> Html {
     html! { tr {
         td.name { (consumer(delivery)) }
         td { (outcome(delivery)) }

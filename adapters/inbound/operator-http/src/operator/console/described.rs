@@ -12,13 +12,13 @@ use application_core::operator::actions::{ActionKind, Descriptor, Format, Parame
 use application_core::shell;
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 pub(crate) const URL: &str = "/console/actions";
 
 /// The buttons that open these actions' forms.
-pub(crate) fn buttons_of(principal: &Principal, kinds: &[ActionKind]) -> Markup {
+pub(crate) fn buttons_of(principal: &Principal, kinds: &[ActionKind]) -> Html {
     let params = Params::default();
     let actions = kinds.iter().map(|kind| action(kind.descriptor(), principal, &params));
     buttons(URL, &actions.collect::<Vec<_>>())

@@ -13,10 +13,10 @@ use domain_core::envelope::Envelope;
 use domain_core::identity::EventId;
 use library_operator_api::attempts::FailedAttempts;
 use library_operator_api::view::EventDetails;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The sections, or nothing in any other console.
-pub(super) async fn sections(event: &EventDetails) -> Result<Markup, ErrorPage> {
+pub(super) async fn sections(event: &EventDetails) -> Result<Html, ErrorPage> {
     let Some(view) = banner::development() else {
         return Ok(html! {});
     };
@@ -29,7 +29,7 @@ pub(super) async fn sections(event: &EventDetails) -> Result<Markup, ErrorPage> 
     sections.await.map_err(|error: StoreError| ErrorPage(ApiError::from(error).problem))
 }
 
-async fn payload(view: &dyn DevelopmentView, id: &str) -> Result<Markup, StoreError> {
+async fn payload(view: &dyn DevelopmentView, id: &str) -> Result<Html, StoreError> {
     let stored = match EventId::parse(id) {
         Ok(id) => view.envelope(&id).await?,
         Err(_) => None,
@@ -44,7 +44,7 @@ async fn payload(view: &dyn DevelopmentView, id: &str) -> Result<Markup, StoreEr
     Ok(html! { h2 { "Payload" } pre { (indented(payload)) } })
 }
 
-async fn responses(view: &dyn DevelopmentView, event: &EventDetails) -> Result<Markup, StoreError> {
+async fn responses(view: &dyn DevelopmentView, event: &EventDetails) -> Result<Html, StoreError> {
     let mut failing = Vec::new();
     for delivery in &event.subscriptions {
         let Some(record) = delivery.record.as_ref().and_then(|record| record.parse().ok()) else {

@@ -22,7 +22,7 @@ use library_operator_api::event_actions::EventActions;
 use library_operator_api::history::{Replacement, TimelineEntry};
 use library_operator_api::scheduled::ScheduledLine;
 use library_operator_api::view::EventDetails;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The API stops counting parked events at this number.
 const COUNT_LIMIT: u64 = 1_000;
@@ -95,7 +95,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
 }
 
 /// What holds the event back, and the events that it replaces or that replace it.
-fn related_notices(principal: &Principal, event: &EventDetails) -> Markup {
+fn related_notices(principal: &Principal, event: &EventDetails) -> Html {
     html! {
         @if let Some(failed) = &event.waits_for {
             p { "Parked behind " a href={ "/console/events/" (failed) } { (failed) } ", an earlier failed event of the same aggregate. Resolve that event first." }
@@ -116,7 +116,7 @@ fn related_notices(principal: &Principal, event: &EventDetails) -> Markup {
 }
 
 /// The other event of a compensation, with the operator and the time.
-pub(crate) fn replacement(other: &Replacement) -> Markup {
+pub(crate) fn replacement(other: &Replacement) -> Html {
     html! {
         (event_link(&other.event_id)) ", by " strong { (other.by) }
         @if let Some(bulk) = &other.bulk_id { " in a " a href={ "/console/bulk/" (segment(bulk)) } { "bulk action" } }
@@ -126,7 +126,7 @@ pub(crate) fn replacement(other: &Replacement) -> Markup {
 
 /// The actions that can help now, those at a failing subscription first. Legal holds and
 /// unavailable actions are folded away.
-fn action_sections(principal: &Principal, event: &EventDetails, on_event: Vec<Action>) -> Markup {
+fn action_sections(principal: &Principal, event: &EventDetails, on_event: Vec<Action>) -> Html {
     let id = &event.event_id;
     let subscriptions = event.subscriptions.iter();
     let mut groups = Vec::from_iter(subscriptions.map(|subscription| {
@@ -205,7 +205,7 @@ async fn actions_checking_legal_hold(
     Ok(actions)
 }
 
-fn facts(principal: &Principal, event: &EventDetails) -> Markup {
+fn facts(principal: &Principal, event: &EventDetails) -> Html {
     // `SCOPE` is the API's name for an aggregate, and `system` stands for no tenant.
     let is_paused = event.paused_by.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
     let has_tenant = event.tenant != "system";
@@ -235,7 +235,7 @@ fn facts(principal: &Principal, event: &EventDetails) -> Markup {
 
 /// One line of the timeline for a group of repeated entries. The `latest` one gets the anchor to
 /// which forms return.
-fn timeline_entry(group: &[&TimelineEntry], latest: bool) -> Markup {
+fn timeline_entry(group: &[&TimelineEntry], latest: bool) -> Html {
     let entry = group[0];
     html! {
         li id=[latest.then_some("latest")] {

@@ -19,7 +19,8 @@ use axum::response::Response;
 use domain_core::delivery::{Disposition, State};
 use domain_core::failure::FailureClass;
 use library_operator_api::view::{EventLine, Events, LISTED, OutboxStatus};
-use maud::{Markup, html};
+use maud::{Html, html};
+use std::collections::BTreeSet;
 
 /// The API stops counting parked events at this number.
 const PARKED_COUNT_LIMIT: u64 = 1_000;
@@ -117,7 +118,7 @@ async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
 }
 
 /// A link for each state, with its count. The counts ignore the filter, and so do the links.
-fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
+fn tabs(counts: &[StateCount], current: Option<&str>) -> Html {
     let unresolved = || counts.iter().filter(|count| count.state.needs_operator());
     let mut tabs = vec![Tab {
         label: "Needs an operator",
@@ -156,7 +157,7 @@ fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
 }
 
 /// The table, below the actions that apply to at least one of its events.
-fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
+fn rows(context: &Context, params: &Params, page: &Events) -> Html {
     let on_page = |disposition| page.events.iter().any(|event| applies(event, disposition));
     let selected = actions_on_selected_events(&context.who, on_page);
     let all = actions_on_matching_events(&context.who, params, on_page);
@@ -188,14 +189,12 @@ fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
 }
 
 /// Sorts fragments by their HTML, and removes duplicates.
-fn distinct(all: impl Iterator<Item = Markup>) -> Vec<Markup> {
-    let mut all: Vec<_> = all.collect();
-    all.sort_by(|left, right| left.0.cmp(&right.0));
-    all.dedup_by(|left, right| left.0 == right.0);
-    all
+fn distinct(all: impl Iterator<Item = Html>) -> Vec<Html> {
+    let all: BTreeSet<_> = all.map(Html::into_string).collect();
+    all.into_iter().map(Html::from_already_escaped).collect()
 }
 
-fn runbook(event: &EventLine) -> Markup {
+fn runbook(event: &EventLine) -> Html {
     runbooks::link_for_event(&event.state, event.failure.as_deref())
 }
 
@@ -205,7 +204,7 @@ fn applies(event: &EventLine, disposition: Disposition) -> bool {
         && !is_futile(disposition, event.failure.as_deref())
 }
 
-fn row(event: &EventLine, selectable: bool) -> Markup {
+fn row(event: &EventLine, selectable: bool) -> Html {
     // The checkbox submits the version that was shown, so that a changed event is left alone.
     let seen = format!("{}.{}", event.delivery_generation, event.row_version);
     html! {

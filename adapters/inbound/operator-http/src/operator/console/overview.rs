@@ -18,7 +18,7 @@ use domain_core::failure::FailureClass;
 use domain_core::severity::code;
 use library_operator_api::status::DeploymentStatus;
 use library_operator_api::view::OutboxStatus;
-use maud::{Markup, html};
+use maud::{Html, html};
 use url::form_urlencoded::Serializer;
 
 /// The API stops counting blocked aggregates, and the events of a cause, at this number.
@@ -86,7 +86,7 @@ pub(crate) async fn action_form(
     serve_form(&context, actions, &word, form, placement).await
 }
 
-fn figures(status: &OutboxStatus) -> Markup {
+fn figures(status: &OutboxStatus) -> Html {
     let seconds = status.oldest.as_ref().and_then(|oldest| seconds_between(oldest, &status.at));
     let oldest = seconds.map(duration);
     let is_old = seconds.is_some_and(|seconds| seconds >= ALARMING_AGE_SECONDS);
@@ -109,7 +109,7 @@ fn figures(status: &OutboxStatus) -> Markup {
 }
 
 /// A group of failed events, linked to their list.
-fn cause(cause: &Cause) -> Markup {
+fn cause(cause: &Cause) -> Html {
     let class = cause.failure.as_deref().and_then(FailureClass::from_name);
     let advised = class.map(advice);
     // A group without a failure class has the events that an operator has put on hold.
@@ -134,11 +134,11 @@ fn cause(cause: &Cause) -> Markup {
 }
 
 /// A key figure that links to the page at `to`. With `alarm`, it is highlighted.
-fn figure(name: &str, to: &str, alarm: bool, value: &Markup) -> Markup {
+fn figure(name: &str, to: &str, alarm: bool, value: &Html) -> Html {
     html! { li data-still[alarm] { a href=(to) { span.name { (name) } strong { (value) } } } }
 }
 
-fn facts(status: &OutboxStatus) -> Markup {
+fn facts(status: &OutboxStatus) -> Html {
     html! {
         dl.facts {
             dt { "Authority" } dd { (badge(&status.authority)) " epoch " (status.epoch) }

@@ -5,7 +5,7 @@ use crate::console::context::Params;
 use application_core::operator::Principal;
 use domain_core::failure::FailureClass;
 use domain_core::permission::Permission;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A notice that links to a bulk *compensation*, which replaces a contract's failed events with new
 /// ones. The link keeps the list's `filter`. `failure` has the form `CLASS: reason`, and the result
@@ -15,7 +15,7 @@ pub(super) fn keep_events(
     filter: &Params,
     contract: &str,
     failure: Option<&str>,
-) -> Option<Markup> {
+) -> Option<Html> {
     let class = FailureClass::from_name(failure?.split(':').next()?)?;
     let first_step = match class {
         FailureClass::InvalidPayload => {

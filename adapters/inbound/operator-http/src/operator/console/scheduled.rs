@@ -10,7 +10,7 @@ use application_core::operator::ports::scheduled::SchedulePage;
 use application_core::shell;
 use axum::response::Response;
 use library_operator_api::scheduled::{ScheduledLine, ScheduledList};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(crate) const URL: &str = "/console/scheduled";
 
@@ -56,14 +56,14 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
 }
 
 /// The table of some scheduled events.
-pub(crate) fn rows(context: &Context, events: &[ScheduledLine]) -> Markup {
+pub(crate) fn rows(context: &Context, events: &[ScheduledLine]) -> Html {
     let head = html! { th { "Aggregate" } th { "State" } th { "Due (UTC)" } th { "Event and schedule key" } th { "Contract" } th { "Action" } };
     let needed = ActionKind::CancelScheduled.descriptor().permissions;
     let may_cancel = missing_or_limited(&context.who, needed).is_none();
     table("Scheduled events", &head, &html! { @for event in events { (row(event, may_cancel)) } })
 }
 
-fn row(event: &ScheduledLine, may_cancel: bool) -> Markup {
+fn row(event: &ScheduledLine, may_cancel: bool) -> Html {
     let details = format!("{URL}/{}", segment(&event.event_id));
     html! {
         tr {

@@ -14,7 +14,7 @@ use application_core::shell;
 use axum::extract::Path;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use library_operator_api::scheduled::ScheduledLine;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 
 /// The last segment of the URL of each action's form, which is also its CLI subcommand.
@@ -72,7 +72,7 @@ pub(crate) async fn action_form(
     serve_form(&context, actions, &word, form, placement).await
 }
 
-fn subject(event: &ScheduledLine) -> Markup {
+fn subject(event: &ScheduledLine) -> Html {
     html! {
         p.subject {
             a href=(url(&event.event_id)) { (event.event_id) } " " (badge(&event.state)) " " (event.contract)
@@ -145,7 +145,7 @@ fn why_not_sendable(event: &ScheduledLine) -> Option<&'static str> {
     }
 }
 
-fn facts(event: &ScheduledLine) -> Markup {
+fn facts(event: &ScheduledLine) -> Html {
     html! {
         dl.facts {
             dt { "Due" } dd { (timestamp(&event.due_at)) }

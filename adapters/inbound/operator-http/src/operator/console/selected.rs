@@ -24,7 +24,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use domain_core::delivery::Disposition;
 use library_operator_api::view::EventDetails;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 /// A selected row.
@@ -37,7 +37,7 @@ struct Row {
     /// Whether it still exists in that version.
     current: bool,
     /// Its cells in the table.
-    cells: Markup,
+    cells: Html,
     /// Why the action does not apply to it.
     excluded: Option<String>,
 }
@@ -57,7 +57,7 @@ struct Source {
     url: String,
     /// In the plural. It is also the request member that lists the rows of a bulk action.
     noun: &'static str,
-    head: Markup,
+    head: Html,
 }
 
 /// Shows or submits the form of the action named `word` for the selected events. An event's version
@@ -227,7 +227,7 @@ fn selection_form(
     refused: Option<&ErrorPage>,
     source: &Source,
     rows: &[Row],
-) -> Markup {
+) -> Html {
     let included = rows.iter().filter(|row| row.excluded.is_none()).count();
     let subject = html! {
         p.subject { (quantity(&rows.len().to_string(), source.noun)) " selected"
@@ -314,7 +314,7 @@ fn is_about_form(error: &ErrorPage) -> bool {
 }
 
 /// The table of results, with the rows that were not changed first.
-fn report(source: &Source, rows: &[Row], results: &[RowResult]) -> Markup {
+fn report(source: &Source, rows: &[Row], results: &[RowResult]) -> Html {
     let applied = results.iter().filter(|result| result.is_ok()).count();
     let mut outcomes: Vec<_> = rows.iter().zip(results).collect();
     outcomes.sort_by_key(|(_, result)| result.is_ok());

@@ -287,9 +287,11 @@ fn remedy(code: &str) -> Option<&'static str> {
     match code {
         "28000" | "28P01" => Some("check the user and password in the database URL"),
         "3D000" => Some("check the database name in the database URL"),
-        INVALID_SCHEMA_NAME | UNDEFINED_TABLE | UNDEFINED_COLUMN | UNDEFINED_FUNCTION => {
-            Some("the schema is missing or out of date; run `countersign migrate`")
-        }
+        INVALID_SCHEMA_NAME | UNDEFINED_TABLE | UNDEFINED_COLUMN | UNDEFINED_FUNCTION => Some(
+            "the schema is missing or out of date; run `countersign migrate`. If your own \
+                 migration tool installs the schema, add a new migration file from \
+                 `countersign migrate --sql`",
+        ),
         INSUFFICIENT_PRIVILEGE => Some(ANY_ROLE),
         INCONSISTENT_OUTBOX => Some("run `countersign migrate` to repair it"),
         _ => None,

@@ -296,7 +296,10 @@ async fn check_schema(
         return Ok(());
     }
     if !store.is_migrated().await? {
-        findings.fail("schema", "migrations are pending; run `countersign migrate`");
+        let pending = "migrations are pending; run `countersign migrate`. If your own migration \
+                       tool installs the schema, add a new migration file from \
+                       `countersign migrate --sql`";
+        findings.fail("schema", pending);
         return Ok(());
     }
 

@@ -63,23 +63,21 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
     }
 }
 
-/// A release that does not know these receipts must refuse a full migration, which it does because
-/// the recorded checksum differs. Conversely, a database with an old outbox needs a full migration
-/// instead of `--only receipts`.
+/// A release that does not know the receipts' revision must refuse a full migration, which it does
+/// because the recorded checksum differs. Conversely, a database with an old outbox needs a full
+/// migration instead of `--only receipts`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_with_it() {
     let mut app = TestApp::new().await;
     app.run(&INSTALL_RECEIPTS);
-    // An earlier release's complete migration script.
-    let released =
-        include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0057.sql");
-    let error = app.connect().await.execute(released).await.unwrap_err().to_string();
-    assert!(error.contains("0001_outbox was applied with different content"), "{error}");
 
     // As if a later release had installed the receipts.
     execute(&app.url, "UPDATE countersign.migration SET checksum = 'receipts 999'").await;
     app.run(&INSTALL_RECEIPTS);
     assert_fails(&app, &["migrate"], "different content");
+    let script = sqlx::AssertSqlSafe(outbound_persistence_postgres::migration_script());
+    let error = app.connect().await.execute(script).await.unwrap_err().to_string();
+    assert!(error.contains("0001_outbox was applied with different content"), "{error}");
 
     app.url = create_database(&app.url, "old", "").await;
     let migration_files = 2;

@@ -86,6 +86,38 @@ async fn django_and_alembic_run_the_migration_script() {
     }
 }
 
+/// The project has a migration file of each release. A release's database has applied the files up
+/// to its own.
+#[tokio::test(flavor = "multi_thread")]
+async fn django_and_alembic_run_the_files_of_three_releases() {
+    let databases = [None, Some("f728c0b8"), Some("74346a99"), Some("6105b3ce")];
+    for tool in ["django", "alembic"] {
+        for (applied, release) in databases.into_iter().enumerate() {
+            let app = TestApp::new().await;
+            let mut events = 0;
+            if let Some(release) = release {
+                testkit::postgres::execute(&app.url, &testkit::releases::dump(release)).await;
+                events = count(&app, "countersign.outbox_event").await;
+            }
+
+            let project = |arguments: &str| {
+                run(&mut shell(&app, &format!("'{TOOLS}/upgrade.sh' {tool} {arguments}")));
+            };
+            project(&format!("create {applied} 35 68 77"));
+
+            // No file was left to apply, so the upgrade needs a new one.
+            if applied == 3 {
+                let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
+                assert!(preflight.contains("add a new migration file"), "{preflight}");
+                project("add");
+            }
+
+            assert_migrate_changes_nothing(&app);
+            assert_eq!(count(&app, "countersign.outbox_event").await, events);
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn flyway_runs_the_migration_script() {
     assert_migrates("flyway").await;

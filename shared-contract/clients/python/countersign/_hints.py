@@ -50,7 +50,8 @@ def setup_hint(state: str | None, statement: str) -> str | None:
         case "3F000":
             return f"this database has no Countersign schema; check the database's name, and {migrate}"
         case "42883":
-            return f"the Countersign schema is incomplete or older than this library; {migrate}"
+            return (f"the Countersign schema is incomplete or older than this library; {migrate}. If your own migration"
+                    " tool installs the schema, add a new migration file from `countersign migrate --sql`")
         case "42501":
             return f"the database user lacks the role {role}; run `GRANT {role} TO your_user` as an administrator"
     return None

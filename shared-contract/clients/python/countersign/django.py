@@ -9,13 +9,13 @@ from .migrations import script
 
 
 class MigrateOutbox(Operation):  # type: ignore[misc]
-    """Migrates the schema `countersign` to a version. It does nothing on a database other than PostgreSQL."""
+    """Migrates to the package's schema, which must have `version` or a later one. It skips other databases."""
 
     def __init__(self, version: int) -> None:
         self.version = version
 
     def describe(self) -> str:
-        return f"Migrate the schema countersign to version {self.version}"
+        return f"Migrate the schema countersign to version {self.version} or later"
 
     def state_forwards(self, app_label: str, state: Any) -> None:
         """No model changes."""

@@ -1,7 +1,4 @@
-"""The script that installs the schema `countersign`, for an application's own migrations.
-
-A version always gives the schema of the release that introduced it, also after this package is upgraded.
-"""
+"""The script that installs the schema `countersign`, for an application's own migrations."""
 
 from pathlib import Path
 
@@ -10,11 +7,10 @@ _SQL = Path(__file__).with_name("_sql")
 
 
 def script(version: int) -> str:
-    """One SQL statement that migrates to a schema version. It leaves a later version as it is."""
-    released = _SQL / f"packaged/{version:04}.sql"
-    if released.exists():
-        return _read(released)
+    """One SQL statement that migrates to this package's schema, which must have `version` or a later one.
 
+    It leaves a database with a still later schema as it is.
+    """
     files = sorted([*_SQL.glob("migrations/*.sql"), *_SQL.glob("src/migrate/*.sql")])
     current = max((int(file.name[:4]) for file in files if file.name[:4].isdigit()), default=None)
     if current is None:
@@ -22,17 +18,15 @@ def script(version: int) -> str:
             "countersign-outbox was built without its SQL files; install it from a complete checkout with symbolic"
             " links, or generate this migration again without `--packaged`")
 
-    if version != current:
-        remedy = "upgrade the package" if version > current else (
-            f"that version was never released, so change it to {current} in this migration")
-        raise LookupError(f"countersign-outbox has schema version {current}, not {version}; {remedy}")
+    if version > current:
+        raise LookupError(f"countersign-outbox has schema version {current}, not {version}; upgrade the package")
 
     pairs = ",\n".join(f"'{file.stem}', $countersign_step${_read(file)}$countersign_step$" for file in files)
     return _read(_SQL / "packaged/template.sql").replace("@FILES@", pairs)
 
 
 def alembic_upgrade(version: int) -> None:
-    """Migrates to a schema version in an Alembic revision. It does nothing on a database other than PostgreSQL."""
+    """Runs `script` in an Alembic revision. It does nothing on a database other than PostgreSQL."""
     from alembic import op
     from sqlalchemy import DDL
 

@@ -12,7 +12,7 @@ from typing import Any
 import psycopg
 import pytest
 from standardwebhooks import Webhook
-from test_migrations import STATE, VERSION, use_unreleased_copy
+from test_migrations import STATE, VERSION
 
 from countersign import Event, Inbox, NewEvent, RecordMetadata
 from countersign.migrations import script
@@ -73,10 +73,7 @@ def test_every_framework_receives_and_resets_with_only_the_receipts(empty_url: s
                 assert [framework.receive(handle, EVENT) for _ in range(2)] == [True, False], name
 
 
-def test_the_packaged_script_extends_an_alembic_migration_of_the_receipts(
-    empty_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    use_unreleased_copy(tmp_path / "sql", monkeypatch)
+def test_the_packaged_script_extends_an_alembic_migration_of_the_receipts(empty_url: str, tmp_path: Path) -> None:
     with psycopg.connect(empty_url) as connection:
         connection.execute(script(VERSION))
         expected = connection.execute(STATE).fetchone()

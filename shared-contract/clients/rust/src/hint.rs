@@ -70,7 +70,8 @@ pub(crate) fn of_setup(error: &sqlx::Error) -> Option<&'static str> {
         // undefined_function
         "42883" => Some(
             "the Countersign schema is incomplete or older than this library; \
-             run `countersign migrate`",
+             run `countersign migrate`. If your own migration tool installs the schema, \
+             add a new migration file from `countersign migrate --sql`",
         ),
         // insufficient_privilege
         "42501" => Some(

@@ -48,7 +48,8 @@ export function setupHint(state: string | undefined, statement: string): string 
     case "3F000":
       return `this database has no Countersign schema; check the database's name, and ${migrate}`;
     case "42883":
-      return `the Countersign schema is incomplete or older than this library; ${migrate}`;
+      return `the Countersign schema is incomplete or older than this library; ${migrate}`
+        + ". If your own migration tool installs the schema, add a new migration file from `countersign migrate --sql`";
     case "42501":
       return `the database user lacks the role ${role}; run \`GRANT ${role} TO your_user\` as an administrator`;
     default:

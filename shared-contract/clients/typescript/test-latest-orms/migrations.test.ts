@@ -15,7 +15,7 @@ import { CONTRACTS, type Database, emptyDatabase, ROOT, temporaryDirectory } fro
 import { contract } from "./contract.ts";
 
 const GUIDE = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8");
-const SQL = join(ROOT, "adapters/outbound/persistence-postgres");
+const RELEASE_0_1_2 = join(ROOT, "app-bootstrap/tests/compat/fixtures/f728c0b8.tar.gz");
 const OBJECTS = `SELECT oid FROM pg_class WHERE relnamespace = 'countersign'::regnamespace
   UNION ALL SELECT oid FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace ORDER BY 1`;
 const EVENTS = "SELECT convert_from(envelope_bytes, 'UTF8')::json #>> '{aggregate,id}' FROM countersign.outbox_event ORDER BY position";
@@ -76,18 +76,20 @@ test("one script installs the outbox and Drizzle's tables, and drizzle-kit push 
 
 test("the same script upgrades an earlier release's outbox and keeps its events", async (t) => {
   const { url, column, run } = await project(t);
-  const schema = readFileSync(join(CONTRACTS, "shop.order.placed.v2.schema.json"), "utf8");
-  await column(readFileSync(join(SQL, "packaged/0035.sql"), "utf8"));
-  await column(`
-    SELECT countersign.publish_destination('shop-events', 'shop-events', 1, 1000000);
-    SELECT countersign.publish_contract('shop.order.placed', 2, 'shop-events', 'order', true, '7 days', 'internal', $json$${schema}$json$);
-    SELECT countersign.append('shop.order.placed', 'before', '{"total":1}', version => 2)`);
+  // A first migration creates the roles that the dump refers to.
+  run("countersign migrate --database secret://env/DATABASE_URL");
+  await column("DROP SCHEMA countersign CASCADE");
+  run(`tar -xzOf '${RELEASE_0_1_2}' ./postgres/dump.sql | psql -Xq -v ON_ERROR_STOP=1 "$DATABASE_URL"`);
+  const before = await column(EVENTS);
+  assert.notDeepEqual(before, []);
+  // The release has bound the destination to its own topic.
+  await column("UPDATE countersign.outbox_destination SET topic = 'shop-events'");
   const canSchedule = "SELECT count(*) > 0 FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND proname = 'schedule'";
   assert.deepEqual(await column(canSchedule), [false]);
   run("drizzle-kit generate; npm run db:migrate");
   assert.deepEqual(await column(canSchedule), [true]);
   await place(url, "after");
-  assert.deepEqual(await column(EVENTS), ["before", "after"]);
+  assert.deepEqual(await column(EVENTS), [...before, "after"]);
 });
 
 test("a custom Drizzle migration installs the outbox without the binary at deployment", async (t) => {

@@ -184,15 +184,15 @@ fn a_detached_database_takes_one_group_of_its_own_name() {
     });
 }
 
-/// Release 0.1.8, whose schema is `0065.sql`, did not record which database had joined a group.
+/// Release 0.1.8 did not record which database had joined a group.
 /// After the upgrade, the original must keep its group and a template copy must get a new one.
 #[tokio::test]
 async fn the_migration_tells_a_database_of_0_1_8_from_its_copy() {
     let server = postgres::server();
     let [original, copy] = ["original", "copy"].map(testkit::unique_name);
     postgres::create_empty(&original).await;
-    for statements in [include_str!("../../packaged/0065.sql"), &join("shop.a")] {
-        postgres::execute(&postgres::url(&server, &original), statements).await;
+    for statements in [testkit::releases::dump("fc547777"), join("shop.a")] {
+        postgres::execute(&postgres::url(&server, &original), &statements).await;
     }
     postgres::create(&server, &copy, &original).await;
 

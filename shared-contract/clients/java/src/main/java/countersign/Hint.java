@@ -65,7 +65,8 @@ final class Hint extends Exception {
 
         return switch (String.valueOf(state)) {
             case "3F000" -> "this database has no Countersign schema; check the database's name, and " + migrate;
-            case "42883" -> "the Countersign schema is incomplete or older than this library; " + migrate;
+            case "42883" -> "the Countersign schema is incomplete or older than this library; " + migrate
+                    + ". If your own migration tool installs the schema, add a new migration file from `countersign migrate --sql`";
             case "42501" -> "the database user lacks the role " + role + "; run `GRANT " + role
                     + " TO your_user` as an administrator";
             default -> null;

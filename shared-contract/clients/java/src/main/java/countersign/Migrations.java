@@ -14,10 +14,7 @@ import java.util.List;
 import java.util.StringJoiner;
 import java.util.jar.JarEntry;
 
-/**
- * The script that installs the schema {@code countersign}, for an application's own migrations. A version always gives
- * the schema of the release that introduced it, also after this library is upgraded.
- */
+/** The script that installs the schema {@code countersign}, for an application's own migrations. */
 public final class Migrations {
     /** The build copies these files from the PostgreSQL adapter. Its {@code packaged/README.md} describes them. */
     private static final String ROOT = "countersign/sql/";
@@ -25,7 +22,10 @@ public final class Migrations {
 
     private Migrations() {}
 
-    /** Migrates to a schema version, and leaves a later one as it is. It does nothing on another database, such as H2. */
+    /**
+     * Migrates to this library's schema, which must have {@code version} or a later one. It leaves a database with a
+     * still later schema as it is, and does nothing on another kind of database, such as H2.
+     */
     public static void apply(Connection connection, int version) throws IOException, SQLException {
         if (!"PostgreSQL".equals(connection.getMetaData().getDatabaseProductName())) {
             return;
@@ -37,15 +37,9 @@ public final class Migrations {
     }
 
     private static String script(int version) throws IOException {
-        List<String> files = files();
-        String released = "packaged/" + String.valueOf(10_000 + version).substring(1) + ".sql";
-        if (files.contains(released)) {
-            return read(released);
-        }
-
         var pairs = new StringJoiner(",\n");
         int current = 0;
-        for (String file : files) {
+        for (String file : files()) {
             if (!file.startsWith("packaged/")) {
                 String name = file.substring(file.lastIndexOf('/') + 1, file.length() - ".sql".length());
                 pairs.add("'" + name + "', $countersign_step$" + read(file) + "$countersign_step$");
@@ -53,10 +47,9 @@ public final class Migrations {
             }
         }
 
-        if (version != current) {
-            throw new IllegalArgumentException("the countersign library has schema version " + current + ", not " + version
-                    + (version > current ? "; upgrade the library"
-                            : "; that version was never released, so change it to " + current + " in this migration"));
+        if (version > current) {
+            throw new IllegalArgumentException(
+                    "the countersign library has schema version " + current + ", not " + version + "; upgrade the library");
         }
         return read(TEMPLATE).replace("@FILES@", pairs.toString());
     }

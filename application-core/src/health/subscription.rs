@@ -102,7 +102,7 @@ impl SubscriptionHealth {
         let fact = if is_confirmed {
             "an operator has paused this subscription"
         } else {
-            "the pause is pending: a process is finishing its requests, or runs release 0.1.5 or earlier and ignores it"
+            "the pause is pending: a process is finishing its requests"
         };
         let text = format!("{fact}. Unread records wait at the broker, under its retention rules");
         (code::SUBSCRIPTION_PAUSED, text)

@@ -232,13 +232,12 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     found
 }
 
-/// Whether any relay reconciles the destination.
-/// Relays of earlier releases do not, and `countersign dev` does so only for a log, which the
-/// database keeps in place of a topic.
+/// Whether any relay reconciles the destination. `countersign dev` does so only for a log, which
+/// the database keeps in place of a topic.
 fn is_reconciled(destination: &str, snapshot: &Snapshot) -> bool {
     let is_log = snapshot.broker_of(Some(destination)) == BrokerKind::PostgreSql;
     let mut relays = snapshot.relays_of(destination);
-    relays.any(|relay| (is_log || relay.cluster_id.is_some()) && relay.version.is_some())
+    relays.any(|relay| is_log || relay.cluster_id.is_some())
 }
 
 /// Derives a finding from a subscription's stored state, which is the only way that Rust consumers

@@ -19,8 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// The prefixes of a *stamp*, the metadata of a commit. A `+` marks an offset that was saved
-/// as a checkpoint first. Older releases still parse such a stamp, because they read the `+` as the
-/// sign of the number that follows.
+/// as a checkpoint first.
 const STAMP: &str = "countersign:";
 const CHECKPOINTED_STAMP: &str = "countersign:+";
 

@@ -91,7 +91,7 @@ pub struct NextStep {
 pub struct RelayLine {
     /// Its host and process id.
     pub name: String,
-    /// `ACTIVE`, `STARTING`, `STALLED`, or `UNKNOWN` for an embedded relay or one of an earlier release.
+    /// `ACTIVE`, `STARTING`, `STALLED`, or `UNKNOWN` until it has reported.
     pub state: String,
     /// Its release, unless its state is `UNKNOWN`.
     pub version: Option<String>,

@@ -3,6 +3,7 @@
 -- Entry points, and their callers:
 -- - `append` and `check_contracts`: applications, directly or through a client library. Start at `append`, which
 --   locks the aggregate (R__01_append_locks.sql) and inserts the row that `build_event` computes.
+-- - `published_schemas`: a client library that checks a consumer's handlers.
 -- - `refuse`: a client library that has rejected an event itself.
 -- - `build_event`, `build_event_row` and `store_events`: the files for batches, scheduling and adopted tables.
 -- - `partition_of_event`: the functions that move a stored event to another lane.
@@ -234,6 +235,17 @@ AS $$
                 END AS finding
               FROM json_each_text(schemas)
               LEFT JOIN outbox_route ON contract_id || '.v' || payload_version = key) AS checked
+$$;
+
+-- Returns a JSON object for a consumer to check its handlers against at start-up. It has a member for each published
+-- contract version, such as `shop.order.placed.v1`. The value is its schema if the JSON array `contracts` has the
+-- contract's id, and otherwise null.
+CREATE OR REPLACE FUNCTION published_schemas(contracts json) RETURNS text
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    SELECT coalesce(json_object_agg(contract_id || '.v' || payload_version,
+                                    CASE WHEN contracts::jsonb ? contract_id THEN schema::json END)::text, '{}')
+      FROM outbox_contract
 $$;
 
 -- Validates an event, draws its position and computes its row, for `append` and `append_many` to insert. It runs with

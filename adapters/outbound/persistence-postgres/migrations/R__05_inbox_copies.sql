@@ -16,9 +16,9 @@
 --
 -- Entry points, and their callers:
 -- - `unchecked_groups`, `check_group` and `own_group`: `serve` and Rust consumers, before they publish or consume.
--- - `mark_served`: the `serve` of release 0.1.9, which can still run against this schema.
 -- - `refusing_group`: the status and reconciliation.
--- - `claim_groups` and `is_in_service`: `countersign outbox claim` and `detach`.
+-- - `claim_groups`: `claim_outbox`.
+-- - `is_in_service`: `countersign outbox detach`.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
@@ -181,15 +181,6 @@ CREATE OR REPLACE FUNCTION refusing_group() RETURNS TABLE (group_id text, host t
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     SELECT group_id, ltrim(rival_host, '/') FROM inbox_group WHERE refused_since IS NOT NULL ORDER BY 1 LIMIT 1
-$$;
-
--- Records that a `serve` of release 0.1.9 runs on this instance. It writes nothing if that is known already.
-CREATE OR REPLACE FUNCTION mark_served() RETURNS void LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$
-    INSERT INTO outbox_served_instance (instance)
-    SELECT database_instance()
-     WHERE NOT EXISTS (SELECT FROM outbox_served_instance WHERE instance = database_instance())
-        ON CONFLICT (only_row) DO UPDATE SET instance = excluded.instance
 $$;
 
 -- Returns whether this database behaves like an original: this instance has published or consumed, and is not refused.

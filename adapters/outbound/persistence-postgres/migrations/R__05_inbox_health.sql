@@ -227,8 +227,6 @@ AS $$
                    extract(epoch FROM statement_timestamp() - least(alerting.first_failed, held.first_failed)))::bigint,
                'paused_seconds', (SELECT greatest(extract(epoch FROM statement_timestamp() - paused_at), 0)::bigint
                                     FROM inbox_pause WHERE consumer_id = name AND resumed_at IS NULL),
-               -- Countersign 0.1.9 reads the stalls as text, and later releases read their kinds.
-               'reports', reported.reasons,
                'stalls', reported.kinds,
                'recent_failing', traffic.failing,
                'recent_applied', traffic.applied,
@@ -243,8 +241,7 @@ AS $$
                                        CASE WHEN alerting.keys_15m >= 10 THEN alerting.keys END) AS traffic
      CROSS JOIN LATERAL (
             -- Why members were stalled in the last minute. A member that is not stalled adds a null.
-            SELECT coalesce(array_agg(DISTINCT reason), '{}') AS reasons,
-                   coalesce(array_agg(DISTINCT stall_kind(reason)), '{}') AS kinds
+            SELECT coalesce(array_agg(DISTINCT stall_kind(reason)), '{}') AS kinds
               FROM inbox_partition
              WHERE consumer_id = name AND reported_at > statement_timestamp() - interval '1 minute') AS reported
 $$;

@@ -5,7 +5,6 @@
 -- - `broker_obstacle` and `leave_log`: `publish_binding`, which binds a destination to a topic.
 -- - `take_over_subscription`: a starting subscription.
 -- - `pause_log_readers`: `countersign outbox detach`.
--- - `pause_copied_subscriptions`: a starting `serve` of 0.1.9.
 -- - `record_lost_events`: a subscription, whenever it starts to read again.
 -- - `unread_events`: also the status.
 --
@@ -141,16 +140,6 @@ BEGIN
         RETURN NEXT name;
     END LOOP;
 END $$;
-
--- Pauses the logs' subscriptions if this database is a restored dump or a template copy on which `serve` has not run,
--- so that it does not deliver the original's events again. Such a copy has other OIDs than those which `serve` recorded
--- after the first slash of `instance`. A physical copy looks like a restart, and is not detected.
-CREATE OR REPLACE FUNCTION pause_copied_subscriptions(configured text[]) RETURNS SETOF text
-    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$
-    SELECT pause_log_readers(configured, 'the database is a restored dump or a copy')
-      FROM outbox_served_instance WHERE substring(instance FROM '/(.*)') <> database_objects()
-$$;
 
 -- Takes the events that a subscription's receiver has recently accepted from the log `name`, and finds those that a
 -- failover or a restore has lost. It records each as an UNEXPLAINED discrepancy, which is how operators see a record

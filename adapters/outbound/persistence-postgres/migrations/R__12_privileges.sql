@@ -73,7 +73,7 @@ GRANT SELECT, UPDATE (state, parts, matched, sha256, records_left, trouble, fate
 -- Receipts, with which an application deduplicates events in its own transactions.
 GRANT SELECT, INSERT, DELETE ON inbox_receipt TO countersign_consumer;
 GRANT SELECT, INSERT, UPDATE ON inbox_receipt_horizon TO countersign_consumer;
-GRANT EXECUTE ON FUNCTION receive, receive_in_transaction, purge_receipts TO countersign_consumer;
+GRANT EXECUTE ON FUNCTION receive, receive_in_transaction, purge_receipts, published_schemas TO countersign_consumer;
 
 -- Batch appends, and the wrappers of `append` and `receive` that return errors instead of raising them.
 GRANT EXECUTE ON FUNCTION try_append, fail_commit TO countersign_business;
@@ -312,13 +312,13 @@ GRANT SELECT ON inbox_group, outbox_former_store TO countersign_reader, counters
 GRANT EXECUTE ON FUNCTION own_group, unchecked_groups, check_group, refusing_group
    TO countersign_relay, countersign_consumer;
 GRANT EXECUTE ON FUNCTION default_group TO countersign_relay, countersign_consumer, countersign_operator;
-GRANT EXECUTE ON FUNCTION mark_served, unjoined_groups, unserved_subscriptions TO countersign_relay;
+GRANT EXECUTE ON FUNCTION unjoined_groups, unserved_subscriptions TO countersign_relay;
 GRANT EXECUTE ON FUNCTION enter_service, copy_sign TO countersign_relay, countersign_consumer;
 GRANT EXECUTE ON FUNCTION reported_copy TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION claim_outbox TO countersign_operator;
 GRANT EXECUTE ON FUNCTION abandoned_events, has_used_topic TO countersign_operator;
 GRANT EXECUTE ON FUNCTION move_obstacle TO countersign_relay;
-GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, claim_groups, detach_outbox, is_served, retire_subscription
+GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, detach_outbox, is_served, retire_subscription
    TO countersign_operator;
 
 -- Republishing. Only its functions change these tables.
@@ -375,7 +375,7 @@ GRANT EXECUTE ON FUNCTION is_retired TO countersign_relay, countersign_reader, c
 
 -- Logs of destinations whose broker is PostgreSQL. Only the relay, which reads payloads anyway, may read one.
 GRANT EXECUTE ON FUNCTION log_batch, log_end, read_log, log_offset_at, log_retention, lease_log, release_log,
-    log_position, pause_copied_subscriptions, record_lost_events
+    log_position, record_lost_events
    TO countersign_relay;
 GRANT EXECUTE ON FUNCTION is_log TO countersign_relay, countersign_consumer, countersign_operator;
 GRANT EXECUTE ON FUNCTION take_over_subscription, leave_topic, transfer_stored_records TO countersign_consumer;

@@ -1,4 +1,4 @@
-//! A migration changes nothing while a relay of 0.1.8 or older is running. The rows of a stopped
+//! A migration changes nothing while a relay of 0.1.9 or older is running. The rows of a stopped
 //! one do not keep it from running.
 
 use super::{assert_fails, execute, value};
@@ -9,16 +9,13 @@ use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// The schema of 0.1.2, which ends with migration 35.
-const SCHEMA_0_1_2: &str =
-    include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0035.sql");
-/// The schema of 0.1.9.
-const SCHEMA_0_1_9: &str =
-    include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0068.sql");
+const RELEASE_0_1_2: &str = "f728c0b8";
+const RELEASE_0_1_9: &str = "74346a99";
+const RELEASE_0_2_0: &str = "6105b3ce";
 
 const LATEST_MIGRATION: &str = "SELECT max(version) FROM countersign.migration";
 const REMEDY: &str = "Stop all relays, consumers and session hosts of those versions first, \
-                      or upgrade them to 0.1.9";
+                      or upgrade them to 0.2.0";
 
 /// Renews the lease of the relay `web-1`, for the longest time that a profile allows. The tests
 /// run no old binary: they simulate it by its statements. The arguments are the process's token,
@@ -40,9 +37,10 @@ fn report(version: &str, health: Health) -> String {
     )
 }
 
-async fn app_with(schema: &str) -> TestApp {
+/// An app whose database is the fixture of a release.
+async fn app_with(release: &str) -> TestApp {
     let app = TestApp::new().await;
-    execute(&app.url, schema).await;
+    execute(&app.url, &testkit::releases::dump(release)).await;
     app
 }
 
@@ -61,25 +59,27 @@ async fn run_relay(app: &TestApp, statements: String) -> JoinHandle<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_to_migrate_beside_a_running_relay() {
-    let app = app_with(SCHEMA_0_1_2).await;
     // The columns are the token, the name, the worker count, the lease's end and a leaving flag.
     let without_report = "INSERT INTO countersign.outbox_worker \
                           VALUES ('token', 'web-1', 1, now() + '5 s', false) \
                           ON CONFLICT (token) DO UPDATE SET lease_until = excluded.lease_until";
+    let working = |version| format!("{RENEW_LEASE}; {}", report(version, Health::Working));
 
-    // Each case has a running relay's statements, and the name that the error gives it.
-    for (statements, name) in [
+    // Each case has the database's release, a running relay's statements, and the name that the
+    // error gives it.
+    for (release, statements, name) in [
         // A relay that holds a lease and reports no version.
-        (without_report.to_owned(), "web-1"),
-        (format!("{RENEW_LEASE}; {}", report("0.1.8", Health::Working)), "web-1 (0.1.8)"),
+        (RELEASE_0_1_2, without_report.to_owned(), "web-1"),
+        (RELEASE_0_1_2, working("0.1.2"), "web-1 (0.1.2)"),
         // A relay that cannot reach its broker has no lease.
-        (
-            format!("DELETE FROM countersign.outbox_worker; {}", report("0.1.8", Health::Blocked)),
-            "web-1 (0.1.8)",
-        ),
+        (RELEASE_0_1_9, report("0.1.9", Health::Blocked), "web-1 (0.1.9)"),
+        // After a rollback from 0.2.0.
+        (RELEASE_0_2_0, working("0.1.9"), "web-1 (0.1.9)"),
     ] {
+        let app = app_with(release).await;
+        let version = value(&app.url, LATEST_MIGRATION).await;
         let relay = run_relay(&app, statements).await;
-        let expected = format!("a relay of 0.1.8 or older is running: {name}. {REMEDY}");
+        let expected = format!("a relay of 0.1.9 or older is running: {name}. {REMEDY}");
 
         assert_fails(&app, &["migrate"], &expected);
         assert_fails(&app, &["prepare"], &expected);
@@ -89,8 +89,7 @@ async fn refuses_to_migrate_beside_a_running_relay() {
             assert!(error.to_string().contains(&expected), "{error}");
         }
 
-        // The schema is still that of `SCHEMA_0_1_2`.
-        assert_eq!(value(&app.url, LATEST_MIGRATION).await, "35");
+        assert_eq!(value(&app.url, LATEST_MIGRATION).await, version);
         relay.abort();
         assert!(relay.await.unwrap_err().is_cancelled());
     }
@@ -98,18 +97,18 @@ async fn refuses_to_migrate_beside_a_running_relay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn migrates_despite_the_lease_of_a_killed_relay() {
-    let app = app_with(SCHEMA_0_1_9).await;
-    execute(&app.url, &format!("{RENEW_LEASE}; {}", report("0.1.8", Health::Working))).await;
+    let app = app_with(RELEASE_0_1_9).await;
+    execute(&app.url, &format!("{RENEW_LEASE}; {}", report("0.1.9", Health::Working))).await;
 
     assert!(app.run(&["migrate"]).contains("installed functions"));
 }
 
 /// The relay's functions must work after each step, also before the last one replaces them.
 #[tokio::test(flavor = "multi_thread")]
-async fn migrates_beside_a_relay_of_0_1_9() {
-    let app = app_with(SCHEMA_0_1_9).await;
+async fn migrates_beside_a_relay_of_0_2_0() {
+    let app = app_with(RELEASE_0_2_0).await;
     let relay =
-        run_relay(&app, format!("{RENEW_LEASE}; {}", report("0.1.9", Health::Working))).await;
+        run_relay(&app, format!("{RENEW_LEASE}; {}", report("0.2.0", Health::Working))).await;
 
     assert!(app.run(&["migrate"]).contains("installed functions"));
 

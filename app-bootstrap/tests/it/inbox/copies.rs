@@ -315,7 +315,7 @@ async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
 }
 
 /// A killed consumer stays in its group until its session expires. Its replacement must not mistake
-/// it, or a member of an earlier release, for a consumer of another database.
+/// it, or a member of another program, for a consumer of another database.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let app = TestApp::ready().await;
@@ -323,20 +323,20 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let store = PostgresStore::new(app.url.parse().unwrap(), 1);
     let id = store.store_id().await.unwrap();
 
-    // A member of an earlier release, whose client id has no rank.
-    let earlier_release: BaseConsumer = ClientConfig::new()
+    // A member of another program, whose client id has no rank.
+    let unranked: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", &app.brokers)
         .set("group.id", format!("{}.billing.{id}", app.topic))
         .set("client.id", "countersign")
         .set("partition.assignment.strategy", "cooperative-sticky")
         .create()
         .unwrap();
-    earlier_release.subscribe(&[&app.topic]).unwrap();
+    unranked.subscribe(&[&app.topic]).unwrap();
 
     let await_owned_partitions = async |partitions| {
         eventually("the group has rebalanced", async || {
-            drop(earlier_release.poll(Duration::ZERO));
-            (earlier_release.assignment().unwrap().count() == partitions).then_some(())
+            drop(unranked.poll(Duration::ZERO));
+            (unranked.assignment().unwrap().count() == partitions).then_some(())
         })
         .await;
     };

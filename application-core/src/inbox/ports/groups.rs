@@ -96,8 +96,7 @@ pub enum GroupRole {
     Member(i64),
 }
 
-/// A member of a group. Those of earlier releases and of other programs carry no rank, and are
-/// ignored.
+/// A member of a group. Those of other programs carry no rank, and are ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RankedMember {
     /// The rank of its database.

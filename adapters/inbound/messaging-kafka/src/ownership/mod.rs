@@ -288,15 +288,6 @@ impl Ownership<'_> {
             members,
             role: GroupRole::Member(admission.rank),
         };
-        if self.store.check_group(check).await.ok()? != Some(admission.rank) {
-            return Some(true);
-        }
-
-        // A process of release 0.1.8 names the group after its own URL, and so can change the
-        // subscription's group. This member must follow, or both groups would deliver.
-        let Some(default) = &self.kafka.default_group else {
-            return Some(false);
-        };
-        Some(self.store.default_group(default).await.ok()? != admission.group)
+        Some(self.store.check_group(check).await.ok()? != Some(admission.rank))
     }
 }

@@ -1,4 +1,4 @@
--- Raises CS001 if a relay of 0.1.8 or older is running and migration 69, which drops what it needs, is still to come.
+-- Raises CS001 if a relay of 0.1.9 or older is running and migration 78, which drops what it needs, is still to come.
 --
 -- An unexpired lease may belong to a relay that was killed, or come from a dump, so only a new sign of life counts.
 -- A relay renews its lease every second. While it cannot reach its broker it has none, and reports every five seconds.
@@ -14,7 +14,7 @@ DECLARE
     previous_signs  text[];
     running_relays  text;
 BEGIN
-    IF applied_version >= 69 OR to_regclass('countersign.outbox_worker') IS NULL THEN
+    IF applied_version >= 78 OR to_regclass('countersign.outbox_worker') IS NULL THEN
         RETURN;
     END IF;
 
@@ -32,7 +32,7 @@ BEGIN
                    greatest(w.lease_until, CASE WHEN p.blocked THEN p.reported_at + patience END) AS alive_until
               FROM countersign.outbox_worker w FULL JOIN report p USING (token)
              -- 0.1.0 and 0.1.1 report no version, and store no lease duration.
-             WHERE coalesce(p.version ~ '^0[.]1[.][0-8]$', to_jsonb(w) ->> 'lease_duration' IS NULL)
+             WHERE coalesce(p.version ~ '^0[.]1[.]', to_jsonb(w) ->> 'lease_duration' IS NULL)
         )
         -- A relay is running if its sign is new since the last round. In the first round the comparison is null. Above
         -- READ COMMITTED no renewal would become visible, so an unexpired lease has to be enough.
@@ -42,8 +42,8 @@ BEGIN
           FROM relay, concat(name, alive_until) AS sign WHERE alive_until > clock_timestamp();
 
         IF running_relays IS NOT NULL THEN
-            RAISE EXCEPTION 'cannot migrate while a relay of 0.1.8 or older is running: %. Stop all relays, consumers '
-                            'and session hosts of those versions first, or upgrade them to 0.1.9', running_relays
+            RAISE EXCEPTION 'cannot migrate while a relay of 0.1.9 or older is running: %. Stop all relays, consumers '
+                            'and session hosts of those versions first, or upgrade them to 0.2.0', running_relays
                 USING ERRCODE = 'CS001';
         END IF;
         EXIT WHEN signs IS NULL OR clock_timestamp() > deadline;

@@ -3,39 +3,37 @@
 If an event is rejected, the transaction cannot commit, even if the caller ignores the error.
 """
 
-import json
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import fields, is_dataclass
-from datetime import date, datetime, time
-from decimal import Decimal
-from enum import Enum
+from datetime import datetime
 from os import PathLike
 from typing import Any, ClassVar, Protocol, TypedDict, Unpack, cast
 from uuid import UUID
 
-from ._contracts import ContractMismatch, check_published, check_published_async, contract_text, contracts_directory
+from ._contracts import ContractMismatch, check_published, check_published_async, load_schemas
 from ._event import Event, InboxError, MalformedEvent
 from ._event_type import EventType
 from ._failures import is_permanent_failure
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
+from ._handler_check import HandlerMismatch, external, unchecked
 from ._handlers import AsyncHandlers, Handlers, InvalidPayload, MissingHandler
 from ._hints import (
     NOT_JSON, OTHER_RULE, UNDECLARED_RULES, Hint, payload_hint, unknown_contract_hint, unknown_option_finding, with_note,
 )
 from ._inbox import IdentityCollision, Inbox, TooOld
-from ._lost_numbers import reject_lost_numbers
 from ._metadata import inherited_options, request_id, trace_context
 from ._misuse import TransactionWarning
+from ._payload_writer import _plain as _plain, _pydantic_json as _pydantic_json, _to_json as _to_json
 from ._record_metadata import RecordMetadata
-from ._schema import Schema
+from ._side_writes import WriteOutsideTransaction, side_writes
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, server_hint, sqlstate, to_boolean
 
 __all__ = [
     "AlreadyInTransaction", "AsyncHandle", "AsyncHandlers", "ContractMismatch", "Event", "EventType", "Handle",
-    "Handlers", "Id", "IdentityCollision", "Inbox", "InboxError", "InvalidPayload", "MalformedEvent", "MissingHandler",
-    "NewEvent", "Options", "Outbox", "Payload", "RecordMetadata", "Refused", "TooOld", "TransactionAborted",
-    "TransactionEnded", "TransactionWarning", "is_permanent_failure", "sqlstate",
+    "HandlerMismatch", "Handlers", "Id", "IdentityCollision", "Inbox", "InboxError", "InvalidPayload", "MalformedEvent",
+    "MissingHandler", "NewEvent", "Options", "Outbox", "Payload", "RecordMetadata", "Refused", "TooOld",
+    "TransactionAborted", "TransactionEnded", "TransactionWarning", "WriteOutsideTransaction", "external",
+    "is_permanent_failure", "side_writes", "sqlstate", "unchecked",
 ]
 
 # The parameters of `countersign.append`, in order.
@@ -133,18 +131,10 @@ class Outbox:
     """
 
     def __init__(self, contracts: str | PathLike[str], *, newest_version: bool = False) -> None:
-        self._schemas: dict[str, Schema] = {}
+        self._schemas = load_schemas(contracts)
         self._default_versions: dict[str, int] = {}
-        for file in contracts_directory(contracts).iterdir():
-            if not file.name.endswith(".schema.json"):
-                continue
-            text = contract_text(file)
-            try:
-                schema = Schema(text)
-            except ValueError as error:
-                raise ValueError(f"{file}: {error}") from error
-            self._schemas[file.name.removesuffix(".schema.json")] = schema
-            if newest_version and (name := re.fullmatch(r"(.+)\.v([0-9]+)\.schema\.json", file.name)):
+        for stem in self._schemas if newest_version else ():
+            if name := re.fullmatch(r"(.+)\.v([0-9]+)", stem):
                 self._default_versions[name[1]] = max(int(name[2]), self._default_versions.get(name[1], 1))
 
     def check_contracts(self, connection: Handle) -> None:
@@ -371,44 +361,6 @@ def _resolved(contract: str | EventType[Any], options: Options) -> Options:
 def _text(value: Id | None) -> Id | None:
     """An id as a string, which asyncpg requires. The driver accepts or rejects any other type."""
     return str(value) if type(value) is int or isinstance(value, UUID) else value
-
-
-def _pydantic_json(value: Any) -> str | None:
-    """The JSON of a Pydantic model or dataclass. It uses aliases, as Pydantic's schemas do."""
-    if hasattr(type(value), "model_dump_json"):
-        text = str(value.model_dump_json(by_alias=True))
-    elif hasattr(type(value), "__pydantic_serializer__"):
-        text = str(value.__pydantic_serializer__.to_json(value, by_alias=True), "utf-8")
-    else:
-        return None
-
-    reject_lost_numbers(value, text)
-    return text
-
-
-def _plain(value: object) -> object:
-    """Stand-ins for what JSON has no type for; a decimal keeps its digits."""
-    if isinstance(value, Decimal):
-        return format(value, "f")  # never 0E-8
-    if isinstance(value, UUID):
-        return str(value)
-    if isinstance(value, (date, time)):
-        return value.isoformat()
-    if isinstance(value, Enum):
-        return value.value
-    if isinstance(value, (set, frozenset)):
-        return list(value)
-
-    if isinstance(value, Mapping):
-        return dict(value)
-    if text := _pydantic_json(value):
-        return json.loads(text)
-    if is_dataclass(value):
-        return {field.name: getattr(value, field.name) for field in fields(value)}
-    raise TypeError(f"{type(value).__name__} is not JSON serializable")
-
-
-_to_json = json.JSONEncoder(default=_plain, ensure_ascii=False, separators=(",", ":")).encode
 
 
 def _told(error: BaseException, contract: str | EventType[Any]) -> Exception | None:

@@ -11,8 +11,9 @@ from typing import Any
 from ._guard import AlreadyInTransaction, run_guarded, run_guarded_async
 from ._hints import MISSING_DIRECTORY, with_note
 from ._schema import Schema
-from ._transactions import UNEXPECTED, AsyncHandle, Handle, Prepare, run, run_async
+from ._transactions import UNEXPECTED, AsyncHandle, Handle, run, run_async
 
+_CHECK = "SELECT countersign.check_contracts(%s::text::json)"
 _MAX_DEPTH = 6
 _NO_CONTRACTS = (
     "the outbox has no contracts, so every append would fail; check that your build includes the contracts directory")
@@ -35,6 +36,19 @@ def contract_text(file: Path) -> str:
         return file.read_bytes().decode("utf-8-sig")
     except UnicodeDecodeError:
         raise ValueError(f"{file}: not valid UTF-8; save the file as UTF-8") from None
+
+
+def load_schemas(root: str | PathLike[str]) -> dict[str, Schema]:
+    """The schemas of a contracts directory, by names such as `shop.order.placed.v1`."""
+    schemas = {}
+    for file in contracts_directory(root).iterdir():
+        if file.name.endswith(".schema.json"):
+            text = contract_text(file)
+            try:
+                schemas[file.name.removesuffix(".schema.json")] = Schema(text)
+            except ValueError as error:
+                raise ValueError(f"{file}: {error}") from error
+    return schemas
 
 
 def contracts_directory(root: str | PathLike[str]) -> Path:
@@ -63,25 +77,33 @@ def _search(directory: Path, depth: int) -> Iterator[Path]:
 
 
 def check_published(connection: Handle, schemas: Mapping[str, Schema]) -> None:
-    """Raises `ContractMismatch`. It begins a transaction unless the connection has one."""
-    def check() -> bool:
-        return _require_match(run(connection, _statement(schemas), lambda _: None))
-
-    with suppress(AlreadyInTransaction), _closing_new_connection(connection):
-        run_guarded(connection, check)
-        return
-    check()
+    """Raises `ContractMismatch`."""
+    _require_match(read_value(connection, _CHECK, [_hashes(schemas)]))
 
 
 async def check_published_async(connection: AsyncHandle, schemas: Mapping[str, Schema]) -> None:
     """`check_published` for asynchronous handles."""
-    async def check() -> bool:
-        return _require_match(await run_async(connection, _statement(schemas), lambda _: None))
+    _require_match(await read_value_async(connection, _CHECK, [_hashes(schemas)]))
+
+
+def read_value(connection: Handle, sql: str, parameters: list[Any]) -> Any:
+    """Returns a statement's single value. It begins a transaction unless the connection has one."""
+    def read() -> Any:
+        return run(connection, lambda: (sql, parameters), lambda _: None)
+
+    with suppress(AlreadyInTransaction), _closing_new_connection(connection):
+        return run_guarded(connection, read)
+    return read()
+
+
+async def read_value_async(connection: AsyncHandle, sql: str, parameters: list[Any]) -> Any:
+    """`read_value` for asynchronous handles."""
+    async def read() -> Any:
+        return await run_async(connection, lambda: (sql, parameters), lambda _: None)
 
     with suppress(AlreadyInTransaction):
-        await run_guarded_async(connection, check)
-        return
-    await check()
+        return await run_guarded_async(connection, read)
+    return await read()
 
 
 @contextmanager
@@ -96,16 +118,14 @@ def _closing_new_connection(handle: Any) -> Iterator[None]:
             handle.close()
 
 
-def _statement(schemas: Mapping[str, Schema]) -> Prepare:
+def _hashes(schemas: Mapping[str, Schema]) -> str:
     if not schemas:
         raise ContractMismatch([_NO_CONTRACTS])
-    hashes = json.dumps({name: schema.sha256 for name, schema in schemas.items()})
-    return lambda: ("SELECT countersign.check_contracts(%s::text::json)", [hashes])
+    return json.dumps({name: schema.sha256 for name, schema in schemas.items()})
 
 
-def _require_match(findings: object) -> bool:
+def _require_match(findings: object) -> None:
     if not isinstance(findings, str):
         raise TypeError(UNEXPECTED)
     if findings:
         raise ContractMismatch(findings.split("\n"))
-    return True

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from ._models import is_model
+from ._annotations import is_model
 
 # A type parameter would be inferred as covariant, and `append` would then accept the payload of another event type.
 _Model = TypeVar("_Model")
@@ -11,7 +11,7 @@ _Model = TypeVar("_Model")
 
 @dataclass(frozen=True)
 class EventType(Generic[_Model]):  # noqa: UP046
-    """A contract version and the Pydantic model or dataclass of its payload.
+    """A contract version and the model of its payload: a dataclass, a Pydantic model, a `TypedDict` or the like.
 
     Pass it to `Outbox.append` in place of the contract's name, and use it as a key in a mapping of handlers.
     """
@@ -22,6 +22,8 @@ class EventType(Generic[_Model]):  # noqa: UP046
 
     def __post_init__(self) -> None:
         if not isinstance(self.contract, str) or not is_model(self.model):
-            raise TypeError("an event type takes a contract's name, then a Pydantic 2 model class or a dataclass")
+            raise TypeError(
+                "an event type takes a contract's name, then a class: a dataclass, a Pydantic 2 model, a TypedDict or"
+                " a NamedTuple")
         if type(self.version) is not int or self.version < 1:
             raise TypeError(f"{self.contract}: the version of an event type must be a positive integer")

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from copy import copy
 from inspect import iscoroutinefunction
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from ._savepoints import watch_django, watch_session
 from ._transactions import _adapt, _is, _is_psycopg, _require_postgresql, sqlstate
@@ -81,20 +81,20 @@ def pin_session(handle: Any) -> Any:
     return handle
 
 
-def run_guarded(handle: Any, body: Callable[[], bool], steps: Steps = _NO_STEPS) -> bool:
+def run_guarded[R](handle: Any, body: Callable[[], R], steps: Steps = _NO_STEPS) -> R:
     """Runs `body` in a new transaction, and returns its result only if that transaction has committed."""
     with _explain_failure(), _transaction(handle, steps):
         return body()
 
 
-async def run_guarded_async(handle: Any, body: Callable[[], Awaitable[bool]], steps: Steps = _NO_STEPS) -> bool:
+async def run_guarded_async[R](handle: Any, body: Callable[[], Awaitable[R]], steps: Steps = _NO_STEPS) -> R:
     """`run_guarded` for asynchronous handles."""
     if _is(handle, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         handle = handle()
     if _is(handle, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection"):
         from sqlalchemy.util import await_only
 
-        return bool(await handle.run_sync(run_guarded, lambda: await_only(body()), steps))
+        return cast(R, await handle.run_sync(run_guarded, lambda: await_only(body()), steps))
 
     if hasattr(handle, "is_in_transaction"):
         transaction = _asyncpg(handle, steps)

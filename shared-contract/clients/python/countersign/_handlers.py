@@ -69,7 +69,7 @@ class HandlerSet[Connection, Result]:
 
 def _typed(event: Event, model: type) -> Event:
     try:
-        return replace(event, payload=parse_payload(model, event.payload))
+        return replace(event, payload=parse_payload(model, event.payload, event.content))
     except Mismatch as mismatch:
         findings = str(mismatch)
 

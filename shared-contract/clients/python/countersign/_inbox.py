@@ -6,13 +6,17 @@ import threading
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
+from ._contracts import read_value, read_value_async
 from ._event import Event, InboxError, MalformedEvent
 from ._fence import fenced
 from ._guard import pin_session, run_guarded, run_guarded_async
+from ._handler_check import Contracts, HandlerCheck
 from ._handlers import AsyncHandlers, Handlers, HandlerSet
 from ._returned_work import finish, finish_async
+from ._side_writes import rejecting_side_writes, rejecting_side_writes_async
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate, to_boolean
 from ._worker import AsyncWorker, ThreadWorker
 
@@ -35,6 +39,27 @@ class Inbox:
         self._consumer = consumer
         self._retention = retention
 
+    def check_handlers[H: Handle](
+        self, connection: H, handler: Callable[[H, Event], object] | Handlers[H], contracts: Contracts | None = None,
+    ) -> None:
+        """Raises `HandlerMismatch` if a handler's contract is unknown, or if its model would read wrong values.
+
+        Call it once at startup, with the handlers of `handle`. The known contracts are the published ones and those in
+        `contracts`, which is an `Outbox` or a directory. Without any, it checks only the models.
+        """
+        check = HandlerCheck(handler, contracts)
+        check.read_published(partial(read_value, connection))
+        check.finish(requires_contracts=True)
+
+    async def check_handlers_async[H: AsyncHandle](
+        self, connection: H, handler: Callable[[H, Event], Awaitable[object]] | AsyncHandlers[H],
+        contracts: Contracts | None = None,
+    ) -> None:
+        """`check_handlers` on the connections of `handle_async`."""
+        check = HandlerCheck(handler, contracts)
+        await check.read_published_async(partial(read_value_async, connection))
+        check.finish(requires_contracts=True)
+
     def handle[H: Handle](
         self, connection: H, event: Event, handler: Callable[[H, Event], object] | Handlers[H],
     ) -> bool:
@@ -44,7 +69,7 @@ class Inbox:
 
         Acknowledge the event only after this returns: True if it was applied now, and False for a duplicate or for a
         Kafka record whose contract is not in the mapping. Raises the handler's own error, an `InboxError`,
-        `MissingHandler`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
+        `MissingHandler`, `AlreadyInTransaction`, `TransactionEnded`, `TransactionAborted` or `WriteOutsideTransaction`.
         """
         if isinstance(handler, Mapping):
             handler = HandlerSet(handler)
@@ -54,7 +79,8 @@ class Inbox:
 
         def apply() -> bool:
             if is_new := self.receive(connection, event):
-                finish(connection, handler(connection, event))
+                with rejecting_side_writes(connection):
+                    finish(connection, handler(connection, event))
             return is_new
 
         return run_guarded(connection, apply)
@@ -72,7 +98,7 @@ class Inbox:
 
         async def apply() -> bool:
             if is_new := await self.receive_async(connection, event):
-                async with fenced(connection) as argument:
+                async with fenced(connection) as argument, rejecting_side_writes_async(connection):
                     await finish_async(argument, await handler(argument, event))
             return is_new
 
@@ -89,7 +115,8 @@ class Inbox:
         a `sessionmaker` do. The connection and `handler` are as for `handle`.
 
         It returns once `stop` is set and each running handler has ended or passed its deadline. It logs database errors
-        and tries again, but raises if the database lacks the schema or its user lacks the role.
+        and tries again, but raises if the database lacks the schema or its user lacks the role. It first checks the
+        models as `check_handlers` does, but accepts a contract that is not yet published.
         """
         ThreadWorker(self._consumer, connect, handler, concurrency).run(stop or threading.Event())
 

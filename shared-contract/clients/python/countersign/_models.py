@@ -1,162 +1,179 @@
-"""Turns parsed JSON into a Pydantic model or a dataclass. An error names fields and types, and never a value."""
+"""Turns parsed JSON into a model. An error names fields and types, and never a value."""
 
 import json
-from collections import abc
 from contextlib import suppress
-from dataclasses import MISSING, fields, is_dataclass
-from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from functools import cache
 from types import NoneType
-from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
-from uuid import UUID
+from typing import Any
 
-from ._event import rfc_3339_time
+from ._annotations import shape_of
 from ._hints import field_name
+from ._scalars import Number, is_rounded, require, to_choice, to_scalar, without_exact_numbers
+from ._shape import Form, Shape
+from ._unions import Ranking
 
 _MAX_FINDINGS = 20
-_ARRAYS = {list: list, abc.Sequence: list, tuple: tuple, set: set, abc.Set: set, frozenset: frozenset}
-# For each scalar type, the JSON types that it accepts and its conversion.
-_SCALARS: dict[Any, tuple[tuple[type, ...], abc.Callable[[Any], object]]] = {
-    NoneType: ((NoneType,), lambda value: value),
-    bool: ((bool,), bool),
-    str: ((str,), str),
-    int: ((int,), int),
-    float: ((int, float), float),
-    Decimal: ((str, int, float), lambda value: _finite(Decimal(str(value)))),
-    UUID: ((str,), UUID),
-    datetime: ((str,), lambda text: rfc_3339_time(text) or datetime.fromisoformat(text)),
-    date: ((str,), date.fromisoformat),
-    time: ((str,), time.fromisoformat),
-}
-
-_type_hints = cache(get_type_hints)
 
 
 class Mismatch(Exception):
     """The payload does not fit the model."""
 
 
-def is_model(model: object) -> bool:
-    """Whether `parse_payload` takes the class."""
-    return isinstance(model, type) and (_is_pydantic(model) or is_dataclass(model))
+class _Unreadable(TypeError):
+    """The model has a type that JSON cannot fill."""
 
 
-def parse_payload(model: type, payload: object) -> Any:
-    """An instance of the model. Raises `Mismatch`, or `TypeError` for a field's type that JSON cannot fill."""
+def parse_payload(model: Any, payload: object, content: bytes = b"") -> Any:
+    """An instance of the model. Raises `Mismatch`, or `TypeError` for a field's type that JSON cannot fill.
+
+    If `content` is the record or request that the payload came from, numbers are read from its digits.
+    """
     try:
-        return _parse(model, payload, "payload")
+        return _Reader().read(shape_of(model), _with_exact_numbers(payload, content), "payload")
     except RecursionError:
         raise Mismatch("payload: is nested too deeply") from None
 
 
-def _parse(annotation: Any, value: Any, path: str) -> Any:
-    kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
-    if kind in (Any, object):
-        return value
-    if kind is Union:
-        return _parse_union(arguments, value, path)
-    if _is_pydantic(kind):
-        return _parse_pydantic(kind, value, path)
-    # A `NewType`, or the alias of a `type` statement.
-    if aliased := getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None):
-        return _parse(aliased, value, path)
-
-    # JSON Schema counts 2.0 as an integer.
-    if kind is int and isinstance(value, float) and value.is_integer():
-        value = int(value)
-
-    with suppress(ValueError, ArithmeticError):  # their messages may quote the value
-        return _construct(kind, arguments, value, path)
-    raise Mismatch(f"{path}: expected {getattr(kind, '__name__', kind)}")
+def _with_exact_numbers(payload: object, content: bytes) -> object:
+    """The application may have built or changed the payload, so only an equal part of the content replaces it."""
+    with suppress(ValueError, ArithmeticError, TypeError, RecursionError):
+        document = json.loads(content, parse_float=Number)
+        members = [document.get("payload"), document.get("data")] if isinstance(document, dict) else []
+        text = repr(payload)  # `==` would take True for 1
+        return next((part for part in (*members, document) if repr(part) == text), payload)
+    return payload
 
 
-def _construct(kind: Any, arguments: tuple[Any, ...], value: Any, path: str) -> Any:
-    """Raises `ValueError` if the value itself does not fit, and `Mismatch` if one of its members does not."""
-    if kind in _SCALARS:
-        json_types, convert = _SCALARS[kind]
-        _require(type(value) in json_types)
-        return convert(value)
-    if kind is Literal:
-        choices = [(type(choice), choice) for choice in (getattr(choice, "value", choice) for choice in arguments)]
-        return arguments[choices.index((type(value), value))]
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        return kind(value)
+class _Reader:
+    """Reads one payload."""
 
-    if kind in _ARRAYS:
-        _require(isinstance(value, list))
-        is_fixed = kind is tuple and arguments and arguments[-1] is not ...
-        types = arguments if is_fixed else (arguments[:1] or (Any,)) * len(value)
-        items = enumerate(zip(types, value, strict=True))
-        return _ARRAYS[kind](_parse(annotation, item, f"{path}/{index}") for index, (annotation, item) in items)
-    if kind in (dict, abc.Mapping):
-        _require(isinstance(value, dict))
-        key_type, member_type = arguments or (Any, Any)
-        place = f"{path}/*"
-        return {
-            _parse(key_type, int(key) if key_type is int else key, place): _parse(member_type, member, place)
-            for key, member in value.items()}
-    if is_model(kind):
-        _require(isinstance(value, dict))
-        return kind(**_dataclass_arguments(kind, value, path))
+    def __init__(self) -> None:
+        self._ranking = Ranking()
 
-    raise TypeError(f"{path} has the type {kind!r}, which cannot be read from JSON; change it, or use a Pydantic model")
+    def read(self, shape: Shape, value: Any, path: str) -> Any:
+        match shape.form:
+            case Form.ANY:
+                return without_exact_numbers(value)
+            case Form.UNION:
+                return self._union(shape, value, path)
+            case Form.PYDANTIC:
+                return _validate(shape.kind, json.dumps(self._for_pydantic(shape, value)), path)
+            case Form.UNREADABLE:
+                raise _Unreadable(
+                    f"{path} has the type {shape.kind!r}, which cannot be read from JSON;"
+                    " change it, or use a Pydantic model")
 
+        with suppress(ValueError, ArithmeticError):  # their messages may quote the value
+            return self._construct(shape, value, path)
+        raise Mismatch(f"{path}: expected {shape.name}")
 
-def _dataclass_arguments(model: Any, value: dict[str, Any], path: str) -> dict[str, Any]:
-    """It ignores unknown members, so that a producer can add a field first."""
-    arguments = {}
-    for field in fields(model):
-        if field.init and field.name in value:
-            arguments[field.name] = _parse(_type_hints(model)[field.name], value[field.name], f"{path}/{field.name}")
-        elif field.init and field.default is MISSING and field.default_factory is MISSING:
-            raise Mismatch(f"{path}/{field.name}: missing")
-    return arguments
+    def _construct(self, shape: Shape, value: Any, path: str) -> Any:
+        """Raises `ValueError` if the value itself does not fit, and `Mismatch` if one of its members does not."""
+        match shape.form, value:
+            case Form.SCALAR, _:
+                return to_scalar(shape.kind, value)
+            case Form.CHOICE, _:
+                return _choose(shape, value)
+            case Form.ARRAY | Form.TUPLE, list():
+                parts = shape.parts * len(value) if shape.form is Form.ARRAY else shape.parts
+                elements = enumerate(zip(parts, value, strict=True))
+                return shape.kind(self.read(part, element, f"{path}/{index}") for index, (part, element) in elements)
+            case Form.MAP, dict():
+                (keys, members), place = shape.parts, f"{path}/*"
+                return shape.kind({
+                    self._key(keys, key, place): self.read(members, member, place) for key, member in value.items()})
+            case Form.RECORD, dict():
+                return self._record(shape, value, path)
+            case Form.RECORD, list() if issubclass(shape.kind, tuple):
+                require(len(value) <= len(shape.members))
+                return self._record(shape, dict(zip(shape.kind._fields, value, strict=False)), path)
+        raise ValueError
 
-
-def _parse_union(alternatives: tuple[Any, ...], value: Any, path: str) -> Any:
-    if value is None and NoneType in alternatives:
-        return None
-    candidates = [alternative for alternative in alternatives if alternative is not NoneType]
-    if len(candidates) == 1:
-        return _parse(candidates[0], value, path)
-
-    def known_members(candidate: Any) -> int:
-        names = getattr(candidate, "__dataclass_fields__", None) or getattr(candidate, "model_fields", ())
-        return sum(name in value for name in names) if isinstance(value, dict) else 0
-
-    # A model with fewer fields would fit too, and drop the other members.
-    for candidate in sorted(candidates, key=known_members, reverse=True):
+    def _key(self, shape: Shape, key: str, path: str) -> Any:
+        """JSON writes a key that is a number, a boolean or None as text."""
         with suppress(Mismatch):
-            return _parse(candidate, value, path)
-    raise Mismatch(f"{path}: matches no type of the union")
+            return self.read(shape, key, path)
+
+        for parse in (int, lambda text: json.loads(text, parse_float=Number)):
+            with suppress(ValueError):
+                return self.read(shape, parse(key), path)
+        return self.read(shape, key, path)
+
+    def _record(self, shape: Shape, value: dict[str, Any], path: str) -> Any:
+        """It ignores unknown members, so that a producer can add a field first."""
+        arguments, stored = {}, {}
+        for member in shape.members:
+            place = f"{path}/{member.name}"
+            if member.name in value and member.is_init:
+                arguments[member.name] = self.read(member.shape, value[member.name], place)
+            elif member.name in value:
+                with suppress(_Unreadable):  # the model computes such a field itself
+                    stored[member.name] = self.read(member.shape, value[member.name], place)
+            elif member.is_required:
+                raise Mismatch(f"{place}: missing")
+
+        record = shape.kind(**arguments)
+        for name, member_value in stored.items():
+            with suppress(AttributeError):  # a property without a setter
+                object.__setattr__(record, name, member_value)
+        return record
+
+    def _union(self, union: Shape, value: Any, path: str) -> Any:
+        alternatives = list(union.alternatives())
+        candidates = [alternative for alternative in alternatives if alternative.kind is not NoneType]
+        if value is None and len(candidates) < len(alternatives):
+            return None
+        if len(candidates) == 1:
+            return self.read(candidates[0], value, path)
+
+        for candidate in self._ranking.best_first(candidates, value):
+            with suppress(Mismatch):
+                return self.read(candidate, value, path)
+        raise Mismatch(f"{path}: matches no type of the union")
+
+    def _for_pydantic(self, shape: Shape, value: Any) -> Any:
+        """Pydantic rounds a fraction to a double first. This rewrites such numbers where the field can be exact."""
+        match shape.form, value:
+            case Form.SCALAR, Number() if shape.kind is Decimal and is_rounded(value):
+                return str(value.exact)
+            case Form.SCALAR, Number() if shape.kind is int:
+                with suppress(ValueError):
+                    return to_scalar(int, value)
+            case Form.UNION | Form.PYDANTIC | Form.CONVERTED, Number() | list() | dict() if shape.parts:
+                parts = self._ranking.best_first(shape.parts, value) if len(shape.parts) > 1 else shape.parts
+                return self._for_pydantic(parts[0], value)
+            case Form.ARRAY, list():
+                return [self._for_pydantic(shape.parts[0], element) for element in value]
+            case Form.TUPLE, list() if len(value) == len(shape.parts):
+                return list(map(self._for_pydantic, shape.parts, value, strict=True))
+            case Form.MAP, dict():
+                return {key: self._for_pydantic(shape.parts[1], member) for key, member in value.items()}
+            case Form.RECORD, dict():
+                return value | {
+                    name: self._for_pydantic(member.shape, value[name])
+                    for member in shape.members for name in member.reads if name in value}
+        return value
 
 
-def _parse_pydantic(model: Any, value: object, path: str) -> Any:
+def _choose(shape: Shape, value: object) -> Any:
+    """An enum also has flags in combination, and its `_missing_` hook."""
+    if isinstance(shape.kind, type) and issubclass(shape.kind, Enum):
+        with suppress(ValueError):
+            return shape.kind(without_exact_numbers(value))
+    return to_choice(shape.choices, value)
+
+
+def _validate(model: Any, text: str, path: str) -> Any:
     from pydantic import ValidationError
 
     # Only in JSON mode does a strict model accept a string for a time or a UUID.
     validate = getattr(model, "model_validate_json", None) or model.__pydantic_validator__.validate_json
     try:
-        return validate(json.dumps(value))
+        return validate(text)
     except ValidationError as error:
         findings = []
         for finding in error.errors()[:_MAX_FINDINGS]:
             steps = [str(step) if isinstance(step, int) else field_name(step) for step in finding["loc"]]
             findings.append(f"{'/'.join([path, *steps])}: {finding['type']}")
         raise Mismatch(", ".join(findings)) from None
-
-
-def _is_pydantic(model: object) -> bool:
-    return hasattr(model, "__pydantic_validator__")
-
-
-def _finite(number: Decimal) -> Decimal:
-    _require(number.is_finite())
-    return number
-
-
-def _require(fits: bool) -> None:
-    if not fits:
-        raise ValueError

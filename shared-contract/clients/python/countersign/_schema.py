@@ -26,7 +26,7 @@ class Schema:
     """A contract's schema. Thread-safe."""
 
     def __init__(self, source: str) -> None:
-        self._source = source
+        self.source = source
         self._validator = jsonschema_rs.JsonTextValidator(source, draft=jsonschema_rs.Draft202012, **_OPTIONS)
         self.sha256 = json_sha256(json.loads(source, parse_int=float))
 
@@ -44,7 +44,7 @@ class Schema:
 
     @cached_property
     def _metered(self) -> MeteredValidator | None:
-        document = json.loads(self._source)
+        document = json.loads(self.source)
         return MeteredValidator(document, _OPTIONS) if needs_metering(document) else None
 
     def _errors(self, text: str) -> Iterable[jsonschema_rs.ValidationError]:
@@ -80,4 +80,4 @@ class Schema:
     def _step(self, name: str) -> str:
         """One step of a JSON Pointer. Map keys can be payload data, so all but identifiers and declared names are *."""
         identifier = re.fullmatch(r"[A-Za-z0-9_$/-]{0,64}", name) and sum(map(str.isdigit, name)) <= 6
-        return name.replace("~", "~0").replace("/", "~1") if identifier or f'"{name}"' in self._source else "*"
+        return name.replace("~", "~0").replace("/", "~1") if identifier or f'"{name}"' in self.source else "*"

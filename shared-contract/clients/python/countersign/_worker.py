@@ -21,9 +21,11 @@ from ._event import Event
 from ._failures import is_permanent_failure
 from ._fence import fenced
 from ._guard import Steps, pin_session, run_guarded, run_guarded_async
+from ._handler_check import HandlerCheck
 from ._handlers import HandlerSet
 from ._hints import setup_hint, with_note
 from ._returned_work import finish, finish_async
+from ._side_writes import rejecting_side_writes, rejecting_side_writes_async
 from ._transactions import sqlstate
 
 _CLAIM = "SELECT token::text, seconds, body FROM countersign.claim_requests(%s::text, %s::text[], %s::integer)"
@@ -93,6 +95,7 @@ class _Worker:
             raise TypeError("expected a handler, or a mapping from event types and contract names to handlers")
 
         self._contracts = sorted(self._handler.contracts) if isinstance(self._handler, HandlerSet) else ["*"]
+        self._check = HandlerCheck(handler)
         self._running: set[Any] = set()
         self._active_at = self._retry_at = time.monotonic()
         self._failures = 0
@@ -137,6 +140,9 @@ class ThreadWorker(_Worker):
         self._lock = threading.Lock()  # decides whether a request's thread or the watchdog returns its connection
 
     def run(self, stop: threading.Event) -> None:
+        self._check.read_published(lambda sql, parameters: self._fetch(sql, parameters)[0][0])
+        self._check.finish(requires_contracts=False)
+
         for target in [self._watch, *[self._work] * self._concurrency]:
             _start_thread(target)
 
@@ -187,7 +193,8 @@ class ThreadWorker(_Worker):
 
         def apply() -> bool:
             request.disconnect = disconnector(connection)
-            finish(connection, self._handler(connection, event))
+            with rejecting_side_writes(connection):
+                finish(connection, self._handler(connection, event))
             return True
 
         with ExitStack() as checkout:
@@ -222,6 +229,12 @@ class ThreadWorker(_Worker):
 
 class AsyncWorker(_Worker):
     async def run(self, stop: asyncio.Event) -> None:
+        async def fetch_value(sql: str, parameters: list[Any]) -> Any:
+            return (await self._fetch(sql, parameters))[0][0]
+
+        await self._check.read_published_async(fetch_value)
+        self._check.finish(requires_contracts=False)
+
         wake = asyncio.Event()
         try:
             while not stop.is_set():
@@ -272,7 +285,7 @@ class AsyncWorker(_Worker):
 
         async def apply() -> bool:
             request.disconnect = disconnector(connection)
-            async with fenced(connection) as argument:
+            async with fenced(connection) as argument, rejecting_side_writes_async(connection):
                 await finish_async(argument, await self._handler(argument, event))
             return True
 

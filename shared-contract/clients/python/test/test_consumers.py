@@ -26,9 +26,10 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from psycopg_pool import ConnectionPool
 from standardwebhooks import Webhook
 
-from countersign import Event, Inbox, MalformedEvent, Outbox, is_permanent_failure, sqlstate
+from countersign import Event, HandlerMismatch, Inbox, MalformedEvent, Outbox, is_permanent_failure, sqlstate
 
 from frameworks import wait_until
+from test_countersign import CONTRACTS
 
 BROKERS = {"bootstrap.servers": os.environ["COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"]}
 FORMATS = ["envelope", "payload", "cloudevents", "cloudevents-structured"]
@@ -66,7 +67,7 @@ def consume(
     pool: ConnectionPool, group: str, topics: list[str], dead_letter_topic: str, stop: threading.Event, apply: Handler,
 ) -> None:
     """The confluent-kafka recipe."""
-    inbox = Inbox("shipping")
+    inbox, contracts = Inbox("shipping"), CONTRACTS
 
     def process(message: Message, source: str) -> None:
         try:
@@ -87,6 +88,9 @@ def consume(
         if reports[0] is not None:
             raise KafkaException(reports[0])
         log.warning("dead-lettered %s: %s", source, reason)
+
+    with pool.connection() as connection:
+        inbox.check_handlers(connection, apply, contracts)
 
     producer = Producer({**BROKERS, "message.timeout.ms": 30_000})
     consumer = Consumer({**BROKERS, "group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"})
@@ -121,6 +125,13 @@ def consuming(url: str, group: str, topics: list[str], dead_letter_topic: str, a
         finally:
             stop.set()
             stopped.result()
+
+
+def test_a_misspelled_handler_stops_the_recipe_before_it_consumes(url: str) -> None:
+    stop = threading.Event()
+    stop.set()
+    with ConnectionPool(url, min_size=1) as pool, pytest.raises(HandlerMismatch, match="nearest is shop.order.placed"):
+        consume(pool, uuid4().hex, ["unused"], "unused", stop, {"shop.order.plcaed": ship})
 
 
 @pytest.fixture

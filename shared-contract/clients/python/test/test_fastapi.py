@@ -3,6 +3,8 @@
 import asyncio
 import os
 import subprocess
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from decimal import Decimal
 
@@ -29,7 +31,13 @@ ORDER_PLACED = EventType("shop.order.placed", OrderPlaced)
 
 
 def create_app(engine: AsyncEngine) -> FastAPI:
-    app, inbox = FastAPI(), Inbox("billing")
+    @asynccontextmanager
+    async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+        async with AsyncSession(engine) as session:
+            await inbox.check_handlers_async(session, {ORDER_PLACED: bill})
+        yield
+
+    app, inbox = FastAPI(lifespan=lifespan), Inbox("billing")
 
     async def bill(session: AsyncSession, event: Event[OrderPlaced]) -> None:
         values = {"order": event.aggregate_id, "total": event.payload.total}
@@ -60,8 +68,10 @@ def test_bills_the_largest_event_once(empty_url: str) -> None:
     body, headers = signed_webhook(SECRET, event)
 
     async def post(body: bytes, headers: dict[str, str]) -> int:
-        transport = ASGITransport(create_app(engine), raise_app_exceptions=False)
-        async with AsyncClient(transport=transport, base_url="http://localhost") as client:
+        app = create_app(engine)
+        transport = ASGITransport(app, raise_app_exceptions=False)
+        client = AsyncClient(transport=transport, base_url="http://localhost")
+        async with app.router.lifespan_context(app), client:
             return (await client.post("/events", content=body, headers=headers)).status_code
 
     async def main() -> None:

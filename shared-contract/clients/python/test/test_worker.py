@@ -50,7 +50,7 @@ class Script:
     waits: bool = False
 
 
-PLACED = EventType("shop.order.placed", Script)
+PLACED = EventType("shop.order.scripted", Script)
 
 
 class Worker:

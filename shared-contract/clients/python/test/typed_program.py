@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from datetime import datetime
 
-from countersign import Event, EventType, Handlers, Inbox, NewEvent, Outbox
+from countersign import Event, EventType, Handlers, Inbox, NewEvent, Outbox, external, unchecked
 
 
 @dataclass
@@ -57,3 +57,4 @@ def handle(inbox: Inbox, connection: Connection, event: Event) -> None:
     inbox.handle(connection, event, handlers)
     inbox.handle(connection, event, {PLACED: bill, PAID: ship})
     inbox.handle(connection, event, audit)
+    inbox.check_handlers(connection, {PLACED: unchecked(bill), "crm.customer.created": external(audit)}, Outbox("."))

@@ -20,11 +20,11 @@ interface DataSource {
 }
 
 interface TypeOrmTransactional {
-  getDataSourceByName(name: string): unknown;
+  getDataSourceByName(name: string): object | undefined;
   runInTransaction(body: () => Promise<void>, options: { connectionName: string }): Promise<void>;
 }
 
-interface TransactionHost {
+export interface TransactionHost {
   tx: Handle;
   isTransactionActive(): boolean;
   withTransaction(body: () => Promise<void>): Promise<void>;
@@ -38,12 +38,27 @@ interface NestjsCls {
 
 /** The managing library's way to run a transaction, if there is one. */
 export function ambientTransactions(database: object): Promise<Begin | undefined> {
-  // TypeORM's root EntityManager stands for its DataSource.
-  const { dataSource, connection, queryRunner } = database as { dataSource?: DataSource; connection?: DataSource; queryRunner?: object };
-  const source = "getRepository" in database && !queryRunner ? dataSource ?? connection ?? database : database;
-
+  const source = dataSourceOf(database)!;
   const name = (source as Partial<DataSource>)[TYPEORM_MARK];
   return name === undefined ? throughNestjsCls(source) : throughTypeOrmTransactional(source as DataSource, name);
+}
+
+/** TypeORM's root EntityManager stands for its DataSource. Any other object stands for itself. */
+export function dataSourceOf(database: object | undefined): object | undefined {
+  const { dataSource, connection, queryRunner } = (database ?? {}) as { dataSource?: DataSource; connection?: DataSource; queryRunner?: object };
+  return database && "getRepository" in database && !queryRunner ? dataSource ?? connection ?? database : database;
+}
+
+/** typeorm-transactional has no way to list its other data sources. */
+export async function defaultTransactionalDataSource(): Promise<object | undefined> {
+  return (await importOptional<TypeOrmTransactional>("typeorm-transactional"))?.getDataSourceByName("default");
+}
+
+/** Each connection of nestjs-cls, with the object that its `tx` is outside a transaction. */
+export async function nestjsClsHosts(): Promise<{ host: TransactionHost; root: object }[]> {
+  const library = await importOptional<NestjsCls>("@nestjs-cls/transactional");
+  const hosts = [...library?.TransactionHost._instanceMap?.values() ?? []];
+  return Promise.all(hosts.map((host) => host.withoutTransaction(() => Promise.resolve({ host, root: host.tx }))));
 }
 
 async function throughTypeOrmTransactional(source: DataSource, connectionName: string): Promise<Begin> {
@@ -60,9 +75,7 @@ async function throughTypeOrmTransactional(source: DataSource, connectionName: s
 }
 
 async function throughNestjsCls(source: object): Promise<Begin | undefined> {
-  const library = await importOptional<NestjsCls>("@nestjs-cls/transactional");
-  for (const host of library?.TransactionHost._instanceMap?.values() ?? []) {
-    const { root } = await host.withoutTransaction(() => Promise.resolve({ root: host.tx }));
+  for (const { host, root } of await nestjsClsHosts()) {
     if (root !== source && root !== (source as Partial<DataSource>).manager) {
       continue;
     }

@@ -7,6 +7,7 @@ import { runGuarded } from "./guard.js";
 import { AlreadyInTransaction } from "./handler-errors.js";
 import { evaluate, type Handle, transactionOf } from "./transactions.js";
 
+export const SCHEMA = ".schema.json";
 const MAX_DEPTH = 6;
 
 /** The database would reject appends. Each of the `findings` names a contract version, the cause and the fix. */
@@ -41,6 +42,12 @@ export function contractsDirectory(root: string): string {
     throw new Error(`several directories have contracts; pass one of them: ${found.join(", ")}`);
   }
   return found[0] ?? root;
+}
+
+/** The texts of a contracts directory's schemas, by names such as `shop.order.placed.v1`. */
+export function schemaTexts(directory: string): [name: string, text: string][] {
+  const files = contractFiles(directory).filter((file) => file.endsWith(SCHEMA));
+  return files.map((file) => [file.slice(0, -SCHEMA.length), contractText(join(directory, file))]);
 }
 
 /** The names of a contracts directory's files. */
@@ -78,15 +85,23 @@ function search(directory: string, depth: number): string[] {
     .flatMap((name) => search(join(directory, name), depth - 1));
 }
 
-/** Throws `ContractMismatch`. It begins a transaction unless `database` is one. */
+/** Throws `ContractMismatch`. */
 export async function checkPublished(database: object, hashes: Record<string, string>): Promise<void> {
   if (Object.keys(hashes).length === 0) {
     throw new ContractMismatch(["the outbox has no contracts, so every append would fail; check that your build includes the contracts directory"]);
   }
 
-  let findings = "";
+  const findings = await readValue(database, "countersign.check_contracts($1::text::json)", [JSON.stringify(hashes)]);
+  if (findings) {
+    throw new ContractMismatch(findings.split("\n"));
+  }
+}
+
+/** Returns an SQL expression's value as text. It begins a transaction unless `database` is one. */
+export async function readValue(database: object, expression: string, values: unknown[]): Promise<string> {
+  let value = "";
   const read = async (tx: Handle): Promise<boolean> => {
-    findings = await evaluate(transactionOf(tx), "countersign.check_contracts($1::text::json)", [JSON.stringify(hashes)]);
+    value = await evaluate(transactionOf(tx), expression, values);
     return false; // nothing was written
   };
 
@@ -98,8 +113,5 @@ export async function checkPublished(database: object, hashes: Record<string, st
     }
     await read(database as Handle);
   }
-
-  if (findings) {
-    throw new ContractMismatch(findings.split("\n"));
-  }
+  return value;
 }

@@ -13,8 +13,13 @@ export function recognizeAcrossCopies(type: { prototype: Error }, name: string):
   });
 }
 
+/** Returns the same value to every copy. */
+export function shared<Value>(name: string, create: () => Value): Value {
+  const globals = globalThis as Record<symbol, Value | undefined>;
+  return (globals[Symbol.for(`countersign.${name}`)] ??= create());
+}
+
 /** Returns the same set to every copy. */
 export function sharedSet(name: string): WeakSet<object> {
-  const globals = globalThis as Record<symbol, WeakSet<object> | undefined>;
-  return (globals[Symbol.for(`countersign.${name}`)] ??= new WeakSet());
+  return shared(name, () => new WeakSet());
 }

@@ -6,7 +6,7 @@
 
 import { join } from "node:path";
 import { types } from "node:util";
-import { checkPublished, contractFiles, contractsDirectory, contractText } from "./contracts.js";
+import { checkPublished, contractsDirectory, SCHEMA, schemaTexts } from "./contracts.js";
 import { recognizeAcrossCopies } from "./copies.js";
 import { type AppendArguments, OPTIONS, type Options, optionsFinding, resolveOptions, type Sequence, withSequence } from "./arguments.js";
 import { contractName, type EventType, type NoInfer } from "./event-type.js";
@@ -20,11 +20,13 @@ export type { Options } from "./arguments.js";
 export { ContractMismatch, ContractsNotFound } from "./contracts.js";
 export { EventType, type StandardSchema } from "./event-type.js";
 export type { TransactionOf } from "./guard.js";
+export { HandlerMismatch } from "./handler-check.js";
 export * from "./handler-errors.js";
-export { type Handler, type Handlers, on, type Route, type TypedEvent } from "./handlers.js";
+export { type Handler, type Handlers, on, type Route, type RouteOptions, type TypedEvent } from "./handlers.js";
 export * from "./inbox-errors.js";
 export * from "./inbox.js";
 export * from "./record-metadata.js";
+export { sideWrites } from "./side-writes.js";
 export { type Handle, sqlstate } from "./transactions.js";
 export type { RunOptions } from "./worker.js";
 
@@ -56,7 +58,6 @@ const ARGUMENTS = [
   "contract", "aggregate_id", "payload", "sequence", "event_index", "version", "event_id", "occurred_at",
   "correlation_id", "causation_id", "traceparent", "tracestate", "tenant_id", "schema_sha256",
 ];
-const SCHEMA = ".schema.json";
 
 /** An event for `appendMany`: the arguments and options of `append`. */
 export interface NewEvent extends Options {
@@ -108,6 +109,8 @@ interface Rejection {
 
 /** Appends events for the contracts in a directory. Create one at startup. */
 export class Outbox {
+  /** The directory that has the contracts. */
+  readonly directory: string;
   readonly #schemas = new Map<string, Schema>();
   readonly #defaultVersions = new Map<string, number>();
 
@@ -116,15 +119,14 @@ export class Outbox {
    * without a `version` uses its contract's highest version in the directory.
    */
   constructor(directory: string, { newestVersion = false }: { newestVersion?: boolean } = {}) {
-    const contracts = contractsDirectory(directory);
-    for (const file of contractFiles(contracts).filter((name) => name.endsWith(SCHEMA))) {
-      const schema = contractText(join(contracts, file));
+    this.directory = contractsDirectory(directory);
+    for (const [name, schema] of schemaTexts(this.directory)) {
       try {
-        this.#schemas.set(file.slice(0, -SCHEMA.length), new Schema(schema));
+        this.#schemas.set(name, new Schema(schema));
       } catch (error) {
-        throw new Error(`${join(contracts, file)}: ${error}`, { cause: error });
+        throw new Error(`${join(this.directory, name + SCHEMA)}: ${error}`, { cause: error });
       }
-      const [, contract, version] = /^(.+)\.v(\d+)\.schema\.json$/.exec(file) ?? [];
+      const [, contract, version] = /^(.+)\.v(\d+)$/.exec(name) ?? [];
       if (newestVersion && contract) {
         this.#defaultVersions.set(contract, Math.max(Number(version), this.#defaultVersions.get(contract) ?? 1));
       }
@@ -288,7 +290,7 @@ export class Outbox {
 
     let text: string;
     try {
-      const written = writePayload(payload);
+      const written = writePayload(payload, schema.outline);
       if (written.losses.length > 0) {
         return { findings: schema.describe(written.losses).join("\n"), hint: NOT_JSON };
       }

@@ -37,6 +37,20 @@ export class EventType<Input = unknown, Output = Input> {
 /** The built-in `NoInfer`, which a project with a TypeScript before 5.4 lacks. */
 export type NoInfer<T> = [T][T extends unknown ? 0 : never];
 
+type NotJson = Date | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | ArrayBufferView | symbol;
+
+/** `Input`, with an explanation in place of each member that JSON cannot fill. A union needs only one alternative that it can. */
+export type JsonInput<Input> =
+  unknown extends Input ? unknown
+  : [NonNullable<Input>] extends [never] ? Input
+  : [NonNullable<Input>] extends [NotJson] ? "JSON has no such type: use z.iso.datetime(), z.coerce.date(), an array or a record"
+  : JsonMembers<Input>;
+
+type JsonMembers<Input> =
+  Input extends NotJson | string | number | bigint | boolean | null | undefined | ((...values: never[]) => unknown) ? Input
+  : Input extends readonly (infer Element)[] ? readonly JsonInput<Element>[]
+  : { [Name in keyof Input]: JsonInput<Input[Name]> };
+
 /** It avoids `instanceof`, which fails for the event type of another copy of this package. */
 export function isEventType(value: unknown): value is EventType {
   return typeof value === "object" && value !== null && "contract" in value && "schema" in value;

@@ -36,3 +36,16 @@ export class TransactionAborted extends Error {
       + " propagate, or run the statement that may fail in a savepoint", options);
   }
 }
+
+/** The handler wrote to the inbox's database through another connection of its framework. That write was rolled back. */
+export class WriteOutsideTransaction extends Error {
+  static { recognizeAcrossCopies(this, "WriteOutsideTransaction"); }
+
+  override readonly name = "WriteOutsideTransaction";
+
+  constructor() {
+    super("the handler wrote to the inbox's database through another connection of TypeORM or nestjs-cls, so a retry would repeat the write:"
+      + " pass the framework's DataSource or root object to the inbox, and write through the handler's argument or txHost.tx."
+      + " Wrap a deliberate write in sideWrites(() => …)");
+  }
+}

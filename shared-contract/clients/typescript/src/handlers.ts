@@ -1,11 +1,11 @@
 /** Chooses an event's handler by its contract and version, and parses the payload for it. */
 
-import { MAX_FINDINGS } from "./bounds.js";
-import { contractName, type EventType, isEventType, type NoInfer } from "./event-type.js";
-import { InvalidPayload, MissingHandler } from "./inbox-errors.js";
+import { contractName, type EventType, isEventType, type JsonInput, type NoInfer } from "./event-type.js";
+import { MissingHandler } from "./inbox-errors.js";
 import type { ReceivedEvent } from "./inbox.js";
+import { readPayload } from "./payload-reader.js";
 import { runHandler } from "./returned-work.js";
-import { place } from "./schema.js";
+import { rejectSideWrites } from "./side-writes.js";
 import type { Handle } from "./transactions.js";
 
 /** A received event whose payload is the output of its event type's schema. */
@@ -16,8 +16,16 @@ export interface TypedEvent<Payload> extends ReceivedEvent {
 /** Applies an event in the transaction `tx`. */
 export type Handler<Tx, Event = ReceivedEvent> = (tx: Tx, event: Event) => unknown;
 
+/** A handler's exemptions from `Inbox.checkHandlers`. */
+export interface RouteOptions {
+  /** The event type's schema is not checked, neither at startup nor by the compiler. */
+  readonly unchecked?: boolean;
+  /** The contract is another team's, and need not be known here. */
+  readonly external?: boolean;
+}
+
 /** A handler and the events that it takes. `on` creates one. */
-export interface Route<Tx> {
+export interface Route<Tx> extends RouteOptions {
   readonly events: string | EventType;
   readonly handler: Handler<Tx, never>;
 }
@@ -25,12 +33,19 @@ export interface Route<Tx> {
 /** A list of the results of `on`, or an object with a handler for each contract name. */
 export type Handlers<Tx> = readonly Route<Tx>[] | Readonly<Record<string, Handler<Tx>>>;
 
-/** Handles one version of a contract, with its payload parsed by the event type's schema. */
-export function on<Tx, Payload>(type: EventType<unknown, Payload>, handler: Handler<Tx, TypedEvent<NoInfer<Payload>>>): Route<Tx>;
+/** Handles one version of a contract with a schema whose input need not be JSON. */
+export function on<Tx, Payload>(
+  type: EventType<unknown, Payload>, handler: Handler<Tx, TypedEvent<NoInfer<Payload>>>, options: RouteOptions & { unchecked: true },
+): Route<Tx>;
 /** Handles the versions of a contract that have no handler of their own. The payload is parsed JSON. */
-export function on<Tx>(contract: string, handler: Handler<Tx>): Route<Tx>;
-export function on<Tx>(events: string | EventType, handler: Handler<Tx, never>): Route<Tx> {
-  return { events, handler };
+export function on<Tx>(contract: string, handler: Handler<Tx>, options?: RouteOptions): Route<Tx>;
+/** Handles one version of a contract, with its payload parsed by the event type's schema, whose input must be JSON. */
+export function on<Tx, Payload, Input = unknown>(
+  type: EventType<Input, Payload> & EventType<JsonInput<NoInfer<Input>>, unknown>, handler: Handler<Tx, TypedEvent<NoInfer<Payload>>>,
+  options?: RouteOptions,
+): Route<Tx>;
+export function on<Tx>(events: string | EventType, handler: Handler<Tx, never>, options?: RouteOptions): Route<Tx> {
+  return { ...options, events, handler };
 }
 
 /** A checked set of handlers. */
@@ -50,6 +65,10 @@ export class HandlerSet<Tx> {
     return [...this.#routes.keys()];
   }
 
+  get routes(): Route<Tx>[] {
+    return [...this.#routes.values()].flatMap((versions) => [...versions.values()]);
+  }
+
   /** A topic also has other consumers' contracts, whereas a subscription delivers only those that it lists. */
   ignores({ isFromKafka, contract }: ReceivedEvent): boolean {
     return Boolean(isFromKafka && contract && !this.#routes.has(contract));
@@ -63,7 +82,7 @@ export class HandlerSet<Tx> {
   async bind(event: ReceivedEvent): Promise<(tx: Tx) => unknown> {
     const { events, handler } = this.#find(event);
     const isTombstone = (event.payload ?? null) === null;
-    const parsed = typeof events === "string" || isTombstone ? event : { ...event, payload: await parse(events, event) };
+    const parsed = typeof events === "string" || isTombstone ? event : { ...event, payload: await readPayload(events, event) };
     return (tx) => handler(tx, parsed as never);
   }
 
@@ -106,24 +125,13 @@ export class HandlerSet<Tx> {
 }
 
 /** Calls the event's handler in the transaction, and finishes the work that it returns. */
-export async function dispatch<Tx>(handlers: Handler<Tx> | HandlerSet<Tx>, tx: Handle, event: ReceivedEvent): Promise<void> {
-  const bound = handlers instanceof HandlerSet ? await handlers.bind(event) : (tx: Tx) => handlers(tx, event);
-  await runHandler(tx, bound as (tx: Handle) => unknown);
+export function dispatch<Tx>(handlers: Handler<Tx> | HandlerSet<Tx>, database: object, tx: Handle, event: ReceivedEvent): Promise<void> {
+  return rejectSideWrites(database, tx, async () => {
+    const bound = handlers instanceof HandlerSet ? await handlers.bind(event) : (tx: Tx) => handlers(tx, event);
+    await runHandler(tx, bound as (tx: Handle) => unknown);
+  });
 }
 
 function isList<Tx>(handlers: Handlers<Tx>): handlers is readonly Route<Tx>[] {
   return Array.isArray(handlers);
-}
-
-async function parse({ contract, version, schema }: EventType, event: ReceivedEvent): Promise<unknown> {
-  const result = await schema["~standard"].validate(event.payload);
-  if (!result.issues) {
-    return result.value;
-  }
-
-  // An issue's message can quote the value.
-  const places = result.issues.slice(0, MAX_FINDINGS).map(({ path = [] }) =>
-    place(Array.from(path, (step) => String(typeof step === "object" ? step.key : step))));
-  throw new InvalidPayload(`event ${JSON.stringify(event.id)} of ${contract} v${version} does not fit its event type's schema at`
-    + ` ${[...new Set(places)].join(", ")}; correct the schema or the producer, and retry the event`);
 }

@@ -2,7 +2,9 @@
 
 import { types } from "node:util";
 import { ambientTransactions } from "./ambient.js";
+import { contractsDirectory, readValue, schemaTexts } from "./contracts.js";
 import { connectionErrors, runGuarded, type TransactionOf } from "./guard.js";
+import { checkHandlers } from "./handler-check.js";
 import { dispatch, type Handler, type Handlers, HandlerSet } from "./handlers.js";
 import { bodyHint, withHint } from "./hints.js";
 import { IdentityCollision, InboxError, MalformedEvent, TooOld } from "./inbox-errors.js";
@@ -76,6 +78,30 @@ export class Inbox {
   }
 
   /**
+   * Throws `HandlerMismatch` if a handler's contract is unknown, or if its schema would read wrong values.
+   *
+   * Call it once at startup, with the arguments of `handle`. The known contracts are the published ones and those in
+   * `contracts`, which is an `Outbox` or a directory. Without any, it checks only the schemas.
+   */
+  async checkHandlers<Database extends object>(
+    database: Database, handler: Handler<TransactionOf<Database>> | Handlers<TransactionOf<Database>>,
+    contracts?: string | { readonly directory: string },
+  ): Promise<void> {
+    if (typeof handler === "function") {
+      return;
+    }
+
+    const directory = typeof contracts === "string" ? contractsDirectory(contracts) : contracts?.directory;
+    const texts = directory === undefined ? [] : schemaTexts(directory);
+    await checkHandlers(new HandlerSet(handler), {
+      evaluate: (expression, values) => readValue(database, expression, values),
+      warn: (message) => console.warn(`countersign inbox ${this.#consumer}: ${message}`),
+      given: Object.fromEntries(texts.map(([name, text]): [string, unknown] => [name, JSON.parse(text)])),
+      requiresContracts: true,
+    });
+  }
+
+  /**
    * Begins a transaction, records the event, calls the handler unless the event is a duplicate, and commits.
    *
    * `database` is a pool or client of pg, or a framework's root object. `handler` is one function for every event, or a
@@ -83,7 +109,7 @@ export class Inbox {
    *
    * Acknowledge the event only after the promise resolves: to true if the event was applied now, and to false for a
    * duplicate or for a Kafka record whose contract is not in the set. It rejects with the handler's own error, an
-   * `InboxError`, `MissingHandler`, `AlreadyInTransaction`, `TransactionEnded` or `TransactionAborted`.
+   * `InboxError`, `MissingHandler`, `AlreadyInTransaction`, `TransactionEnded`, `TransactionAborted` or `WriteOutsideTransaction`.
    *
    * Promises and queries in the handler's result are awaited before the commit. A write that still needs `execute()` is a `TypeError`.
    * With typeorm-transactional or nestjs-cls, `@Transactional()` services join the transaction.
@@ -99,7 +125,7 @@ export class Inbox {
     const apply = async (tx: Handle): Promise<boolean> => {
       const isNew = await this.receive(tx, event);
       if (isNew) {
-        await dispatch(handlers, tx, event);
+        await dispatch(handlers, database, tx, event);
       }
       return isNew;
     };
@@ -114,7 +140,8 @@ export class Inbox {
    * `database` is a pool of pg or a framework's root object, on the database of `countersign serve`. `handler` is as for `handle`.
    *
    * The promise resolves once `signal` is aborted and each running handler has ended or passed its deadline. The worker
-   * logs database errors and tries again, but rejects if the database lacks the schema or its user lacks the role.
+   * logs database errors and tries again, but rejects if the database lacks the schema or its user lacks the role. It first checks
+   * the schemas as `checkHandlers` does, but accepts a contract that is not yet published.
    */
   async run<Database extends object>(
     database: Database, handler: Handler<TransactionOf<Database>> | Handlers<TransactionOf<Database>>, options: RunOptions = {},
@@ -122,8 +149,9 @@ export class Inbox {
     const handlers = typeof handler === "function" ? handler : new HandlerSet(handler);
     await new Worker(this.#consumer, database, options, {
       contracts: handlers instanceof HandlerSet ? handlers.contracts : ["*"],
+      check: async (context) => (handlers instanceof HandlerSet ? checkHandlers(handlers, context) : undefined),
       parse: fromWebhook,
-      apply: (tx, event) => dispatch(handlers, tx, event),
+      apply: (tx, event) => dispatch(handlers, database, tx, event),
       isPermanentFailure,
     }).run();
   }

@@ -1,6 +1,8 @@
 /** Serializes a payload as `JSON.stringify` does, except that a `bigint` is an integer and no value is lost silently. */
 
 import { types } from "node:util";
+import { classesOf, hasPrivateState, hidesMember } from "./hidden-state.js";
+import { Outline } from "./outline.js";
 
 /** A value that JSON would lose. `path` leads to it from the payload. */
 export interface Loss {
@@ -8,23 +10,29 @@ export interface Loss {
   problem: string;
 }
 
+/** An object or array that is being written, and its name in its parent. */
+interface Ancestor {
+  value: object;
+  name: string;
+}
+
 /** TypeScript 6, which ESLint uses, does not declare this function. */
 const { rawJSON } = JSON as unknown as { rawJSON: (text: string) => object };
 
 /** The payload's JSON, which must not be sent if there are `losses`. Throws as `JSON.stringify` does. */
-export function writePayload(payload: unknown): { text: string; losses: Loss[] } {
+export function writePayload(payload: unknown, contract = new Outline({}, "certain")): { text: string; losses: Loss[] } {
   if (typeof payload === "string") {
     return { text: payload, losses: [] };
   }
 
   const losses: Loss[] = [];
-  const ancestors: { value: object; name: string }[] = [];
+  const ancestors: Ancestor[] = [];
   function replace(this: Record<string, unknown>, name: string, value: unknown): unknown {
     while (ancestors.length > 0 && ancestors.at(-1)!.value !== this) {
       ancestors.pop();
     }
 
-    // An invalid Date's toJSON has already returned null.
+    // An invalid time's toJSON has already returned null.
     const problem = problemOf(value === null ? this[name] : value, value === null, Array.isArray(this));
     if (problem) {
       losses.push({ path: [...ancestors.map((ancestor) => ancestor.name), name].slice(1), problem });
@@ -33,6 +41,7 @@ export function writePayload(payload: unknown): { text: string; losses: Loss[] }
 
     if (typeof value === "object" && value !== null) {
       ancestors.push({ value, name });
+      losses.push(...hiddenData(value, ancestors, contract));
     }
     return typeof value === "bigint" ? rawJSON(String(value)) : value;
   }
@@ -46,7 +55,7 @@ export function writePayload(payload: unknown): { text: string; losses: Loss[] }
 
 function problemOf(value: unknown, isNull: boolean, isElement: boolean): string | undefined {
   if (isNull) {
-    return types.isDate(value) && Number.isNaN(value.getTime()) ? "is an invalid Date; check the value that it was created from" : undefined;
+    return isInvalidTime(value) ? "is an invalid Date or time; check the value that it was created from" : undefined;
   }
   if (typeof value === "number" || types.isNumberObject(value)) {
     return Number.isFinite(Number(value)) ? undefined : "is NaN or infinite, which JSON cannot represent; check its calculation, or pass null";
@@ -77,19 +86,38 @@ function problemOfObject(value: object): string | undefined {
   }
 
   const type = Object.prototype.toString.call(value).slice("[object ".length, -1);
-  if (type !== "Object") {
-    return `has the type ${type}, which JSON writes as {}; convert it to a string, an array or a plain object`;
-  }
-  return hidesData(value) ? "has only getters or private fields, which JSON omits; give its class a toJSON method, or pass a plain object" : undefined;
+  return type === "Object" ? undefined : `has the type ${type}, which JSON writes as {}; convert it to a string, an array or a plain object`;
 }
 
-function hidesData(instance: object): boolean {
-  // The last prototype is Object's, which has the getter __proto__.
-  for (let type = Reflect.getPrototypeOf(instance); type && Reflect.getPrototypeOf(type); type = Reflect.getPrototypeOf(type)) {
-    const hasGetter = Object.values(Object.getOwnPropertyDescriptors(type)).some((member) => "get" in member);
-    if (hasGetter || String(type.constructor).includes("this.#")) {
-      return true;
-    }
+/** Day.js, Luxon and Moment have `isValid`. */
+function isInvalidTime(value: unknown): boolean {
+  try {
+    const { isValid } = (value ?? {}) as { isValid?: unknown };
+    const saysSo = (typeof isValid === "function" ? (isValid as () => unknown).call(value) : isValid) === false;
+    return (saysSo || types.isDate(value)) && Number.isNaN((value as object).valueOf());
+  } catch {
+    return false;
   }
-  return false;
+}
+
+/** A getter or a private field is often not meant to be sent, so the contract decides. `ancestors` ends with the instance. */
+function hiddenData(instance: object, ancestors: Ancestor[], contract: Outline): Loss[] {
+  const classes = Array.isArray(instance) ? [] : classesOf(instance);
+  if (classes.length === 0) {
+    return [];
+  }
+
+  const path = ancestors.slice(1).map(({ name }) => name);
+  const place = path.reduce((outline, name, index) =>
+    (Array.isArray(ancestors[index]!.value) ? outline.element(Number(name)) : outline.member(name)), contract);
+  const remedy = "which JSON omits; give its class a toJSON method, or pass a plain object";
+
+  const hidden = place.declared().filter((name) => hidesMember(instance, name));
+  if (hidden.length > 0 || Object.keys(instance).length > 0 || place.isEmpty()) {
+    return hidden.map((name) => ({ path: [...path, name], problem: `is a getter or an inherited member, ${remedy}` }));
+  }
+
+  // The state of an event's base class, such as an id, is not its payload.
+  const owners = path.length === 0 ? classes.slice(0, 1) : classes;
+  return owners.some((owner) => hasPrivateState(instance, owner)) ? [{ path, problem: `has only private fields, ${remedy}` }] : [];
 }

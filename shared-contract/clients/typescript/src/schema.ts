@@ -5,6 +5,7 @@ import formats from "ajv-formats";
 import { boundKeywords, boundPattern, MAX_FINDINGS, run, TooComplex } from "./bounds.js";
 import { jsonSha256 } from "./identity.js";
 import { exactOf, parseRounded } from "./json.js";
+import { Outline } from "./outline.js";
 import type { Loss } from "./payload-writer.js";
 
 /** A longer payload is validated under the time limit, and reports only its first error. */
@@ -23,6 +24,7 @@ const RULES = {
 /** A contract's schema. */
 export class Schema {
   readonly sha256: string;
+  readonly outline: Outline;
   readonly #source: string;
   /** Dynamic references are not cached. */
   readonly #isDynamic: boolean;
@@ -34,6 +36,7 @@ export class Schema {
     this.#source = source;
     this.#isDynamic = /"\$(dynamic|recursive)Ref"/.test(source);
     this.#firstError = compile(source, false);
+    this.outline = new Outline(JSON.parse(source), "certain");
   }
 
   /** The findings for values that JSON would lose. */

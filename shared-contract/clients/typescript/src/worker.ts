@@ -7,6 +7,7 @@
 import type { EventEmitter } from "node:events";
 import { ambientTransactions } from "./ambient.js";
 import { type Begin, runAlone, runGuarded } from "./guard.js";
+import type { CheckOptions } from "./handler-check.js";
 import { AlreadyInTransaction } from "./handler-errors.js";
 import { setupHint } from "./hints.js";
 import type { ReceivedEvent } from "./inbox.js";
@@ -25,6 +26,7 @@ export interface RunOptions {
 /** What a worker shares with `Inbox.handle`. */
 interface Consumer {
   contracts: string[];
+  check(options: CheckOptions): Promise<void>;
   parse(body: Uint8Array): ReceivedEvent;
   apply(tx: Handle, event: ReceivedEvent): Promise<void>;
   isPermanentFailure(error: unknown): boolean;
@@ -75,6 +77,8 @@ export class Worker {
     pool?.on("error", onError);
 
     try {
+      await this.consumer.check({ evaluate: (expression, values) => this.#evaluate(expression, values), warn: (message) => this.#warn(message) });
+
       while (!signal?.aborted) {
         const { promise: woken, resolve: wake } = Promise.withResolvers<void>();
         this.#wake = wake;

@@ -16,9 +16,11 @@ import type pg from "pg";
 import postgres from "postgres";
 import { Webhook, WebhookVerificationError } from "standardwebhooks";
 import { z } from "zod";
-import { EventType, fromKafka, fromWebhook, type Handlers, Inbox, isPermanentFailure, MalformedEvent, on, Outbox, sqlstate } from "../src/countersign.js";
+import {
+  EventType, fromKafka, fromWebhook, type Handler, HandlerMismatch, type Handlers, Inbox, isPermanentFailure, MalformedEvent, on, Outbox, sqlstate,
+} from "../src/countersign.js";
 import { signedWebhook } from "../src/testing.js";
-import { emptyDatabase, shopDatabase, temporaryDirectory, waitUntil } from "./database.js";
+import { CONTRACTS, emptyDatabase, shopDatabase, temporaryDirectory, waitUntil } from "./database.js";
 import { guidePool } from "./frameworks.js";
 
 const BROKER = process.env["COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"]!;
@@ -28,8 +30,9 @@ const kafka = new kafkajs.Kafka({ brokers: [BROKER], logLevel: kafkajs.logLevel.
 const contractOf = (format: string): string => `shop.${format.split("-").at(-1)}.placed`;
 
 /** The Express recipe. */
-function receiver(pool: pg.Pool, handlers: Handlers<pg.PoolClient>): express.Express {
+async function receiver(pool: pg.Pool, handlers: Handlers<pg.PoolClient>): Promise<express.Express> {
   const [app, inbox] = [express(), new Inbox("billing")];
+  await inbox.checkHandlers(pool, handlers);
   app.post("/events", express.raw({ type: "*/*", limit: "2mb" }), async (request, response) => {
     try {
       const body = request.body as Buffer;
@@ -47,11 +50,12 @@ function receiver(pool: pg.Pool, handlers: Handlers<pg.PoolClient>): express.Exp
 /** Starts the recipe with a handler that also reads through the pool, and returns its port. */
 async function listen(cleanups: (() => unknown)[], url: string, type: EventType, beforeRead?: () => Promise<void>): Promise<number> {
   const pool = guidePool(url);
-  const server = receiver(pool, [on(type, async (client, event) => {
+  const app = await receiver(pool, [on(type, async (client, event) => {
     await beforeRead?.();
     await pool.query("SELECT 1");
     await client.query("INSERT INTO bills VALUES ($1)", [event.aggregateId]);
-  })]).listen(0, "127.0.0.1");
+  })]);
+  const server = app.listen(0, "127.0.0.1");
   cleanups.push(() => pool.end(), () => server.close());
   await once(server, "listening");
   return (server.address() as AddressInfo).port;
@@ -68,16 +72,20 @@ function parentMayArrive(error: unknown, source: string): boolean {
   return Date.now() - orphanedSince.get(source)! < PARENT_WAIT_MILLIS;
 }
 
+const ship: Handler<postgres.TransactionSql> = async (tx, event) => {
+  await tx`INSERT INTO shipments VALUES (${event.aggregateId ?? null})`;
+};
+
 /** The KafkaJS recipe. It resolves once the consumer runs, and returns a function that stops it. */
-async function consume(sql: postgres.Sql, groupId: string, topics: string[], deadLetterTopic: string): Promise<() => Promise<void>> {
-  const inbox = new Inbox("shipping");
+async function consume(
+  sql: postgres.Sql, groupId: string, topics: string[], deadLetterTopic: string,
+  handlers: Handler<postgres.TransactionSql> | Handlers<postgres.TransactionSql> = ship,
+): Promise<() => Promise<void>> {
+  const [inbox, contracts] = [new Inbox("shipping"), CONTRACTS];
 
   async function processRecord(message: KafkaMessage, source: string): Promise<void> {
     try {
-      const event = fromKafka(message);
-      await inbox.handle(sql, event, async (tx) => {
-        await tx`INSERT INTO shipments VALUES (${event.aggregateId ?? null})`;
-      });
+      await inbox.handle(sql, fromKafka(message), handlers);
     } catch (error) {
       if (!isPermanentFailure(error) || parentMayArrive(error, source)) {
         throw error;
@@ -89,6 +97,8 @@ async function consume(sql: postgres.Sql, groupId: string, topics: string[], dea
     }
     orphanedSince.delete(source);
   }
+
+  await inbox.checkHandlers(sql, handlers, contracts);
 
   const producer = kafka.producer();
   const consumer = kafka.consumer({ groupId, maxWaitTimeInMs: 500 });
@@ -362,4 +372,12 @@ test("a wrong argument does not look like a poison message", () => {
   for (const headers of [[message.headers], new Map([["id", "e-1"]])]) {
     assert.throws(() => fromKafka({ ...message, headers } as never), /TypeError: .*KafkaJS message/);
   }
+});
+
+test("a misspelled handler stops the recipe before it consumes", async (t) => {
+  const { url, drop } = await emptyDatabase();
+  const sql = postgres(url);
+  t.after(() => sql.end().then(drop));
+
+  await assert.rejects(consume(sql, randomUUID(), [], "unused", { "shop.order.plcaed": ship }), HandlerMismatch);
 });

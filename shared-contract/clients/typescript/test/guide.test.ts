@@ -70,7 +70,7 @@ test("each snippet in the guide is short and comes from a test", () => {
   const tests = unindented(files.filter((file) => file.endsWith(".ts")).map((file) => readFileSync(file, "utf8")).join("\n"));
   // The first block only imports.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 15);
+  assert.equal(snippets.length, 16);
   for (const snippet of snippets) {
     const limit = /processRecord\(|app\.post/.test(snippet) ? 30 : 10; // the consumer recipes are longer
     assert.ok(snippet.split("\n").length <= limit && tests.includes(unindented(snippet)), snippet);

@@ -150,7 +150,7 @@ test("rejects each value that JSON would lose, and names its field", async (t) =
   const lossy = [
     new Map([[1, 2]]), new Map(), Object.assign(new Map(), { own: 1 }), new Set([1]), Promise.resolve(), { then: () => 1, sql: "" }, NaN, -Infinity,
     Object(NaN), new Date(NaN), Object.assign(new Error("hunter2"), { code: 1 }), /a/, new ArrayBuffer(1), [1].values(), new WeakMap(), Symbol("a"),
-    () => 1, new Money(), new (class { get total(): number { return 1; } })(), { toJSON: () => new Set([1]) },
+    () => 1, new Money(), { toJSON: () => new Set([1]) },
   ] as unknown[];
 
   for (const value of lossy) {

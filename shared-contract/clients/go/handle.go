@@ -120,7 +120,7 @@ func HandleTx[Tx ownTx](
 	return isNew && committed, err
 }
 
-// HandleGORM is [Inbox.Handle] for a *gorm.DB. It is a function because a method cannot have type parameters.
+// HandleGORM is [Inbox.Handle] for a *gorm.DB.
 func HandleGORM[DB gormDB[DB]](ctx context.Context, inbox Inbox, db DB, event Event, handler func(DB) error) (bool, error) {
 	// GORM makes the same test to choose a savepoint instead of a transaction.
 	if _, nested := GORM(db).(driver.Tx); nested {

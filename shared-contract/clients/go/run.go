@@ -24,12 +24,13 @@ type PgxPool interface {
 // handler's context ends at the subscription's timeout, after which its transaction cannot commit.
 //
 // Once ctx is cancelled, Run waits for the running handlers and returns nil. It returns an error only for invalid
-// arguments, and if the database lacks the workers' functions or the privilege to call them.
+// arguments, if the database lacks the workers' functions or the privilege to call them, and a *HandlerMismatch for a
+// model that [Inbox.CheckHandlers] would refuse. It accepts a contract that is not published yet.
 func (i Inbox) Run(ctx context.Context, pool PgxPool, handlers Handlers[pgx.Tx], options RunOptions) error {
 	if err := handlers.check(); err != nil {
 		return err
 	}
-	return worker[pgx.Tx]{i.Consumer, pgxWorkerPool{pool}, handlers.contracts(), handlers.apply}.run(ctx, options)
+	return worker[pgx.Tx]{i.Consumer, pgxWorkerPool{pool}, handlers.contracts(), handlers.apply, handlers}.run(ctx, options)
 }
 
 // RunSQL is [Inbox.Run] for database/sql.
@@ -37,15 +38,15 @@ func (i Inbox) RunSQL(ctx context.Context, db *sql.DB, handlers Handlers[*sql.Tx
 	if err := handlers.check(); err != nil {
 		return err
 	}
-	return worker[*sql.Tx]{i.Consumer, sqlWorkerPool{db}, handlers.contracts(), handlers.apply}.run(ctx, options)
+	return worker[*sql.Tx]{i.Consumer, sqlWorkerPool{db}, handlers.contracts(), handlers.apply, handlers}.run(ctx, options)
 }
 
 // RunFunc is [Inbox.Run] with one handler for every contract.
 func (i Inbox) RunFunc(ctx context.Context, pool PgxPool, handler func(context.Context, pgx.Tx, Event) error, options RunOptions) error {
-	return worker[pgx.Tx]{i.Consumer, pgxWorkerPool{pool}, []string{"*"}, handler}.run(ctx, options)
+	return worker[pgx.Tx]{i.Consumer, pgxWorkerPool{pool}, []string{"*"}, handler, nil}.run(ctx, options)
 }
 
 // RunFuncSQL is [Inbox.RunFunc] for database/sql.
 func (i Inbox) RunFuncSQL(ctx context.Context, db *sql.DB, handler func(context.Context, *sql.Tx, Event) error, options RunOptions) error {
-	return worker[*sql.Tx]{i.Consumer, sqlWorkerPool{db}, []string{"*"}, handler}.run(ctx, options)
+	return worker[*sql.Tx]{i.Consumer, sqlWorkerPool{db}, []string{"*"}, handler, nil}.run(ctx, options)
 }

@@ -23,6 +23,8 @@ type worker[Tx any] struct {
 	pool         workerPool[Tx]
 	contracts    []string
 	handler      func(context.Context, Tx, Event) error
+	// Their models are checked before the first claim. Nil for a single handler, and after the check.
+	unverified Handlers[Tx]
 }
 
 // request is one attempt to deliver an event.
@@ -59,6 +61,8 @@ func (w worker[Tx]) run(ctx context.Context, options RunOptions) error {
 		switch {
 		case err == nil:
 			backoff = 0
+		case errors.As(err, new(*HandlerMismatch)):
+			return err
 		case setupHint(SQLState(err), "countersign.claim_requests") != "":
 			return explainSetup(err, "countersign.claim_requests")
 		default:
@@ -83,12 +87,19 @@ func (w worker[Tx]) run(ctx context.Context, options RunOptions) error {
 	return nil
 }
 
-func (w worker[Tx]) claim(ctx context.Context, most int) ([]request, error) {
+func (w *worker[Tx]) claim(ctx context.Context, most int) ([]request, error) {
 	if most == 0 {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
 	defer cancel()
+
+	if w.unverified != nil {
+		if err := w.unverified.checkForWorker(ctx, w.value); err != nil {
+			return nil, err
+		}
+		w.unverified = nil
+	}
 
 	var requests []request
 	statement := fmt.Sprintf("SELECT token::text, seconds, body FROM countersign.claim_requests(%s, string_to_array(%s, ','), %d)",
@@ -102,6 +113,12 @@ func (w worker[Tx]) claim(ctx context.Context, most int) ([]request, error) {
 		return nil, err
 	}
 	return requests, nil
+}
+
+// value is a valueQuery.
+func (w worker[Tx]) value(ctx context.Context, statement string) (value string, err error) {
+	err = w.pool.query(ctx, statement, func(row resultRows) error { return row.Scan(&value) })
+	return value, err
 }
 
 // start runs a request's handler, and frees its slot when that returns or at the deadline.

@@ -51,10 +51,19 @@ func handleWebhook(db *sql.DB, body []byte, headers http.Header) error {
 	return apply(db, event)
 }
 
-var parentWait = 5 * time.Minute
+var (
+	parentWait = 5 * time.Minute
+	// The recipe checks these at start-up.
+	handlers  = countersign.Handlers[*sql.Tx]{billPlaced.External()}
+	contracts *countersign.Outbox
+)
 
 // consume is the franz-go recipe. It returns when ctx is cancelled.
 func consume(ctx context.Context, db *sql.DB, group string, topics []string, deadLetterTopic string) error {
+	if err := inbox.CheckHandlersSQL(ctx, db, handlers, contracts); err != nil {
+		return err
+	}
+
 	orphanedSince := map[string]time.Time{}
 	parentMayArrive := func(err error, source string) bool {
 		if countersign.SQLState(err) != "23503" {
@@ -304,6 +313,16 @@ func TestTheRecipeWaitsABoundedTimeForAParentFromAnotherTopic(t *testing.T) {
 	parentWait = 500 * time.Millisecond
 	consumeUntil(t, d.DB, children, []string{children}, deadLetters, func() bool { return d.column("SELECT count(*) FROM bills") == "{3}" })
 	equal(t, logged("dead-lettered"), "1")
+}
+
+func TestTheRecipeRefusesAMisspelledHandlerBeforeItConsumes(t *testing.T) {
+	d, _ := withContract(t)
+	defer func(original countersign.Handlers[*sql.Tx]) { handlers = original }(handlers)
+	handlers = countersign.Handlers[*sql.Tx]{route[Placed]("shop.order.plcaed")}
+	limited, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+
+	equal(t, places(consume(limited, d.DB, "unused", []string{"unused"}, "unused")), "shop.order.plcaed")
 }
 
 // captureLog returns a function that counts a text in the log.

@@ -126,11 +126,18 @@ BEGIN
 END $$;
 
 -- Fails the commit if no statement has begun since the receipt's, and the transaction has no other write. A write that
--- matches no row counts, because it locks its table too.
+-- matches no row counts, because it locks its table too. A notification does not, because SQL cannot see one.
 CREATE OR REPLACE FUNCTION refuse_lone_receipt() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 BEGIN
     IF NEW.received_at <> statement_timestamp() THEN
+        RETURN NULL;
+    END IF;
+
+    -- The statements of one string share their start time. A string whose first statement begins a transaction, or
+    -- whose last one commits it, is not in autocommit mode. A literal can be at neither end.
+    IF current_query() ~* E'^(\\s|--[^\\n]*\\n|/\\*[^*]*\\*/)*(BEGIN|START)\\M'
+       OR current_query() ~* E';\\s*(COMMIT|END)(\\s+(WORK|TRANSACTION))?[\\s;]*$' THEN
         RETURN NULL;
     END IF;
 

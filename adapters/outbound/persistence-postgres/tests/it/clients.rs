@@ -118,6 +118,10 @@ fn a_receipt_does_not_commit_alone_in_autocommit_mode() {
         assert_eq!(simple.map(drop).map_err(sqlstate), Err("25P01".into()));
         assert_eq!(receive_in(&mut session, "'billing', 'e-1', 'a'").await, Err("25P01".into()));
 
+        // An event's content is not taken for a transaction's statements.
+        let quoted = "SELECT countersign.receive('billing', 'e-1', 'a'), 'BEGIN; SELECT; COMMIT'";
+        assert_eq!(session.execute(quoted).await.map(drop).map_err(sqlstate), Err("25P01".into()));
+
         assert_eq!(receive(&mut session, "'billing', 'e-1', 'a'").await, Ok(true));
     });
 }
@@ -144,11 +148,16 @@ fn the_check_for_a_lone_receipt_passes_correct_handlers() {
         session.execute("CREATE TABLE effect (id text)").await.expect("a table");
 
         // Each handler is a list of statements, in which `RECEIVE` stands for the call.
-        let handlers: [&[&str]; 6] = [
+        let handlers: [&[&str]; 10] = [
             // Explicit transactions, also with the deferred check forced to run early.
             &["BEGIN", "SELECT RECEIVE", "COMMIT"],
             &["BEGIN", "SET CONSTRAINTS ALL IMMEDIATE", "SELECT RECEIVE", "COMMIT"],
             &["BEGIN", "SELECT RECEIVE", "SET CONSTRAINTS ALL IMMEDIATE", "COMMIT"],
+            // Explicit transactions that are sent as one string.
+            &["BEGIN; SELECT RECEIVE; COMMIT"],
+            &["/* billing */ start transaction; SELECT pg_notify('a', '') WHERE RECEIVE; END;"],
+            &["SET lock_timeout = '5s'; BEGIN; SELECT RECEIVE;\nCOMMIT WORK ;\n"],
+            &["BEGIN", "SELECT RECEIVE; commit"],
             // Single statements that also write, even if the write matches no row.
             &["INSERT INTO effect SELECT 'applied' WHERE RECEIVE"],
             &["WITH receipt AS (SELECT RECEIVE AS is_new), unmatched AS \
@@ -165,6 +174,26 @@ fn the_check_for_a_lone_receipt_passes_correct_handlers() {
             }
             assert_eq!(receive(&mut session, &arguments).await, Ok(false), "{statements:?}");
         }
+    });
+}
+
+#[test]
+fn a_consumer_reads_the_names_of_all_contracts_and_the_schemas_of_its_own() {
+    run(async |test_db: &TestDatabase| {
+        let publish = r#"
+            SELECT countersign.publish_destination('checked', 'checked', 1, 1000000);
+            SELECT countersign.publish_contract(name, 1, 'checked', 'order', true, '7 days', 'internal', '{"type": "object"}')
+              FROM unnest('{own.event,other.event}'::text[]) AS name"#;
+        test_db.session(Login::Owner).await.execute(publish).await.expect("published");
+
+        let mut consumer = test_db.session(Login::Consumer).await;
+        let read = r#"SELECT countersign.published_schemas('["own.event", "absent.event"]')"#;
+        let schemas: String = sqlx::query_scalar(read).fetch_one(&mut consumer).await.unwrap();
+
+        let schemas: serde_json::Value = serde_json::from_str(&schemas).expect("JSON");
+        assert_eq!(schemas["own.event.v1"], serde_json::json!({"type": "object"}));
+        assert_eq!(schemas.get("other.event.v1"), Some(&serde_json::Value::Null));
+        assert_eq!(schemas.get("absent.event.v1"), None);
     });
 }
 

@@ -70,13 +70,21 @@ impl PostgresStore {
     }
 
     /// Creates a store beside an application's pool. With `run_handlers`, handlers use that pool,
-    /// and the store follows its options. Without it, the store copies the options, and warns if
-    /// they give handlers another session.
+    /// and the store follows its options. Without it, the store copies the options, and runs no
+    /// handler if they give it another role or search path.
     #[doc(hidden)]
     pub fn beside(pool: &PgPool, connections: u32, run_handlers: bool) -> Self {
         let application = Application::new(pool, run_handlers);
         let own = Pool::new(application.hosts(), connections, Self::DEADLINE);
         Self::with_pool(own.beside(application), Self::DEADLINE)
+    }
+
+    /// Lets a store that is [beside](Self::beside) a pool run handlers with other settings.
+    #[doc(hidden)]
+    pub fn ignore_pool_settings(&self) {
+        if let Some(application) = self.pool.application() {
+            application.ignore_settings();
+        }
     }
 
     pub(crate) fn with_hosts(hosts: Hosts, connections: u32, deadline: Duration) -> Self {

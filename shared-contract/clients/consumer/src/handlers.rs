@@ -78,7 +78,7 @@ impl Registered {
     {
         let call: Handler<Transaction> = Arc::new(move |tx, event| {
             // serde's error message may quote a payload value.
-            let payload = serde_json::from_str(event.payload()).map_err(|error| {
+            let payload = crate::payload::parse(event.payload()).map_err(|error| {
                 let column = error.column();
                 format!(
                     "the payload matches its schema but cannot be deserialized into the \

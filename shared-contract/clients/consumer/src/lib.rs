@@ -63,6 +63,7 @@
 #![warn(missing_docs)]
 
 mod handlers;
+mod payload;
 pub mod testing;
 pub mod types;
 
@@ -153,7 +154,7 @@ impl Consumer {
 
     /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ
     /// COMMITTED. Those have the pool's present connect options, and nothing that its
-    /// `after_connect` hook sets.
+    /// `after_connect` hook sets. If that gives them another role or search path, no handler runs.
     pub fn new(name: &str, pool: &PgPool) -> Self {
         let handlers_use_pool = false;
         Self::with_store(name, PostgresStore::beside(pool, CONNECTIONS, handlers_use_pool))
@@ -330,6 +331,13 @@ impl Consumer {
     #[must_use]
     pub fn changing_address(mut self) -> Self {
         self.store = self.store.with_changing_address();
+        self
+    }
+
+    /// Lets the handlers of [`new`](Self::new) run with another role or search path than the pool's.
+    #[must_use]
+    pub fn ignore_pool_settings(self) -> Self {
+        self.store.ignore_pool_settings();
         self
     }
 

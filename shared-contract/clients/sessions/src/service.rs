@@ -65,6 +65,13 @@ impl Builder {
         self
     }
 
+    /// Lets the handlers of [`Service::builder`] run with another role or search path than the pool's.
+    #[must_use]
+    pub fn ignore_pool_settings(self) -> Self {
+        self.database.ignore_pool_settings();
+        self
+    }
+
     /// Sets how many commands run at once, each with its own connection; 8 by default.
     #[must_use]
     pub fn concurrency(mut self, commands: u32) -> Self {
@@ -198,7 +205,7 @@ impl Service {
 
     /// Like [`with_pool`](Self::with_pool), but handlers run on separate connections at READ
     /// COMMITTED. Those have the pool's present connect options, and nothing that its
-    /// `after_connect` hook sets.
+    /// `after_connect` hook sets. If that gives them another role or search path, no handler runs.
     pub fn builder(pool: &PgPool) -> Builder {
         let handlers_use_pool = false;
         Builder::new(pool, handlers_use_pool)

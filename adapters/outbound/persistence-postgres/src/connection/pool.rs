@@ -128,6 +128,11 @@ impl Pool {
         self
     }
 
+    /// The application beside whose pool this one runs.
+    pub(crate) fn application(&self) -> Option<&Application> {
+        self.application.as_deref()
+    }
+
     /// A pool like this one that shrinks to `connections` while it is quiet.
     pub(crate) fn shrinking_to(&self, connections: usize) -> Self {
         let options = self.options.clone().idle_timeout(LONGEST_SURPLUS_IDLE);
@@ -150,7 +155,7 @@ impl Pool {
 
     /// The application, if this pool serves its handlers.
     fn handlers_application(&self) -> Option<&Application> {
-        self.application.as_deref().filter(|_| self.for_handlers)
+        self.application().filter(|_| self.for_handlers)
     }
 
     /// The application's pool, if the connections come from it.
@@ -255,7 +260,7 @@ impl Pool {
             let request = BeginRequest { purpose, is_own, check_catalog, settings, first };
             let begun = begin(&mut tx, &hosts, index, request).await?;
             if let Some(application) = self.handlers_application() {
-                application.compare_once(tx.connection()).await?;
+                application.require_same_settings(tx.connection()).await?;
             }
             Ok(begun)
         });

@@ -16,6 +16,7 @@ mod membership;
 mod misbehaviour;
 mod moves;
 mod panics;
+mod payloads;
 mod poison;
 mod pools;
 mod replaying;

@@ -16,6 +16,7 @@ build_nestjs() (
 
     tsc
     eslint --max-warnings 0 src
+    node --test dist/side-writes.test.js
 )
 
 build_micronaut() {

@@ -20,7 +20,28 @@ const SCRIPT_PARTS: [&str; 2] = [
 /// lists. Each has the file, its released text and the replacement, and the comment above it states
 /// the new behaviour. Some disable a test, by renaming it or removing its `@Test`. An edited suite
 /// must pass with both the released and the current library.
-const INTENDED_BREAKS: &[(&str, &str, &str)] = &[];
+const INTENDED_BREAKS: &[(&str, &str, &str)] = &[
+    // `run` rejects a model whose members its published contract lacks.
+    (
+        "python/test/test_worker.py",
+        r#"EventType("shop.order.placed", Script)"#,
+        r#"EventType("shop.order.scripted", Script)"#,
+    ),
+    // An instance that has only getters and no private state is stored as `{}`.
+    (
+        "typescript/test/payloads.test.ts",
+        " new (class { get total(): number { return 1; } })(),",
+        "",
+    ),
+    // The jar has the release's version.
+    ("java/src/test/java/countersign/PackagingTest.java", RELEASED_JAR, ANY_JAR),
+    ("java/src/test/java/countersign/MigrationsTest.java", RELEASED_JAR, ANY_JAR),
+    // A migration that names an earlier version gets the package's schema.
+    ("python/test/test_migrations.py", "def test_a_version_keeps", "def skip_a_version_keeps"),
+];
+
+const RELEASED_JAR: &str = r#"Path.of("clients/java/target/countersign-0.1.0.jar")"#;
+const ANY_JAR: &str = r#"new java.io.File("clients/java/target").listFiles((folder, name) -> name.endsWith(".jar"))[0].toPath()"#;
 
 /// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current
 /// schema. `test_name` keeps the trees of concurrent tests apart.

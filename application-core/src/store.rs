@@ -28,6 +28,21 @@ pub enum StoreError {
     },
 }
 
+impl StoreError {
+    /// A copy of the error of a call that several callers have shared. They may all repeat it.
+    #[must_use]
+    pub fn for_each_caller(&self) -> Self {
+        match self {
+            Self::Refused { what, unready } => {
+                Self::Refused { what: what.clone(), unready: *unready }
+            }
+            Self::Unavailable(cause) | Self::OutcomeUnknown(cause) => {
+                Self::Unavailable(cause.to_string().into())
+            }
+        }
+    }
+}
+
 /// The cause in [`StoreError::Unavailable`] if the database works, but another session holds a lock.
 #[derive(Debug, thiserror::Error)]
 #[error(

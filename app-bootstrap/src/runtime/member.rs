@@ -2,9 +2,12 @@
 //! It deduplicates events through the inbox tables, and passes them to a webhook or to workers.
 
 use super::database::Stores;
+use super::process::{ProcessClock, ProcessTimer};
+use super::webhook::Receiver;
 use crate::config::{Profile, Subscription, WebhookSettings};
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::{Consumer, Receiver};
+use application_core::inbox::ports::Consumer;
+use application_core::inbox::workers::WorkerDelivery;
 use library_consumer::member::Member;
 use outbound_persistence_postgres::PostgresInbox;
 use outbound_telemetry::Traces;
@@ -36,7 +39,16 @@ impl Members {
 
         // The limit of held, retrying and blocked records in each partition.
         let max_stored = PostgresInbox::MOST_STORED;
-        let inbox = inboxes.receiver_inbox(consumer.clone(), receiver, max_stored);
+        let inbox = match receiver {
+            Receiver::Webhook(webhook) => {
+                inboxes.webhook_inbox(consumer.clone(), webhook, max_stored)
+            }
+            Receiver::Workers(workers) => {
+                let (clock, timer) = (Arc::new(ProcessClock::start()), Arc::new(ProcessTimer));
+                let workers = WorkerDelivery::new(workers, timeout, clock, timer);
+                inboxes.worker_inbox(consumer.clone(), workers, max_stored)
+            }
+        };
         let inbox = Arc::new(inbox.with_handler_timeout(timeout));
 
         let traces = self.traces.clone();

@@ -3,13 +3,21 @@
 
 use crate::config::{Delivery, Profile, Secret, Subscription, keys};
 use anyhow::Context as _;
-use application_core::inbox::ports::{Received, Receiver, WorkerRequest, Workers};
+use application_core::inbox::ports::{Received, Webhook, WorkerRequest, Workers};
 use application_core::relay::ports::PublishedContract;
 use outbound_kafka_connect::ConnectClient;
 use outbound_webhook_http::{HttpWebhook, worker_request};
 use secrecy::{ExposeSecret as _, SecretString};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Where a subscription delivers its events.
+pub(crate) enum Receiver {
+    /// An HTTP endpoint.
+    Webhook(Arc<dyn Webhook>),
+    /// Processes that have only a database connection.
+    Workers(Arc<dyn Workers>),
+}
 
 /// The subscription's receiver, with the current values of its secrets.
 pub(crate) fn receiver(subscription: &Subscription) -> anyhow::Result<Receiver> {

@@ -18,13 +18,13 @@ use sqlx::AssertSqlSafe;
 use testkit::releases::ROLES;
 
 /// One query per table, which renders the columns that exist now. `migrate` has to rewrite its
-/// digests of the schema, counts the discrepancies again, and drops the unused `offset_base`.
+/// digests of the schema, counts the discrepancies again, and drops two unused columns.
 const ROW_QUERIES: &str = "
     SELECT format('SELECT %L || ROW(%s)::text COLLATE \"C\" FROM countersign.%1$I', relname, string_agg(quote_ident(attname), ', ' ORDER BY attnum))
       FROM pg_class t JOIN pg_attribute ON attrelid = t.oid AND attnum > 0 AND NOT attisdropped
      WHERE relnamespace = 'countersign'::regnamespace AND relkind IN ('r', 'p') AND NOT relispartition
        AND (relname, attname) NOT IN (('installation', 'source_digest'), ('installation', 'catalog_digest'),
-                                      ('outbox_development', 'offset_base'))
+                                      ('outbox_development', 'offset_base'), ('outbox_worker', 'knows_formats'))
        AND relname <> 'outbox_discrepancy_count'
      GROUP BY relname";
 

@@ -144,7 +144,7 @@ impl Run {
         fail_at_random(&billing, random.clone());
         use_production(&app).await;
         if delivery == Delivery::Worker {
-            billing.switch_to_workers(&app);
+            billing.switch_to_workers(&app).await;
         }
 
         let processes = vec![app.serve_fast(), app.serve_fast()];

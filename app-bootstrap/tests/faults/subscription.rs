@@ -1,6 +1,7 @@
 //! A webhook subscription to a topic that another producer writes must account for every record. A
 //! seed chooses the records' formats and the order of the faults: a killed process, a truncated
-//! partition, a replay, and an erasure or a stalled receiver. Finally the subscription is renamed.
+//! partition, a replay, and an erasure or a stalled receiver. Workers also freeze, go silent and
+//! are all removed. Finally the subscription is renamed.
 //!
 //! Invariant, checked against a plain Kafka consumer and the receiver's log: each record is
 //! delivered once per id and in the order of its key, unless the product reports it as held,
@@ -11,6 +12,7 @@
 
 mod procedures;
 mod records;
+mod workers;
 
 use crate::app::{LIMIT, Serving, TestApp, consumer, eventually};
 use crate::{Random, RunSettings};
@@ -25,7 +27,7 @@ use testkit::service::billing::{
     Billing, await_row_count, await_subscription, query_column, run_audited,
 };
 use testkit::service::mock_registry::use_mock_with;
-use testkit::tcp_proxy::TcpProxy;
+use testkit::tcp_proxy::{Outage, TcpProxy};
 
 /// The subscription's settings. `types` maps the producer's type names to contracts (event types).
 const SETTINGS: &str = r#"start = "latest"
@@ -57,6 +59,9 @@ enum Fault {
     Replay,
     Stall,
     Erase,
+    FreezeWorkers,
+    SilenceWorkers,
+    RemoveWorkers,
 }
 
 struct SubscriptionFaultRun {
@@ -69,6 +74,8 @@ struct SubscriptionFaultRun {
     partitions: i32,
     written: Vec<Written>,
     _registry: TcpProxy,
+    /// The workers' connections to the database, if there are workers.
+    workers: Option<TcpProxy>,
     /// Every request's body, with its headers as `metadata`.
     requests: Arc<Mutex<Vec<Value>>>,
     /// The partitions that the product has reported as truncated.
@@ -111,7 +118,15 @@ async fn run(seed: u64, setup: Setup) {
     let mut fault_run = SubscriptionFaultRun::with_late_topic(seed, setup).await;
     // With a dead-letter topic, no record is held that could be erased.
     let last = if setup == Setup::SmallBudget { Fault::Stall } else { Fault::Erase };
-    for fault in fault_run.random.shuffled([Fault::Kill, Fault::Truncate, Fault::Replay, last]) {
+    let mut faults =
+        Vec::from(fault_run.random.shuffled([Fault::Kill, Fault::Truncate, Fault::Replay, last]));
+    if setup == Setup::Workers {
+        for fault in [Fault::FreezeWorkers, Fault::SilenceWorkers, Fault::RemoveWorkers] {
+            faults.insert(fault_run.random.below(faults.len() + 1), fault);
+        }
+    }
+
+    for fault in faults {
         fault_run.write(15, None).await;
         match fault {
             Fault::Kill => fault_run.kill().await,
@@ -119,6 +134,9 @@ async fn run(seed: u64, setup: Setup) {
             Fault::Replay => fault_run.replay().await,
             Fault::Stall => fault_run.stall().await,
             Fault::Erase => fault_run.erase().await,
+            Fault::FreezeWorkers => fault_run.interrupt_workers(Outage::Frozen).await,
+            Fault::SilenceWorkers => fault_run.interrupt_workers(Outage::Silent).await,
+            Fault::RemoveWorkers => fault_run.remove_workers().await,
         }
     }
 
@@ -148,8 +166,15 @@ impl SubscriptionFaultRun {
             app.edit(SETTINGS, &format!("{SETTINGS}\ndead-letter-topic = '{dead_letters}'"));
         }
 
-        if setup == Setup::Workers {
-            billing.switch_to_workers(&app);
+        let workers = match setup {
+            Setup::Workers => Some(billing.switch_to_workers(&app).await),
+            Setup::Default | Setup::SmallBudget => None,
+        };
+
+        // A request that an outage interrupts costs an attempt, besides the one that every third
+        // record fails.
+        if workers.is_some() {
+            app.edit(r#"["10ms"]"#, r#"["10ms", "10ms", "10ms", "10ms"]"#);
         }
 
         // This service only consumes, so it has no contract files.
@@ -181,6 +206,7 @@ impl SubscriptionFaultRun {
             app,
             billing,
             _registry: registry,
+            workers,
             random: Random(seed),
             serving: None,
             partitions: 2,

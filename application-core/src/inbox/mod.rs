@@ -5,6 +5,7 @@ pub mod pending_holds;
 pub mod ports;
 mod received;
 pub mod replay;
+pub mod workers;
 
 /// The default time limit of a handler.
 pub const HANDLER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);

@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 /// A rejected client retries, and reports the rejection again, within this time.
 const REPEATED_WITHIN: Duration = Duration::from_secs(10);
+/// A stall that returns with the same reason is logged at most this often.
+const STALL_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A consumer's counters since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -58,6 +60,8 @@ struct State {
     progress: Progress,
     /// The assigned partitions, each with the reason why it is stalled, if it is.
     partitions: BTreeMap<i32, Option<String>>,
+    /// Each partition's last logged stall, and its time.
+    logged_stalls: BTreeMap<i32, (String, Instant)>,
     /// Each partition's fetch error and its time.
     /// The client reports an error once, however long it lasts.
     fetch_errors: BTreeMap<i32, (String, Instant)>,
@@ -313,7 +317,17 @@ impl ConsumerStatus {
         let Some(known) = state.partitions.get_mut(&partition) else {
             return;
         };
-        if known.as_deref() != Some(reason) {
+        if known.as_deref() == Some(reason) {
+            return;
+        }
+        *known = Some(reason.to_owned());
+
+        // Each event of another contract ends a stall for a moment, which is no new stall.
+        let is_repeated = state
+            .logged_stalls
+            .get(&partition)
+            .is_some_and(|(logged, at)| logged == reason && at.elapsed() < STALL_LOG_INTERVAL);
+        if !is_repeated {
             report!(
                 self,
                 warn,
@@ -322,7 +336,7 @@ impl ConsumerStatus {
                 reason,
                 "partition stalled; retrying"
             );
-            *known = Some(reason.to_owned());
+            state.logged_stalls.insert(partition, (reason.to_owned(), Instant::now()));
         }
     }
 

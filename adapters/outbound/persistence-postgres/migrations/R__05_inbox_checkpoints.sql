@@ -15,12 +15,14 @@
 -- - The epoch identifies one run of the database server with one copy of the data.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Returns the epoch, which changes whenever this database may have lost commits: with a restart, a failover or a
--- restore. It consists of the server's start time and the file of the checkpoint table, which a restored dump changes.
+-- Returns the epoch, which changes whenever this database may have lost commits: with a restart, a crash, a
+-- failover or a restore. It consists of the server's start time, the time at which its statistics were reset, and the
+-- file of the checkpoint table. Recovery from a backend's crash changes only the second, and a restored dump the third.
 CREATE OR REPLACE FUNCTION inbox_epoch() RETURNS text LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
 AS $$
 BEGIN
-    RETURN extract(epoch FROM pg_postmaster_start_time()) || '/' || pg_relation_filepath('inbox_partition');
+    RETURN concat_ws('/', extract(epoch FROM pg_postmaster_start_time()),
+                     extract(epoch FROM pg_stat_get_bgwriter_stat_reset_time()), pg_relation_filepath('inbox_partition'));
 END $$;
 
 -- Returns whether the database may lack some of a member's work: the member has got to the offset `passed`, which is

@@ -6,11 +6,9 @@
 use crate::brokers::log::LogConsumers;
 use crate::config::{Profile, Subscription};
 use crate::runtime::subscriptions::{AwaitsContracts, Consumers, Opened};
-use crate::runtime::webhook::{receiver, unpublished};
+use crate::runtime::webhook::{Receiver, receiver, unpublished};
 use application_core::inbox::consume::{Observation, Observer};
-use application_core::inbox::ports::{
-    FailedAttempt, Received, Receiver, Webhook, WorkerRequest, Workers,
-};
+use application_core::inbox::ports::{FailedAttempt, Received, Webhook, WorkerRequest, Workers};
 use application_core::inbox::replay::Stop;
 use inbound_cli::print_stderr;
 use outbound_persistence_postgres::PostgresStore;

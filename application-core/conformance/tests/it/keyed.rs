@@ -7,6 +7,8 @@
 //! failure, or `None` to accept. An event that the consumer gives up is *held* for an operator.
 //! `play` runs a `Plan` and returns its `History`. The default policy allows 32 requests at once.
 
+mod workers;
+
 use crate::sim::keyed::{Bug, History, Plan, Receiver, play};
 use conformance::inbox::FakeInboxes;
 use conformance::suite::{inbox::consumer, retries};
@@ -49,6 +51,7 @@ fn plan(Traffic { events, keys, interval }: Traffic, receiver: Receiver) -> Plan
     Plan {
         events: (0..events).map(|index| ((index % keys) as usize, interval * index)).collect(),
         receiver,
+        workers: Vec::new(),
         latency: SECOND / 5,
         slow_key: None,
         stall: Duration::ZERO,

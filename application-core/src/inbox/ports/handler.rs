@@ -98,36 +98,6 @@ pub trait Webhook: Send + Sync {
     async fn send(&self, event: &Received) -> Result<(), FailedAttempt>;
 }
 
-/// A subscription's workers: processes that take events from the inbox's database, and apply each in
-/// the transaction that records it.
-pub trait Workers: Send + Sync {
-    /// The contracts that they must handle. `*` stands for all.
-    fn contracts(&self) -> &[String];
-
-    /// The event as a worker gets it.
-    fn request(&self, event: &Received) -> WorkerRequest;
-
-    /// Reports that a worker has applied an event.
-    fn applied(&self, event: &Received);
-}
-
-/// What a webhook request for an event would have, without the signature.
-pub struct WorkerRequest {
-    /// The headers, as a JSON object.
-    pub headers: String,
-    /// The envelope.
-    pub body: Vec<u8>,
-}
-
-/// Where a subscription of `serve` delivers its events.
-#[derive(Clone)]
-pub enum Receiver {
-    /// An HTTP endpoint.
-    Webhook(Arc<dyn Webhook>),
-    /// Processes that have only a database connection.
-    Workers(Arc<dyn Workers>),
-}
-
 /// Why a batch was not applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
@@ -172,6 +142,18 @@ pub struct Response {
 impl<E: Into<ApplyError>> From<E> for FailedAttempt {
     fn from(error: E) -> Self {
         Self { error: error.into(), response: None }
+    }
+}
+
+impl FailedAttempt {
+    /// Why the event was not attempted, if nobody was there to receive it.
+    pub(crate) fn unattended(&self) -> Option<&str> {
+        match (&self.error, &self.response) {
+            (ApplyError::Later(Later(cause)), Some(response)) => {
+                (response.kind == FailureKind::Unattended).then_some(cause)
+            }
+            _ => None,
+        }
     }
 }
 

@@ -25,6 +25,7 @@ mod store;
 mod subscription_stores;
 mod topic_state;
 mod topics;
+mod workers;
 
 pub use checkpoints::{
     AssignedPartition, CheckpointOwner, CheckpointStore, CheckpointUpdate, CommitOrigin,
@@ -35,8 +36,7 @@ pub use groups::{
     CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
 };
 pub use handler::{
-    ApplyError, Consumer, FailedAttempt, Handler, Later, Receiver, Response, Webhook,
-    WorkerRequest, Workers, call_handler,
+    ApplyError, Consumer, FailedAttempt, Handler, Later, Response, Webhook, call_handler,
 };
 pub use log::{
     DeliveredEvent, EventLog, LOG_LEASE, LeaseOutcome, LogLosses, LogPage, LogPosition, ReadLimit,
@@ -56,3 +56,4 @@ pub use subscription_stores::SubscriptionStores;
 pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState};
 pub use topics::PeerContracts;
 pub use topics::{AttachOutcome, ContractFilter, TopicStore};
+pub use workers::{Offer, OpenRequest, RequestEnd, RequestStore, WorkerRequest, Workers};

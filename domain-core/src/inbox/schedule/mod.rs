@@ -11,6 +11,7 @@
 //! number of records, unless its caller reads ahead within a memory limit of its own.
 
 mod breaker;
+mod deferral;
 mod impasse;
 mod policy;
 mod probing;
@@ -24,6 +25,7 @@ pub use task::{Assignment, Entry, Origin, Outcome, Pause, Task, Verdict};
 
 use super::{Tries, Trouble};
 use breaker::Breaker;
+use deferral::Deferral;
 use rate::{AdaptiveRate, Cause};
 use rejections::Rejections;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -57,11 +59,13 @@ pub struct Scheduler<T> {
     assignments: u64,
     partitions: BTreeMap<Assignment, Partition>,
     /// The queued records of each key.
-    /// A key is in flight, in `ready`, or in `waiting` until a given time.
+    /// A key is in flight, in `ready`, in `waiting` until a given time, or in `deferrals`.
     keys: BTreeMap<KeyId, Key<T>>,
     /// The keys whose next record may start, in two queues: first attempts and retries.
     ready: [VecDeque<KeyId>; 2],
     waiting: BTreeSet<(Duration, KeyId)>,
+    /// By the cause of their wait.
+    deferrals: BTreeMap<String, Deferral>,
     breaker: Breaker,
     rejections: Rejections,
     last_failure: Option<FailureKind>,
@@ -83,6 +87,7 @@ enum KeyState {
     Ready,
     InFlight(Origin),
     Waiting(Duration),
+    Deferred,
 }
 
 #[derive(Debug, Default)]
@@ -137,6 +142,7 @@ impl<T> Scheduler<T> {
             keys: BTreeMap::new(),
             ready: Default::default(),
             waiting: BTreeSet::new(),
+            deferrals: BTreeMap::new(),
             breaker: Breaker::default(),
             rejections: Rejections::default(),
             last_failure: None,
@@ -162,6 +168,9 @@ impl<T> Scheduler<T> {
         self.waiting.retain(|(_, id)| is_other_partition(id));
         for ready in &mut self.ready {
             ready.retain(is_other_partition);
+        }
+        for deferral in self.deferrals.values_mut() {
+            deferral.remove_partition(assignment);
         }
     }
 
@@ -263,6 +272,7 @@ impl<T> Scheduler<T> {
             let (_, id) = self.waiting.pop_first()?;
             self.make_ready(id);
         }
+        self.try_deferred(now);
 
         // Take the first ready key, retries first. While the circuit is open, choose a probe.
         let due = |class: &Class| self.earliest_start(*class).is_some_and(|at| at <= now);
@@ -294,7 +304,9 @@ impl<T> Scheduler<T> {
     /// When [`dispatch`](Self::dispatch) has work if nothing else happens.
     pub fn next_deadline(&self) -> Option<Duration> {
         let starts = [Class::Retry, Class::Untried].map(|class| self.earliest_start(class));
-        starts.into_iter().flatten().chain(self.waiting.first().map(|(until, _)| *until)).min()
+        let waits = self.waiting.first().map(|(until, _)| *until);
+        let trials = self.deferrals.values().map(|deferral| deferral.next_trial);
+        starts.into_iter().flatten().chain(waits).chain(trials).min()
     }
 
     /// Notes that the receiver accepted an event.
@@ -384,21 +396,12 @@ impl<T> Scheduler<T> {
 
     /// Ends a task and lets its key continue.
     pub fn finish(&mut self, task: Task<T>, outcome: Outcome, now: Duration) {
-        let started = task.started;
-        let is_leftover = self.is_leftover(&task);
-        self.rate.finished(started);
+        self.free_slot(&task);
+        self.end_deferral_of(&task.key);
         let Task { mut entry, key: id, .. } = task;
         let Some(partition) = self.partitions.get_mut(&id.0) else {
             return;
         };
-
-        // A leftover has not been counted since the circuit closed.
-        if !is_leftover {
-            partition.in_flight[entry.class() as usize] -= 1;
-        }
-        if let Some(index) = partition.starts.iter().position(|at| *at == started) {
-            partition.starts.remove(index);
-        }
 
         // The record could not be stored, so it stays in memory at the front of its key's queue.
         if let (Outcome::Full { attempted }, Origin::Fetched) = (outcome, entry.origin) {
@@ -431,6 +434,23 @@ impl<T> Scheduler<T> {
                 .for_each(|entry| partition.unbuffer(&entry));
         }
         self.make_ready(id);
+    }
+
+    /// Stops counting a task toward the limits on concurrency.
+    fn free_slot(&mut self, task: &Task<T>) {
+        let is_leftover = self.is_leftover(task);
+        self.rate.finished(task.started);
+        let Some(partition) = self.partitions.get_mut(&task.assignment()) else {
+            return;
+        };
+
+        // A leftover has not been counted since the circuit closed.
+        if !is_leftover {
+            partition.in_flight[task.entry.class() as usize] -= 1;
+        }
+        if let Some(index) = partition.starts.iter().position(|at| *at == task.started) {
+            partition.starts.remove(index);
+        }
     }
 
     /// When the longest pause that the receiver has asked for ends.

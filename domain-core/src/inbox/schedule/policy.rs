@@ -47,6 +47,9 @@ pub enum FailureKind {
     Throttled(Duration),
     /// As `Transient`, and the circuit opens without waiting for other keys to fail.
     Gone,
+    /// Nobody was there to receive the event, so it is [deferred](super::Scheduler::defer) instead
+    /// of counted as failed.
+    Unattended,
 }
 
 /// The next attempt of a failed event.

@@ -45,7 +45,7 @@ pub struct Entry<T> {
 }
 
 /// Permission to attempt one record. It must be returned through
-/// [`finish`](super::Scheduler::finish).
+/// [`finish`](super::Scheduler::finish) or [`defer`](super::Scheduler::defer).
 #[derive(Debug)]
 pub struct Task<T> {
     /// The record.

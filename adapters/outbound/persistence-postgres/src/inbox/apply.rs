@@ -6,7 +6,7 @@
 //! event's inbox row. To *hold* an event is to store it until an operator retries or skips it.
 
 use super::batch::{Batch, BatchError, transaction_limit};
-use super::handle::PostgresInbox;
+use super::handle::{PooledHandler, PostgresInbox};
 use crate::errors::{Fault, describe, describe_answer};
 use crate::guard::{self, ABORTED, Ended};
 use crate::store::REPEATS;
@@ -29,9 +29,10 @@ const NO_TRANSACTION: &str = "25P01";
 /// caller passes the rest again.
 pub(super) async fn apply(
     inbox: &PostgresInbox,
+    handler: &PooledHandler,
     events: &[Arc<Received>],
 ) -> Result<Vec<Answer>, ApplyError> {
-    let _permit = match &inbox.permits {
+    let _permit = match &handler.permits {
         Some(permits) => permits.acquire().await.ok(),
         None => None,
     };
@@ -46,7 +47,7 @@ pub(super) async fn apply(
         };
 
         let events = sharing_a_transaction(inbox, events);
-        let mut batch = Batch::new(inbox, events);
+        let mut batch = Batch::new(inbox, handler, events);
         let started = Instant::now();
 
         let cause = match batch.apply().await {
@@ -60,7 +61,7 @@ pub(super) async fn apply(
                 if retries_left > 0 =>
             {
                 if matches!(fault, Fault::Pooled(_)) {
-                    inbox.pool.hosts().statements.stop_reusing();
+                    handler.pool.hosts().statements.stop_reusing();
                 }
                 retries_left -= 1;
                 continue;
@@ -110,7 +111,7 @@ pub(super) async fn apply(
             Some("40001" | "40P01") if retries_left > 0 => retries_left -= 1,
             // A prepared statement is missing, or its name is taken.
             Some("26000" | "42P05") if batch.reused_statements => {
-                inbox.pool.hosts().statements.stop_reusing();
+                handler.pool.hosts().statements.stop_reusing();
             }
             // After the limit, the server itself disconnects a handler that is too slow.
             code if reconnects_left > 0

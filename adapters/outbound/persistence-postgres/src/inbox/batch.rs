@@ -8,7 +8,7 @@
 //! Invariant: a handler can commit only when its event is alone in the transaction, so that no
 //! other event's inbox row commits without its effects.
 
-use super::handle::PostgresInbox;
+use super::handle::{PooledHandler, PostgresInbox};
 use super::{erased, forgotten};
 use crate::columns::{from_row, scalar};
 use crate::errors::Fault;
@@ -63,6 +63,7 @@ from_row!(EventStatus<'r>: partition, record_offset, envelope_sha256, troubled, 
 /// One attempt, with the state that is needed to classify its failure.
 pub(super) struct Batch<'e> {
     inbox: &'e PostgresInbox,
+    handler: &'e PooledHandler,
     events: &'e [Arc<Received>],
     /// Detects a handler that has committed or rolled back the batch's transaction.
     pub(super) guard: Guard,
@@ -74,9 +75,14 @@ pub(super) struct Batch<'e> {
 }
 
 impl<'e> Batch<'e> {
-    pub(super) fn new(inbox: &'e PostgresInbox, events: &'e [Arc<Received>]) -> Self {
+    pub(super) fn new(
+        inbox: &'e PostgresInbox,
+        handler: &'e PooledHandler,
+        events: &'e [Arc<Received>],
+    ) -> Self {
         Self {
             inbox,
+            handler,
             events,
             guard: Guard { committable: None },
             reused_statements: false,
@@ -120,7 +126,7 @@ impl<'e> Batch<'e> {
             [event] if (inbox.may_commit)(event) => guard::TRANSACTION_ID,
             _ => "",
         };
-        let (tx, rows) = inbox.pool.begin_with(limit, &settings, first).await?;
+        let (tx, rows) = self.handler.pool.begin_with(limit, &settings, first).await?;
         self.guard.committable = rows.first().map(scalar).transpose()?;
         self.reused_statements = tx.reuses_statements();
         Ok(tx)
@@ -218,7 +224,7 @@ impl<'e> Batch<'e> {
     async fn handle(&mut self, tx: Tx, event: &'e Arc<Received>) -> Result<Tx, BatchError> {
         self.unchecked.push(event);
         let inbox = self.inbox;
-        let handled = timeout(inbox.handler_timeout, call_handler(&inbox.handler, tx, event));
+        let handled = timeout(inbox.handler_timeout, call_handler(&self.handler.call, tx, event));
         let tx = handled.await.map_err(|_| timed_out(inbox))?.map_err(BatchError::Handler)?;
         guard::require_open(&tx).map_err(|ended: Ended| BatchError::Handler(ended.into()))?;
         Ok(tx)

@@ -37,10 +37,7 @@ impl CheckpointStore for PostgresInbox {
                                     WHERE consumer_id = $1 AND (topic = $2 OR $3 AND NOT countersign.is_log(topic))), \
                            EXISTS (SELECT FROM countersign.inbox_awaited_topic WHERE consumer_id = $1 AND topic = $2)";
         let find = || {
-            sqlx::query(find)
-                .bind(self.consumer.id.as_str())
-                .bind(topic)
-                .bind(self.webhook_delivery.is_some())
+            sqlx::query(find).bind(self.consumer.id.as_str()).bind(topic).bind(self.has_receiver())
         };
 
         Ok(match self.store.run_query(find).await?.one()? {
@@ -297,7 +294,7 @@ impl TopicMoveStore for PostgresInbox {
         declared: &[String],
     ) -> Result<Vec<PreviousTopic>, StoreError> {
         // A webhook subscription has exactly one topic.
-        let single_topic = self.webhook_delivery.is_some();
+        let single_topic = self.has_receiver();
         let read = || {
             sqlx::query("SELECT * FROM countersign.previous_topics($1, $2, $3, $4)")
                 .bind(self.consumer.id.as_str())

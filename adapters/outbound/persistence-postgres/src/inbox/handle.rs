@@ -10,7 +10,8 @@ use super::webhook::WebhookDelivery;
 use crate::PostgresStore;
 use crate::connection::Pool;
 use application_core::inbox::pending_holds::PendingHolds;
-use application_core::inbox::ports::{Consumer, DatabaseEpoch, Handler, Received, Receiver};
+use application_core::inbox::ports::{Consumer, DatabaseEpoch, Handler, Received, Webhook};
+use application_core::inbox::workers::WorkerDelivery;
 use application_core::inbox::{DRAIN_TIMEOUT, HANDLER_TIMEOUT};
 use domain_core::identity::ContractId;
 use sqlx::postgres::PgArguments;
@@ -26,12 +27,8 @@ use tokio::sync::Semaphore;
 #[derive(Clone)]
 pub struct PostgresInbox {
     pub(super) store: PostgresStore,
-    /// Separate from the store's pool, because a handler may be slow.
-    pub(super) pool: Arc<Pool>,
-    /// Limits how many connections are taken from an application's pool.
-    pub(super) permits: Option<Arc<Semaphore>>,
     pub(super) consumer: Consumer,
-    pub(super) handler: Handler<Transaction<'static, Postgres>>,
+    pub(super) delivery: Delivery,
     /// The time limit of each call of the handler.
     pub(super) handler_timeout: Duration,
     /// How long a stopping consumer waits for its batch.
@@ -43,8 +40,6 @@ pub struct PostgresInbox {
     pub(super) committing: Arc<Mutex<HashSet<ContractId>>>,
     /// Events that must be held instead of retried, because their writes may have committed.
     pub(super) pending_holds: Arc<PendingHolds>,
-    /// Takes the place of the handler and its pool.
-    pub(super) webhook_delivery: Option<Arc<WebhookDelivery>>,
     /// The limit of held, retrying and blocked records per partition.
     pub(super) most_stored: i64,
     /// The epoch in which the consumer resumed its partitions. A restart, failover or restore
@@ -52,6 +47,23 @@ pub struct PostgresInbox {
     pub(super) epoch: Arc<Mutex<Option<DatabaseEpoch>>>,
     /// Whether the subscription was paused when its state was last read.
     pub(super) is_paused: Arc<AtomicBool>,
+}
+
+/// Who gets an inbox's events.
+#[derive(Clone)]
+pub(super) enum Delivery {
+    Handler(Arc<PooledHandler>),
+    Webhook(Arc<WebhookDelivery>),
+    Workers(Arc<WorkerDelivery>),
+}
+
+/// An application's handler, and the connections on which it runs.
+pub(super) struct PooledHandler {
+    pub(super) call: Handler<Transaction<'static, Postgres>>,
+    /// Separate from the store's pool, because a handler may be slow.
+    pub(super) pool: Pool,
+    /// Limits how many connections are taken from an application's pool.
+    pub(super) permits: Option<Semaphore>,
 }
 
 impl PostgresInbox {
@@ -95,17 +107,23 @@ impl PostgresInbox {
 
     /// How long an event can stay with the webhook or the handler after the inbox's checks.
     pub(super) fn request_timeout(&self) -> Duration {
-        match self.webhook_delivery {
-            Some(_) => self.handler_timeout,
-            None => self.handler_timeout + self.batch_time(),
+        if self.has_receiver() {
+            self.handler_timeout
+        } else {
+            self.handler_timeout + self.batch_time()
         }
+    }
+
+    /// Whether it delivers to a webhook or to workers, as a subscription of `serve` does.
+    pub(super) fn has_receiver(&self) -> bool {
+        !matches!(self.delivery, Delivery::Handler(_))
     }
 
     /// The contracts that its workers must handle, if it has workers.
     pub(super) fn worker_contracts(&self) -> Option<&[String]> {
-        match &self.webhook_delivery.as_ref()?.receiver {
-            Receiver::Workers(workers) => Some(workers.contracts()),
-            Receiver::Webhook(_) => None,
+        match &self.delivery {
+            Delivery::Workers(workers) => Some(workers.contracts()),
+            Delivery::Handler(_) | Delivery::Webhook(_) => None,
         }
     }
 
@@ -138,41 +156,52 @@ impl PostgresStore {
         connections: u32,
         most_stored: u32,
     ) -> PostgresInbox {
-        let pool = Arc::new(self.pool.for_handlers(connections));
-        let permits = Arc::new(Semaphore::new(connections as usize));
-
-        PostgresInbox {
-            store: self.clone(),
-            permits: pool.borrowed().map(|_| permits),
-            pool,
-            consumer,
-            handler,
-            handler_timeout: HANDLER_TIMEOUT,
-            drain_timeout: DRAIN_TIMEOUT,
-            may_commit: Arc::new(|_| true),
-            committing: Arc::default(),
-            pending_holds: Arc::default(),
-            webhook_delivery: None,
-            most_stored: i64::from(most_stored),
-            epoch: Arc::default(),
-            is_paused: Arc::default(),
-        }
+        let pool = self.pool.for_handlers(connections);
+        let permits = pool.borrowed().map(|_| Semaphore::new(connections as usize));
+        let handler = PooledHandler { call: handler, pool, permits };
+        self.inbox_with(consumer, Delivery::Handler(Arc::new(handler)), most_stored)
     }
 
     /// The inbox of a consumer that sends events to a webhook. It uses only this store's
     /// connections, and holds none while the webhook works. An event whose acceptance was not
     /// recorded, as after a crash, is sent again.
-    pub fn receiver_inbox(
+    pub fn webhook_inbox(
         &self,
         consumer: Consumer,
-        receiver: Receiver,
+        webhook: Arc<dyn Webhook>,
         most_stored: u32,
     ) -> PostgresInbox {
-        let unused: Handler<_> =
-            Arc::new(|_, _| Box::pin(async { Err("this inbox has no handler".into()) }));
+        self.inbox_with(consumer, Delivery::Webhook(WebhookDelivery::new(webhook)), most_stored)
+    }
+
+    /// The inbox of a consumer whose events workers take from this database.
+    pub fn worker_inbox(
+        &self,
+        consumer: Consumer,
+        workers: WorkerDelivery,
+        most_stored: u32,
+    ) -> PostgresInbox {
+        self.inbox_with(consumer, Delivery::Workers(Arc::new(workers)), most_stored)
+    }
+
+    fn inbox_with(
+        &self,
+        consumer: Consumer,
+        delivery: Delivery,
+        most_stored: u32,
+    ) -> PostgresInbox {
         PostgresInbox {
-            webhook_delivery: Some(WebhookDelivery::new(receiver)),
-            ..self.inbox(consumer, unused, 1, most_stored)
+            store: self.clone(),
+            consumer,
+            delivery,
+            handler_timeout: HANDLER_TIMEOUT,
+            drain_timeout: DRAIN_TIMEOUT,
+            may_commit: Arc::new(|_| true),
+            committing: Arc::default(),
+            pending_holds: Arc::default(),
+            most_stored: i64::from(most_stored),
+            epoch: Arc::default(),
+            is_paused: Arc::default(),
         }
     }
 }

@@ -21,12 +21,12 @@ mod holds;
 mod idle;
 mod log;
 mod replays;
+mod requests;
 mod retries;
 mod stores;
 mod subscribers;
 mod topics;
 mod webhook;
-mod workers;
 
 pub use handle::PostgresInbox;
 pub(crate) use replays::discard_cancelled_holds;
@@ -37,25 +37,28 @@ use application_core::inbox::ports::{
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble};
+use handle::Delivery;
 use std::sync::Arc;
 use std::time::Duration;
 
 #[async_trait::async_trait]
 impl Inbox for PostgresInbox {
     async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
-        match (&self.webhook_delivery, events.first()) {
+        match (&self.delivery, events.first()) {
+            (Delivery::Handler(handler), _) => apply::apply(self, handler, events).await,
             // A request cannot be rolled back, so a batch ends after its first event.
-            (Some(_), Some(first)) => {
-                Ok(vec![self.attempt(first).await.map_err(|failure| failure.error)?])
-            }
-            _ => apply::apply(self, events).await,
+            (_, Some(first)) => Ok(vec![self.attempt(first).await.map_err(|failed| failed.error)?]),
+            (_, None) => Ok(Vec::new()),
         }
     }
 
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
-        match &self.webhook_delivery {
-            Some(webhook_delivery) => webhook_delivery.attempt(self, event).await,
-            None => Ok(apply::apply(self, std::slice::from_ref(event)).await?[0]),
+        match &self.delivery {
+            Delivery::Handler(handler) => {
+                Ok(apply::apply(self, handler, std::slice::from_ref(event)).await?[0])
+            }
+            Delivery::Webhook(webhook) => webhook.attempt(self, event).await,
+            Delivery::Workers(workers) => workers.attempt(self, event).await,
         }
     }
 

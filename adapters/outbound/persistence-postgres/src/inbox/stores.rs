@@ -2,7 +2,7 @@
 //! A *replay*, which reads a range of the topic again, gets a bundle of its own.
 
 use super::PostgresInbox;
-use super::webhook::WebhookDelivery;
+use super::handle::Delivery;
 use application_core::inbox::ports::{Replay, SubscriptionStores};
 use std::sync::Arc;
 
@@ -23,14 +23,17 @@ impl PostgresInbox {
 
     /// An inbox for the replay. Its consumer has the replay's *effect generation*, under which
     /// events are deduplicated. It resumes its partitions separately, so it shares neither the
-    /// database epoch that this inbox has seen, nor its events to hold, nor its webhook's state.
+    /// database epoch that this inbox has seen, nor its events to hold, nor its attempts.
     fn for_replay(&self, replay: &Replay) -> Self {
         let mut inbox = self.clone();
         inbox.consumer = replay.consumer.clone();
         inbox.epoch = Arc::default();
         inbox.pending_holds = Arc::default();
-        inbox.webhook_delivery =
-            self.webhook_delivery.as_ref().map(|own| WebhookDelivery::new(own.receiver.clone()));
+        inbox.delivery = match &self.delivery {
+            Delivery::Handler(handler) => Delivery::Handler(Arc::clone(handler)),
+            Delivery::Webhook(webhook) => Delivery::Webhook(webhook.for_other_consumer()),
+            Delivery::Workers(workers) => Delivery::Workers(Arc::new(workers.for_other_consumer())),
+        };
         inbox
     }
 }

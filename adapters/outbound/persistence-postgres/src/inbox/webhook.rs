@@ -1,18 +1,17 @@
 //! Delivers events to a webhook, whose effects are outside the database. Each event is *screened*
 //! (is it a duplicate, erased, or blocked behind an earlier record of its key?), then sent, and then
-//! recorded in the inbox. Workers record their events themselves; see [`super::workers`].
+//! recorded in the inbox. Workers record their events themselves; see [`super::requests`].
 //!
 //! Invariant: no connection is held while the webhook works. Concurrent deliveries share their
 //! transactions (group commit), so one connection serves any concurrency. A process has at most one
 //! attempt in flight for each event id.
 
-use super::handle::PostgresInbox;
-use super::workers::Offers;
+use super::handle::{Delivery, PostgresInbox};
 use super::{erased, forgotten, holds};
 use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::{Statement, Tx};
-use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Receiver, Webhook};
+use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Webhook};
 use application_core::store::StoreError;
 use domain_core::identity::{EventId, TenantId};
 use domain_core::inbox::{Answer, Trouble};
@@ -21,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 /// The most requests that share a transaction.
-pub(super) const GROUP: usize = 256;
+const GROUP: usize = 256;
 
 /// Identifies an event and its content. The content hash alone is not enough: outside an envelope,
 /// different events can have equal values.
@@ -36,9 +35,7 @@ struct Identity {
 
 /// The deliveries of one subscription in this process.
 pub(super) struct WebhookDelivery {
-    pub(super) receiver: Receiver,
-    /// Passes events to workers, in place of `queue`.
-    offers: OnceLock<Offers>,
+    webhook: Arc<dyn Webhook>,
     /// Feeds the task that runs the transactions. The task ends when this is dropped.
     queue: OnceLock<mpsc::UnboundedSender<Request>>,
     /// Accepted events that could not be recorded yet, each with the database's epoch at the time.
@@ -102,15 +99,19 @@ pub(super) enum Screening {
 }
 
 impl WebhookDelivery {
-    pub(super) fn new(receiver: Receiver) -> Arc<Self> {
+    pub(super) fn new(webhook: Arc<dyn Webhook>) -> Arc<Self> {
         Arc::new(Self {
-            receiver,
-            offers: OnceLock::new(),
+            webhook,
             queue: OnceLock::new(),
             unrecorded: Mutex::default(),
             in_flight: Mutex::default(),
             attempt_ended: Notify::new(),
         })
+    }
+
+    /// The deliveries of another consumer to the same webhook.
+    pub(super) fn for_other_consumer(&self) -> Arc<Self> {
+        Self::new(Arc::clone(&self.webhook))
     }
 
     pub(super) async fn attempt(
@@ -119,20 +120,6 @@ impl WebhookDelivery {
         event: &Arc<Received>,
     ) -> Result<Answer, FailedAttempt> {
         let _reservation = self.reserve(event).await;
-        match &self.receiver {
-            Receiver::Webhook(webhook) => self.post(inbox, webhook.as_ref(), event).await,
-            Receiver::Workers(workers) => {
-                self.offers.get_or_init(|| Offers::start(inbox, workers)).attempt(event).await
-            }
-        }
-    }
-
-    async fn post(
-        &self,
-        inbox: &PostgresInbox,
-        webhook: &dyn Webhook,
-        event: &Arc<Received>,
-    ) -> Result<Answer, FailedAttempt> {
         let identity = Identity {
             tenant: event.tenant_id.clone(),
             event_id: event.event_id.clone(),
@@ -145,7 +132,7 @@ impl WebhookDelivery {
         let epoch = epoch_of_acceptance.clone().unwrap_or_else(|| inbox.epoch());
         if epoch_of_acceptance.is_none() {
             match self.submit(inbox, event, Step::Screen, &epoch).await? {
-                Screening::Deliverable { .. } => webhook.send(event).await?,
+                Screening::Deliverable { .. } => self.webhook.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
                 Screening::Full => return Err(ApplyError::Full.into()),
                 Screening::Rejected(failure) => return Err(ApplyError::Failed(failure).into()),
@@ -186,10 +173,8 @@ impl WebhookDelivery {
         let queue = self.queue.get_or_init(|| {
             let (queue, requests) = mpsc::unbounded_channel();
             // The task must not own `self`, whose sender would keep the task alive forever.
-            tokio::spawn(serve(
-                PostgresInbox { webhook_delivery: None, ..inbox.clone() },
-                requests,
-            ));
+            let delivery = Delivery::Webhook(self.for_other_consumer());
+            tokio::spawn(serve(PostgresInbox { delivery, ..inbox.clone() }, requests));
             queue
         });
         let (reply, answer) = oneshot::channel();
@@ -199,20 +184,8 @@ impl WebhookDelivery {
     }
 }
 
-pub(super) fn shutting_down() -> StoreError {
+fn shutting_down() -> StoreError {
     StoreError::Unavailable("the runtime is shutting down".into())
-}
-
-/// The error of a shared transaction, for one of its events.
-pub(super) fn shared(error: &StoreError) -> StoreError {
-    match error {
-        StoreError::Refused { what, unready } => {
-            StoreError::Refused { what: what.clone(), unready: *unready }
-        }
-        StoreError::Unavailable(cause) | StoreError::OutcomeUnknown(cause) => {
-            StoreError::Unavailable(cause.to_string().into())
-        }
-    }
 }
 
 pub(super) fn outdated() -> StoreError {
@@ -231,7 +204,7 @@ async fn serve(inbox: PostgresInbox, mut requests: mpsc::UnboundedReceiver<Reque
         let result = inbox.store.run(|tx| commit_group(tx, &inbox, &items)).await;
         for (index, request) in group.drain(..).enumerate() {
             let screening = result.as_ref().map(|screenings| screenings[index].clone());
-            drop(request.reply.send(screening.map_err(shared)));
+            drop(request.reply.send(screening.map_err(StoreError::for_each_caller)));
         }
     }
 }

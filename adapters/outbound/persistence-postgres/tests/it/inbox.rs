@@ -3,11 +3,11 @@
 //! and tests behaviour specific to PostgreSQL. Handlers record their work in the table `effect`.
 //!
 //! `event(id, key, offset)` builds a consumed event. The two numbers of `store.inbox` are its
-//! connections and its limit of stored records; `receiver_inbox` has only the limit.
+//! connections and its limit of stored records; `webhook_inbox` has only the limit.
 
 use crate::test_db::{Login, TestDatabase};
 use application_core::inbox::ports::{
-    ApplyError, Consumer, FailedAttempt, Handler, Inbox, Received, Receiver, Webhook,
+    ApplyError, Consumer, FailedAttempt, Handler, Inbox, Received, Webhook,
 };
 use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::store::StoreError;
@@ -128,11 +128,7 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
         let handler: Handler<Tx> = Arc::new(|tx, _| Box::pin(async { Ok(tx) }));
         for inbox in [
             store.inbox(consumer("a"), handler, 1, 3),
-            store.receiver_inbox(
-                consumer("b"),
-                Receiver::Webhook(Arc::new(AcceptingEndpoint(store.clone()))),
-                3,
-            ),
+            store.webhook_inbox(consumer("b"), Arc::new(AcceptingEndpoint(store.clone())), 3),
         ] {
             conformance::suite::retries::keeps_backoff_and_order_per_key(&inbox).await;
         }
@@ -163,8 +159,7 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
         // Delivers through a new inbox, as another process would, and returns the failure, if any.
         // The key is part of the content, so one id with two keys is a collision.
         let deliver = async |id, key| {
-            let process =
-                store.receiver_inbox(consumer("a"), Receiver::Webhook(webhook.clone()), 3);
+            let process = store.webhook_inbox(consumer("a"), webhook.clone(), 3);
             match process.attempt(&Arc::new(event(id, key, 0))).await {
                 Ok(_) => None,
                 Err(FailedAttempt { error: ApplyError::Failed(cause), .. }) => Some(cause.class),

@@ -229,11 +229,9 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
         let pooler = Pooler::start(&server).await;
         let store =
             PostgresStore::with_deadline(pooler.options(&server), 4, Duration::from_mins(1));
-        let inbox = store.receiver_inbox(
+        let inbox = store.webhook_inbox(
             consumer("a"),
-            application_core::inbox::ports::Receiver::Webhook(Arc::new(BarrierEndpoint(
-                tokio::sync::Barrier::new(100),
-            ))),
+            Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(100))),
             10,
         );
 

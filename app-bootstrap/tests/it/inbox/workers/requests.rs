@@ -6,6 +6,7 @@
 
 use crate::app::TestApp;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use testkit::postgres::buffers;
 
 // SQLSTATEs.
 const REQUEST_WITHDRAWN: &str = "CS022";
@@ -13,14 +14,14 @@ const INVALID_TRANSACTION_STATE: &str = "25000";
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 struct Requests {
-    _app: TestApp,
+    app: TestApp,
     database: PgConnection,
 }
 
 impl Requests {
     async fn new() -> Self {
         let app = TestApp::without_broker().await;
-        Self { database: app.connect().await, _app: app }
+        Self { database: app.connect().await, app }
     }
 
     /// Evaluates a scalar query. Returns its value as text, or the SQLSTATE of its error.
@@ -78,6 +79,91 @@ async fn a_new_owner_adopts_a_request_and_maintenance_deletes_an_abandoned_one()
         requests.text("SELECT event_id FROM countersign.inbox_request").await,
         Ok(Some("e-2".to_owned()))
     );
+}
+
+/// The snapshot keeps the rows of finished requests, as that of `pg_dump` does.
+#[tokio::test]
+async fn the_clean_up_does_not_read_what_an_old_snapshot_keeps() {
+    let mut requests = Requests::new().await;
+    let mut dump = requests.app.connect().await;
+    dump.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM pg_class").await.unwrap();
+    let finished_long_ago = "
+        INSERT INTO countersign.inbox_request (effect_generation, expires_at, time_limit, consumer_id, tenant_scope, event_id,
+                                               contract_id, envelope_sha256, headers, body)
+        SELECT 0, now() - interval '10 min', '15 s', 'billing', '', n, 'a.b', '', repeat('x', 1500), '' FROM generate_series(1, 3000) n;
+        DELETE FROM countersign.inbox_request";
+    requests.run(finished_long_ago).await;
+
+    // The second run is due, as if a minute had passed since the first.
+    let clean_up = "SELECT countersign.delete_stale_requests()";
+    requests.run(clean_up).await;
+    let between_runs = buffers(&mut requests.database, clean_up).await;
+    requests.run("UPDATE countersign.inbox_request_sweep SET swept_until = swept_until - interval '61 s'").await;
+    let due = buffers(&mut requests.database, clean_up).await;
+
+    // The table has 600 pages.
+    assert!(between_runs < 10 && due < 50, "{between_runs} and {due} buffers");
+}
+
+#[tokio::test]
+async fn a_claim_lapses_only_if_it_is_renewed_or_was_seen_in_a_transaction() {
+    let mut requests = Requests::new().await;
+    let mut handler = requests.app.connect().await;
+    let mut tokens = Vec::new();
+    for (event, claim) in
+        [("plain", "claim"), ("renewed", "take"), ("seen", "claim"), ("running", "take")]
+    {
+        tokens.push(requests.offer(event).await.unwrap());
+        requests
+            .run(&format!("SELECT FROM countersign.{claim}_requests('billing', '{{a.b}}', 1)"))
+            .await;
+    }
+    let [_, renewed, seen, running] = &tokens[..] else { unreachable!() };
+
+    // Each step lets this much time pass, and lists the claims that have lapsed.
+    let mut lapsed_after = async |seconds: u32| {
+        let age = format!(
+            "UPDATE countersign.inbox_request SET time_limit = '1 h', expires_at = now() + '50 min';
+             UPDATE countersign.inbox_claim
+                SET checked_at = checked_at - interval '{seconds} s', alive_until = alive_until - interval '{seconds} s'"
+        );
+        requests.run(&age).await;
+        let collect = format!(
+            "SELECT string_agg(request || ' ' || detail, ', ') FROM countersign.collect_requests('billing', 0, '{{{}}}', '[]')
+              WHERE outcome = 'TIMED_OUT'",
+            tokens.join(",")
+        );
+        requests.text(&collect).await.unwrap()
+    };
+
+    let start = |token| {
+        AssertSqlSafe(format!("ROLLBACK; BEGIN; SELECT countersign.start_request('{token}')"))
+    };
+    handler.execute(start(seen)).await.unwrap();
+    assert_eq!(lapsed_after(8).await, None);
+    handler.execute(start(running)).await.unwrap();
+    assert_eq!(lapsed_after(8).await, Some(format!("{renewed} LAPSED")));
+    assert_eq!(lapsed_after(8).await, Some(format!("{seen} LAPSED")));
+    assert_eq!(lapsed_after(600).await, None);
+}
+
+#[tokio::test]
+async fn an_uncommitted_claim_blocks_neither_another_worker_nor_serve() {
+    let mut requests = Requests::new().await;
+    let first = requests.offer("e-1").await.unwrap();
+    let mut frozen = requests.app.connect().await;
+    frozen
+        .execute("BEGIN; SELECT FROM countersign.claim_requests('billing', '{a.b}', 1)")
+        .await
+        .unwrap();
+
+    requests.run("SET lock_timeout = '1s'").await;
+    let second = requests.offer("e-2").await;
+    assert_eq!(requests.claim().await, second);
+    let collect = format!(
+        "SELECT count(*) FROM countersign.collect_requests('billing', 0, '{{{first}}}', '[]')"
+    );
+    assert_eq!(requests.text(&collect).await, Ok(Some("0".to_owned())));
 }
 
 #[tokio::test]

@@ -2,9 +2,15 @@
 //! database. [`play`] records a violation if an event overtakes another of its key, a concurrency
 //! limit is exceeded, or an offset is committed past an event that is neither accepted nor stored.
 //!
-//! The receiver stands for a webhook endpoint. The consumer *stores* a failed event, and the later
+//! The receiver stands for a webhook endpoint, unless the plan has workers.
+//!
+//! The consumer *stores* a failed event, and the later
 //! events of its key, in the database for a retry, or *holds* it there for an operator. A key is a
 //! number, and selects its partition modulo `PARTITIONS`.
+
+mod workers;
+
+pub(crate) use workers::WorkerPlan;
 
 use super::executor::{Executor, SimEnv};
 use application_core::clock::Timer as _;
@@ -15,6 +21,7 @@ use application_core::inbox::ports::{
     ApplyError, DueRecord, FailedAttempt, HoldOutcome, Inbox, Later, Received, Record, Response,
     RetryStore,
 };
+use application_core::inbox::workers::WorkerDelivery;
 use application_core::store::StoreError;
 use conformance::inbox::{FakeInbox, FakeInboxes};
 use conformance::suite::inbox::{consumer, event};
@@ -54,6 +61,8 @@ pub(crate) struct Plan {
     /// The key and the arrival time of each event, in order of arrival.
     pub(crate) events: Vec<(usize, Duration)>,
     pub(crate) receiver: Receiver,
+    /// If there are any, they get the events in place of the receiver.
+    pub(crate) workers: Vec<WorkerPlan>,
     pub(crate) latency: Duration,
     /// A key whose requests take a second longer.
     pub(crate) slow_key: Option<usize>,
@@ -79,10 +88,14 @@ pub(crate) struct History {
     /// When the receiver first accepted each event.
     pub(crate) accepted: BTreeMap<usize, Duration>,
     pub(crate) holds: usize,
+    /// How often an event was offered to workers.
+    pub(crate) offers: usize,
     /// The reasons that partitions gave for waiting.
     pub(crate) pauses: BTreeSet<String>,
     /// The partitions that are reported as stalled at the end.
     pub(crate) stalled: BTreeSet<i32>,
+    /// When a stall last ended.
+    pub(crate) resumed_at: Duration,
     pub(crate) violations: Vec<String>,
     pub(crate) fetched: usize,
     pub(crate) committed: [usize; PARTITIONS],
@@ -96,6 +109,9 @@ struct Simulation {
     env: Arc<SimEnv>,
     inbox: FakeInbox,
     history: Mutex<History>,
+    requests: Mutex<workers::Requests>,
+    /// That of the current process, if the plan has workers.
+    delivery: Mutex<Option<Arc<WorkerDelivery>>>,
 }
 
 struct Partition {
@@ -113,9 +129,16 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
         env: env.clone(),
         plan,
         history: Mutex::default(),
+        requests: Mutex::default(),
+        delivery: Mutex::default(),
     });
 
     let mut executor = Executor::new(env.clone());
+    for worker in 0..simulation.plan.workers.len() {
+        let simulation = simulation.clone();
+        executor.spawn(Box::pin(async move { simulation.work(worker).await }));
+    }
+
     for faults_left in (0..=simulation.plan.faults).rev() {
         let lifetime = match faults_left {
             0 => simulation.plan.duration,
@@ -164,6 +187,12 @@ impl Simulation {
 
     /// Starts a consumer process, and returns the task of each partition.
     fn start(self: &Arc<Self>, executor: &mut Executor, lifetime: Duration) -> [usize; PARTITIONS] {
+        *self.delivery.lock().expect("no task panicked") =
+            (!self.plan.workers.is_empty()).then(|| {
+                let (workers, env) = (Arc::new(workers::EmptyRequests), self.env.clone());
+                Arc::new(WorkerDelivery::new(workers, self.timeout(), env.clone(), env))
+            });
+
         let consume = Arc::new(Consume {
             inbox: self.clone(),
             reader: Arc::new(|record| {
@@ -202,16 +231,21 @@ impl Simulation {
         key
     }
 
+    /// Records that an event has reached its receiver, and checks its key's order.
+    fn note_request(&self, history: &mut History, index: usize) {
+        history.requests.push((index, self.now()));
+        let previous = (0..index).rfind(|earlier| self.key_of(*earlier) == self.key_of(index));
+        if previous.is_some_and(|previous| !history.accepted.contains_key(&previous)) {
+            history.violations.push(format!("event {index} overtook"));
+        }
+    }
+
     /// Sends an event to the receiver, and checks the key's order and the concurrency limits.
     async fn post(&self, index: usize) -> Option<FailureKind> {
         let key = self.key_of(index);
         {
             let mut history = self.history();
-            history.requests.push((index, self.now()));
-            let previous = (0..index).rfind(|earlier| self.key_of(*earlier) == key);
-            if previous.is_some_and(|previous| !history.accepted.contains_key(&previous)) {
-                history.violations.push(format!("event {index} overtook"));
-            }
+            self.note_request(&mut history, index);
             if !history.in_flight.insert(key)
                 || history.in_flight.len() > self.plan.policy.concurrency
             {
@@ -290,6 +324,11 @@ impl Feed for Partition {
 #[async_trait::async_trait]
 impl Inbox for Simulation {
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+        let delivery = self.delivery.lock().expect("no task panicked").clone();
+        if let Some(delivery) = delivery {
+            return delivery.attempt(self, event).await;
+        }
+
         let index = event.record.offset as usize;
         self.env.random_delay(DATABASE_LATENCY).await;
         let phase = Duration::from_micros(self.env.micros() % STALL_PERIOD_MICROS);
@@ -409,7 +448,12 @@ impl Observer for Simulation {
                 history.pauses.insert(reason.to_owned());
                 history.stalled.insert(partition);
             }
-            Observation::Applied(partition, _) => _ = self.history().stalled.remove(&partition),
+            Observation::Applied(partition, _) => {
+                let mut history = self.history();
+                if history.stalled.remove(&partition) {
+                    history.resumed_at = self.now();
+                }
+            }
             _ => {}
         }
     }

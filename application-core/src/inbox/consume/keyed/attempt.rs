@@ -35,7 +35,17 @@ fn is_poison(response: Option<&Response>) -> bool {
 impl Keyed {
     /// Runs a task, and reports its outcome to the scheduler.
     pub(super) async fn execute(&self, task: Task<Item>) -> Result<Ended, StoreError> {
-        let (outcome, retry) = self.deliver(&task).await?;
+        let attempt = self.attempt(&task.entry.item.reading).await?;
+        if let Some(cause) = attempt.as_ref().err().and_then(FailedAttempt::unattended) {
+            let mut shared = self.shared();
+            shared.not_attempted();
+            shared.scheduler.defer(task, cause, self.now());
+            cause.clone_into(&mut shared.last_failure);
+            shared.is_rejecting = false;
+            return Ok(Ended { next_due: IDLE_POLL, will_retry: false });
+        }
+
+        let (outcome, retry) = self.conclude(&task, attempt).await?;
         // When to poll for stored records again. Finishing one may have unblocked its successor.
         let next_due = match (retry, task.entry.origin, outcome) {
             (Some(retry), ..) => retry.delay,
@@ -46,12 +56,15 @@ impl Keyed {
         Ok(Ended { next_due, will_retry: retry.is_some() })
     }
 
-    /// Attempts a record, and stores or dead-letters it if that fails. Also returns any scheduled
-    /// retry. `Outcome::Full` means that the record had to be stored and found no room.
-    async fn deliver(&self, task: &Task<Item>) -> Result<(Outcome, Option<Retry>), StoreError> {
+    /// Stores or dead-letters a record if its attempt has failed. Also returns any scheduled retry.
+    /// `Outcome::Full` means that the record had to be stored and found no room.
+    async fn conclude(
+        &self,
+        task: &Task<Item>,
+        attempt: Result<Answer, FailedAttempt>,
+    ) -> Result<(Outcome, Option<Retry>), StoreError> {
         let record = task.entry.item.reading.record();
-        let FailedAttempt { error, response } = match self.attempt(&task.entry.item.reading).await?
-        {
+        let FailedAttempt { error, response } = match attempt {
             Ok(answer) => return Ok((self.note_success(task, answer), None)),
             Err(error) => error,
         };

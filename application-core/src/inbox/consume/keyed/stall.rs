@@ -67,15 +67,17 @@ impl Run<'_> {
         let shared = keyed.shared();
         let pause = shared.scheduler.pause(self.assignment, now);
         let is_buffered = |origin| shared.scheduler.bytes(self.assignment, origin) > 0;
-        let has_records =
-            pause.is_some() && (is_buffered(Origin::Fetched) || is_buffered(Origin::Stored));
+        let deferral = shared.scheduler.deferral(self.assignment);
+        let has_records = (pause.is_some() || deferral.is_some())
+            && (is_buffered(Origin::Fetched) || is_buffered(Origin::Stored));
 
         // Until the store has answered, assume that records are waiting.
         let outstanding = self.stall.outstanding.unwrap_or(Outstanding::Unanswered);
         let reason = match pause {
             Some(pause) => (has_records || outstanding != Outstanding::Nothing)
                 .then(|| explain(pause, &shared)),
-            // Without a pause, only a retry whose last attempt got no response is a stall.
+            None if deferral.is_some() => deferral.map(str::to_owned),
+            // Otherwise only a retry whose last attempt got no response is a stall.
             None => (outstanding == Outstanding::Unanswered
                 && shared.unanswered.contains(&self.assignment))
             .then(|| shared.last_failure.clone()),

@@ -3,12 +3,14 @@
 
 use super::Billing;
 use crate::service::app::TestApp;
+use crate::tcp_proxy::TcpProxy;
 use crate::wait::pass;
 use serde_json::{Map, Value};
 use sqlx::{Connection as _, PgConnection};
 use std::time::Duration;
 
 const CONCURRENT_WORKERS: usize = 4;
+const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// The starts of the settings that only a webhook may have.
 const WEBHOOK_KEYS: [&str; 2] = ["secret = ", "allow-http = "];
 /// Claims one offered event of any type (`*`). It takes the subscription's name from the offers in
@@ -18,8 +20,9 @@ const CLAIM: &str = "SELECT token::text, headers, body \
                             countersign.claim_requests(consumer_id, ARRAY['*'], 1)";
 
 impl Billing {
-    /// Changes the profile's subscription to `delivery = "worker"`, and starts the workers.
-    pub fn switch_to_workers(&self, app: &TestApp) {
+    /// Changes the profile's subscription to `delivery = "worker"`, and starts the workers. They
+    /// reach the database through the returned proxy.
+    pub async fn switch_to_workers(&self, app: &TestApp) -> TcpProxy {
         let path = app.path().join("countersign.toml");
         let profile = std::fs::read_to_string(&path).unwrap();
         let (before, table) = profile.split_once("[subscriptions.billing]").unwrap();
@@ -30,22 +33,29 @@ impl Billing {
         let table = Vec::from_iter(kept).join("\n");
         std::fs::write(path, format!("{before}[subscriptions.billing]{table}\n")).unwrap();
 
+        let mut url = url::Url::parse(&app.url).unwrap();
+        let proxy = TcpProxy::to(url.socket_addrs(|| None).unwrap()[0]).await;
+        url.set_port(Some(proxy.address.port())).unwrap();
+
         for _ in 0..CONCURRENT_WORKERS {
-            let (billing, url) = (self.clone(), app.url.clone());
+            let (billing, url) = (self.clone(), url.to_string());
             tokio::spawn(async move {
                 while billing.work(&url).await.is_err() {
                     pass(Duration::from_millis(100)).await;
                 }
             });
         }
+        proxy
     }
 
     /// Answers requests until a statement fails.
     async fn work(&self, url: &str) -> sqlx::Result<()> {
-        let mut database = PgConnection::connect(url).await?;
+        let mut database = promptly(PgConnection::connect(url)).await?;
         loop {
             let claim = sqlx::query_as::<_, (String, String, Vec<u8>)>(CLAIM);
-            let Some((token, headers, body)) = claim.fetch_optional(&mut database).await? else {
+            let Some((token, headers, body)) =
+                promptly(claim.fetch_optional(&mut database)).await?
+            else {
                 pass(Duration::from_millis(20)).await;
                 continue;
             };
@@ -63,9 +73,15 @@ impl Billing {
                 400..500 => "SELECT countersign.fail_request($1::uuid, true, 'billing body')",
                 _ => "SELECT countersign.fail_request($1::uuid, false, 'billing body')",
             };
-            sqlx::query(outcome).bind(token).execute(&mut database).await?;
+            promptly(sqlx::query(outcome).bind(token).execute(&mut database)).await?;
         }
     }
+}
+
+/// Fails a call on a connection that has gone silent.
+async fn promptly<T>(call: impl Future<Output = sqlx::Result<T>>) -> sqlx::Result<T> {
+    let result = tokio::time::timeout(CALL_DEADLINE, call).await;
+    result.unwrap_or_else(|elapsed| Err(std::io::Error::from(elapsed).into()))
 }
 
 /// The trace and metadata headers, or null if there are none.

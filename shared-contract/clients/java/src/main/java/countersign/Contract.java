@@ -29,6 +29,7 @@ final class Contract {
             .formatAssertionsEnabled(true).regularExpressionFactory(BoundedValidation::pattern).build();
 
     final String sha256;
+    final JsonNode document;
     private final Schema schema;
     private final String source;
     private final Set<String> declaredNames = new HashSet<>();
@@ -40,7 +41,7 @@ final class Contract {
         schema = SchemaRegistry.withDefaultDialect(DIALECT, registry -> registry.schemaRegistryConfig(CONFIG))
                 .getSchema(source, InputFormat.JSON);
         schema.initializeValidators();
-        JsonNode document = Json.parse(source);
+        document = Json.parse(source);
         sha256 = Json.sha256(document);
         collectDeclaredNames(document);
         isStatic = document.findValue("$dynamicRef") == null

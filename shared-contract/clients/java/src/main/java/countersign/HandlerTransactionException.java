@@ -25,6 +25,11 @@ public final class HandlerTransactionException extends RuntimeException {
         /** The Spring or JTA transaction was marked rollback-only. */
         ROLLBACK_ONLY("the handler returned, but its transaction is marked rollback-only. If it caught an exception"
                 + " from JPA or from a @Transactional method, let that exception propagate."),
+        /** The handler of a plain {@link Inbox} tried to write to the inbox's database through a framework's connection. */
+        SIDE_WRITE("the handler tried to write to the inbox's database through a framework's own connection, where the write would"
+                + " commit without the receipt and repeat on a retry. Write through the handler's connection, or use SpringInbox,"
+                + " JtaInbox, or receive in Micronaut's transaction. If the write is meant to commit by itself, call"
+                + " allowingSideWrites() on the inbox."),
         /** The handler returned with the thread's interrupt flag set. */
         INTERRUPTED("the handler's thread was interrupted, so its work may be incomplete and was rolled back."
                 + " Retry the event."),

@@ -1,11 +1,15 @@
 package countersign;
 
+import static java.util.stream.Collectors.toUnmodifiableSet;
+
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
+import java.util.stream.Stream;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.ObjectMapper;
 
@@ -16,6 +20,8 @@ import tools.jackson.databind.ObjectMapper;
 public final class Handlers {
     private final PayloadReader reader;
     private final Map<Key, Route<?>> routes;
+    /** The event types that are unchecked, and the names of the contracts that are external. */
+    private final Set<Object> exempt;
 
     /** Applies an event in the transaction of the given connection. */
     @FunctionalInterface
@@ -33,19 +39,23 @@ public final class Handlers {
         }
     }
 
-    /** An empty set, which parses payloads with Jackson's default settings, except that it never truncates a fraction. */
+    /** An empty set, which parses payloads with Jackson's default settings. */
     public Handlers() {
-        this(PayloadReader.DEFAULT, Map.of());
+        this(PayloadReader.DEFAULT, Map.of(), Set.of());
     }
 
-    /** An empty set, which parses payloads with {@code json}. */
+    /**
+     * An empty set, which parses payloads with {@code json}. As with the default settings, an integer rejects a fraction, and a
+     * time keeps its offset unless the mapper has a time zone.
+     */
     public Handlers(ObjectMapper json) {
-        this(new PayloadReader(json), Map.of());
+        this(new PayloadReader(json), Map.of(), Set.of());
     }
 
-    private Handlers(PayloadReader reader, Map<Key, Route<?>> routes) {
+    private Handlers(PayloadReader reader, Map<Key, Route<?>> routes, Set<Object> exempt) {
         this.reader = reader;
         this.routes = routes;
+        this.exempt = exempt;
     }
 
     /** Adds the handler for one version of a contract. */
@@ -60,12 +70,42 @@ public final class Handlers {
 
     private Handlers with(Key key, Route<?> route) {
         Objects.requireNonNull(route.handler, "handler");
-        Map<Key, Route<?>> more = new HashMap<>(routes);
+        Map<Key, Route<?>> more = new LinkedHashMap<>(routes);
         if (more.put(key, route) != null) {
             String version = key.version == null ? "" : "version " + key.version + " of ";
             throw new IllegalArgumentException("there are two handlers for " + version + key.contract + "; remove one");
         }
-        return new Handlers(reader, more);
+        return new Handlers(reader, more, exempt);
+    }
+
+    /** Makes {@link Inbox#checkHandlers} and {@code run} accept the event type's model as it is. */
+    public Handlers unchecked(EventType<?> type) {
+        return exempting(type);
+    }
+
+    /** Marks a contract as another team's, which {@link Inbox#checkHandlers} need not find. */
+    public Handlers external(String contract) {
+        return exempting(contract);
+    }
+
+    private Handlers exempting(Object typeOrContract) {
+        return new Handlers(reader, routes, Stream.concat(exempt.stream(), Stream.of(typeOrContract)).collect(toUnmodifiableSet()));
+    }
+
+    PayloadReader reader() {
+        return reader;
+    }
+
+    /** The names that are not external. */
+    List<String> ownContracts() {
+        return contracts().stream().filter(contract -> !exempt.contains(contract)).toList();
+    }
+
+    /** The event types that are not unchecked, in the order of their handlers. */
+    List<EventType<?>> checkedTypes() {
+        return routes.keySet().stream().filter(key -> key.version != null)
+                .<EventType<?>>map(key -> new EventType<>(key.contract, routes.get(key).model, key.version))
+                .filter(type -> !exempt.contains(type)).toList();
     }
 
     /** A topic also has other consumers' contracts, whereas a subscription delivers only those that it lists. */
@@ -80,7 +120,7 @@ public final class Handlers {
         return routes.keySet().stream().map(Key::contract).distinct().toList();
     }
 
-    private void requireHandlers() {
+    void requireHandlers() {
         if (routes.isEmpty()) {
             throw new IllegalArgumentException("the set of handlers is empty; keep the result of `on`, which returns a copy");
         }

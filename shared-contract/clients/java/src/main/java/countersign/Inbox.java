@@ -7,7 +7,6 @@ import java.sql.SQLNonTransientConnectionException;
 import java.sql.SQLTransientConnectionException;
 import java.time.Duration;
 import java.time.ZoneOffset;
-import java.util.List;
 import java.util.Objects;
 import javax.sql.DataSource;
 import org.postgresql.core.BaseConnection;
@@ -23,8 +22,12 @@ public final class Inbox {
     private static final String RECEIVE =
             "SELECT countersign.receive_in_transaction(?, ?, ?, ?, ?::timestamptz, make_interval(secs => ?))::text";
 
+    /** Runs after {@code receive} has stored a receipt. {@link JtaReceipts} binds it. */
+    static final ScopedValue<Runnable> AFTER_RECEIPT = ScopedValue.newInstance();
+
     private final String consumer;
     private final Duration retention;
+    private final boolean allowsSideWrites;
 
     /** Applies an event in the transaction of the given connection. */
     @FunctionalInterface
@@ -44,8 +47,53 @@ public final class Inbox {
 
     /** The inbox of one consumer, which keeps receipts for {@code retention}: at least 31 days. */
     public Inbox(String consumer, Duration retention) {
+        this(consumer, retention, false);
+    }
+
+    private Inbox(String consumer, Duration retention, boolean allowsSideWrites) {
         this.consumer = consumer;
         this.retention = retention;
+        this.allowsSideWrites = allowsSideWrites;
+    }
+
+    /**
+     * A copy whose handlers may write to the inbox's database through Spring's, JTA's or Micronaut's own connections. Such a
+     * write commits without the receipt, and repeats on a retry.
+     */
+    public Inbox allowingSideWrites() {
+        return new Inbox(consumer, retention, true);
+    }
+
+    /**
+     * Fails if a handler's contract is unknown, or if its model has a property that no payload would fill. Call it once
+     * before you handle events. It changes nothing in the database, and begins no transaction.
+     *
+     * <p>The known contracts are those that are published in the database, and those of {@code contracts}, which may be null.
+     * Without any, it checks only that Jackson can read the models. If the database fails, it logs a warning and checks the rest.
+     *
+     * @throws HandlerMismatch with every finding
+     */
+    public void checkHandlers(Connection connection, Handlers handlers, Outbox contracts) {
+        HandlerCheck.run(Objects.requireNonNull(connection, "connection"), handlers, contracts);
+    }
+
+    /** {@link #checkHandlers(Connection, Handlers, Outbox)} with only the published contracts. */
+    public void checkHandlers(Connection connection, Handlers handlers) {
+        checkHandlers(connection, handlers, null);
+    }
+
+    /**
+     * {@link #checkHandlers(Connection, Handlers, Outbox)} on a connection of its own. The inbox remembers the
+     * DataSource, to refuse a handler's writes through it in Spring or JTA.
+     */
+    public void checkHandlers(DataSource dataSource, Handlers handlers, Outbox contracts) {
+        SideWrites.watch(Objects.requireNonNull(dataSource, "dataSource"));
+        HandlerCheck.run(dataSource, handlers, contracts);
+    }
+
+    /** {@link #checkHandlers(DataSource, Handlers, Outbox)} with only the published contracts. */
+    public void checkHandlers(DataSource dataSource, Handlers handlers) {
+        checkHandlers(dataSource, handlers, null);
     }
 
     /**
@@ -55,7 +103,7 @@ public final class Inbox {
      * @return true if the handler ran, and false for a duplicate
      * @throws InboxException if the event can never be applied
      * @throws HandlerTransactionException if the connection, Spring or JTA is already in a transaction, or the handler
-     *     interfered with its own
+     *     interfered with its own or tried to write through a framework's connection
      */
     public <E extends Exception> boolean handle(Connection connection, Event event, Handler<E> handler)
             throws SQLException, E {
@@ -70,7 +118,7 @@ public final class Inbox {
     }
 
     /** {@code begin} opens the guard, unless it returns false to skip the handler. {@code end} closes it. */
-    private static <E extends Exception> boolean transact(
+    private <E extends Exception> boolean transact(
             Connection connection, Transactions.Work<Boolean> begin, Handler<E> handler, Transactions.Work<Long> end)
             throws SQLException, E {
         if (Transactions.inSpringTransaction() || isInTransaction(connection)) {
@@ -87,7 +135,7 @@ public final class Inbox {
             connection.setAutoCommit(false);
             boolean applied = begin.run(connection);
             if (applied) {
-                handler.apply(connection);
+                apply(handler, connection);
                 end.run(connection);
             }
             connection.commit();
@@ -95,6 +143,14 @@ public final class Inbox {
         } catch (Exception error) {
             HandlerGuard.throwIfMisuse(error);
             throw error;
+        }
+    }
+
+    private <E extends Exception> void apply(Handler<E> handler, Connection connection) throws SQLException, E {
+        if (allowsSideWrites) {
+            handler.apply(connection);
+        } else {
+            SideWrites.refuseIn(handler, connection);
         }
     }
 
@@ -117,20 +173,22 @@ public final class Inbox {
      * interrupt flag set. Handlers must write through the connection that they get; in Spring, use {@link SpringInbox#run}.
      *
      * @throws SQLException only if the database lacks the workers' functions, or the user may not call them
+     * @throws HandlerMismatch for a model that {@link #checkHandlers} would refuse; a contract need not be published yet
      */
     public void run(DataSource dataSource, Handlers handlers, int concurrency) throws SQLException {
-        run(dataSource, handlers.contracts(), handlers::apply, concurrency);
+        run(dataSource, handlers, handlers::apply, concurrency);
     }
 
     /** {@link #run(DataSource, Handlers, int)} with one handler for every contract. */
     public void run(DataSource dataSource, Handlers.Handler<JsonNode> handler, int concurrency) throws SQLException {
         Objects.requireNonNull(handler, "handler");
-        run(dataSource, List.of("*"), (connection, event) ->
+        run(dataSource, null, (connection, event) ->
                 handler.apply(connection, new TypedEvent<>(event, PayloadReader.DEFAULT.read(event.event(), JsonNode.class))), concurrency);
     }
 
-    private void run(DataSource dataSource, List<String> contracts, Dispatch dispatch, int concurrency) throws SQLException {
-        new Worker(consumer, dataSource, contracts, concurrency, (request, event) -> {
+    private void run(DataSource dataSource, Handlers handlers, Dispatch dispatch, int concurrency) throws SQLException {
+        SideWrites.watch(Objects.requireNonNull(dataSource, "dataSource"));
+        new Worker(consumer, dataSource, handlers, concurrency, (request, event) -> {
             try (Connection connection = dataSource.getConnection()) {
                 transact(connection, request::start, open -> dispatch.apply(open, event), request::finish);
             }
@@ -235,8 +293,12 @@ public final class Inbox {
 
         var writtenAt = event.writtenAt() == null ? null : event.writtenAt().atOffset(ZoneOffset.UTC);
         try {
-            return Transactions.toBoolean(Transactions.query(connection, RECEIVE,
+            boolean isNew = Transactions.toBoolean(Transactions.query(connection, RECEIVE,
                     consumer, event.id(), event.content(), event.tenantId(), writtenAt, retention.toSeconds()));
+            if (isNew && AFTER_RECEIPT.isBound()) {
+                AFTER_RECEIPT.get().run();
+            }
+            return isNew;
         } catch (PSQLException error) {
             switch (String.valueOf(error.getSQLState())) {
                 case "CS020" -> throw new InboxException.IdentityCollision(event.id());

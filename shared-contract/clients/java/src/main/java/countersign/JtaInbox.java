@@ -91,6 +91,16 @@ public final class JtaInbox {
         });
     }
 
+    /** {@link Inbox#checkHandlers(DataSource, Handlers, Outbox)}. */
+    public void checkHandlers(Handlers handlers, Outbox contracts) {
+        HandlerCheck.run(jta.dataSource(), handlers, contracts);
+    }
+
+    /** {@link Inbox#checkHandlers(DataSource, Handlers)}. */
+    public void checkHandlers(Handlers handlers) {
+        checkHandlers(handlers, null);
+    }
+
     /** Follows the transaction through its commit, which runs more of the application's code. */
     private final class GuardedTransaction implements Synchronization {
         private final Transaction transaction;

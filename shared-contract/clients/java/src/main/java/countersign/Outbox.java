@@ -19,8 +19,10 @@ import java.util.UUID;
 import java.util.function.Function;
 import java.util.function.Predicate;
 import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 import javax.sql.DataSource;
 import org.postgresql.util.PSQLException;
+import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.ObjectMapper;
 import tools.jackson.databind.json.JsonMapper;
 
@@ -100,6 +102,11 @@ public final class Outbox {
 
     Outbox recordingTo(List<RecordingOutbox.RecordedEvent> events) {
         return new Outbox(contracts, serializers, said, events);
+    }
+
+    /** The JSON Schemas, by names such as shop.order.placed.v1. */
+    Map<String, JsonNode> schemas() {
+        return contracts.entrySet().stream().collect(Collectors.toMap(Map.Entry::getKey, entry -> entry.getValue().document));
     }
 
     boolean isRecording() {

@@ -1,22 +1,36 @@
 package countersign;
 
+import java.util.List;
 import java.util.Objects;
 import tools.jackson.core.JacksonException;
-import tools.jackson.databind.DeserializationFeature;
 import tools.jackson.databind.ObjectMapper;
+import tools.jackson.databind.cfg.DateTimeFeature;
 import tools.jackson.databind.exc.InvalidDefinitionException;
 import tools.jackson.databind.module.SimpleModule;
 
 /** Parses a received payload into its model. Its errors never have Jackson's as their cause, which may quote a value. */
 final class PayloadReader {
-    static final PayloadReader DEFAULT =
-            new PayloadReader(Json.MAPPER.rebuild().disable(DeserializationFeature.ACCEPT_FLOAT_AS_INT).build());
+    static final PayloadReader DEFAULT = new PayloadReader(Json.MAPPER);
 
     private final ObjectMapper mapper;
 
     PayloadReader(ObjectMapper json) {
-        var checks = new SimpleModule("countersign-reading").setDeserializerModifier(new UnreadableModels());
-        mapper = json.rebuild().addModule(checks).build();
+        var builder = json.rebuild()
+                .addModule(new SimpleModule("countersign-reading").setDeserializerModifier(new UnreadableModels()))
+                .addModule(WholeNumbers.module());
+        if (!json.deserializationConfig().hasExplicitTimeZone()) {
+            builder.disable(DateTimeFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE);
+        }
+        mapper = builder.build();
+    }
+
+    /** The parts of the model that no payload of the schema would fill. */
+    List<String> check(Class<?> model, SchemaView schema) {
+        return ModelCheck.findings(mapper, model, schema);
+    }
+
+    static String cannotCreate(String type) {
+        return "Jackson cannot create a " + type + "; make it a record, or give it a default constructor or a @JsonCreator";
     }
 
     /** Returns null for a tombstone. */
@@ -41,9 +55,8 @@ final class PayloadReader {
             return new IllegalArgumentException(rejection.get().getMessage());
         }
         if (error instanceof InvalidDefinitionException definition) {
-            Object type = definition.getType() == null ? model.getName() : definition.getType().toCanonical();
-            return new IllegalArgumentException("Jackson cannot create a " + type
-                    + "; make it a record, or give it a default constructor or a @JsonCreator");
+            String type = definition.getType() == null ? model.getName() : definition.getType().toCanonical();
+            return new IllegalArgumentException(cannotCreate(type));
         }
 
         String cause = Objects.requireNonNullElse(error.getCause(), error).getClass().getSimpleName();

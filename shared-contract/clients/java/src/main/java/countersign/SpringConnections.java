@@ -30,7 +30,7 @@ record SpringConnections(List<Connection> managed, List<Connection> borrowed, Ma
             if (resource.getKey() instanceof DataSource source && resource.getValue() instanceof ConnectionHolder holder
                     && holder.getConnectionHandle() != null) {
                 // JpaTransactionManager sets neither flag, and DataSourceUtils only the first.
-                boolean isOwned = !holder.isSynchronizedWithTransaction() || new Probe(source).isActive();
+                boolean isOwned = !holder.isSynchronizedWithTransaction() || isTransactionActive(source);
                 managerHasConnection |= isOwned;
                 if (holder.getConnection().isWrapperFor(BaseConnection.class)) {
                     Connection physical = holder.getConnection().unwrap(BaseConnection.class);
@@ -40,6 +40,11 @@ record SpringConnections(List<Connection> managed, List<Connection> borrowed, Ma
             }
         }
         return new SpringConnections(managerHasConnection ? owned : borrowed, borrowed, sources);
+    }
+
+    /** Whether a DataSourceTransactionManager has bound the DataSource's connection. */
+    static boolean isTransactionActive(DataSource source) {
+        return new Probe(source).isActive();
     }
 
     /** Whether the transaction is known to run on other connections than this one. */

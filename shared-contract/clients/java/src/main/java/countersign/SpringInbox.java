@@ -96,13 +96,23 @@ public final class SpringInbox {
         return !handlers.ignores(event) && handle(event.event(), () -> dispatch(event, handlers));
     }
 
+    /** {@link Inbox#checkHandlers(DataSource, Handlers, Outbox)}. */
+    public void checkHandlers(DataSource dataSource, Handlers handlers, Outbox contracts) {
+        HandlerCheck.run(Objects.requireNonNull(dataSource, "dataSource"), handlers, contracts);
+    }
+
+    /** {@link Inbox#checkHandlers(DataSource, Handlers)}. */
+    public void checkHandlers(DataSource dataSource, Handlers handlers) {
+        checkHandlers(dataSource, handlers, null);
+    }
+
     /**
      * {@link Inbox#run(DataSource, Handlers, int)} with each handler in a Spring transaction.
      *
      * @param dataSource the transaction manager's
      */
     public void run(DataSource dataSource, Handlers handlers, int concurrency) throws SQLException {
-        new Worker(inbox.consumer(), dataSource, handlers.contracts(), concurrency, (request, event) ->
+        new Worker(inbox.consumer(), dataSource, Objects.requireNonNull(handlers, "handlers"), concurrency, (request, event) ->
                 transact(new Steps(source -> true, request::start, request::finish), () -> dispatch(event, handlers))).run();
     }
 
@@ -245,12 +255,7 @@ public final class SpringInbox {
         }
 
         private boolean committed(Connection on) throws SQLException {
-            // Unlike a JDBC statement, this does not begin a transaction.
-            var rows = on.unwrap(BaseConnection.class).execSQLQuery("SELECT pg_catalog.pg_xact_status('" + id + "')");
-            try (rows) {
-                rows.getStatement().closeOnCompletion();
-                return rows.next() && "committed".equals(rows.getString(1));
-            }
+            return "committed".equals(Transactions.queryWithoutBegin(on, "SELECT pg_catalog.pg_xact_status('" + id + "')"));
         }
     }
 }

@@ -12,7 +12,7 @@ import org.postgresql.jdbc.AutoSave;
 /** Runs a statement in the caller's transaction, which cannot commit if the statement fails. */
 final class Transactions {
     static final String RECEIVE = "receive";
-    private static final boolean SPRING = isPresent("org.springframework.jdbc.datasource.ConnectionHolder");
+    static final boolean SPRING = isPresent("org.springframework.jdbc.datasource.ConnectionHolder");
     private static final String SUPPORTED = "pass a Connection of PostgreSQL's JDBC driver with auto-commit off,"
             + " or the DataSource of the current Spring transaction";
 
@@ -107,6 +107,15 @@ final class Transactions {
             return rows.getString(1);
         } catch (SQLException error) {
             throw Hint.add(error, Hint.ofSetup(error.getSQLState(), sql));
+        }
+    }
+
+    /** Returns the query's single value. Unlike a JDBC statement, this does not begin a transaction. */
+    static String queryWithoutBegin(Connection connection, String sql) throws SQLException {
+        try (var rows = connection.unwrap(BaseConnection.class).execSQLQuery(sql)) {
+            rows.getStatement().closeOnCompletion();
+            rows.next();
+            return rows.getString(1);
         }
     }
 

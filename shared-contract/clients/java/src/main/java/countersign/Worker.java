@@ -51,15 +51,19 @@ final class Worker {
     });
     /** The most connections that the pool has lent to this worker at once. */
     private long connections;
+    /** Their models are checked before the first claim. It is null for a single handler, and after the check. */
+    private Handlers unverified;
 
-    Worker(String subscription, DataSource dataSource, List<String> contracts, int concurrency, Transaction transaction) {
+    /** {@code handlers} is null if one handler takes every contract. */
+    Worker(String subscription, DataSource dataSource, Handlers handlers, int concurrency, Transaction transaction) {
         if (concurrency < 1) {
             throw new IllegalArgumentException("the concurrency is " + concurrency + "; pass 1 or more");
         }
 
         this.subscription = Objects.requireNonNull(subscription, "the subscription's name");
         this.dataSource = Objects.requireNonNull(dataSource, "dataSource");
-        this.contracts = contracts.toArray(String[]::new);
+        this.contracts = handlers == null ? new String[] {"*"} : handlers.contracts().toArray(String[]::new);
+        this.unverified = handlers;
         this.concurrency = concurrency;
         this.transaction = transaction;
     }
@@ -83,6 +87,8 @@ final class Worker {
             try {
                 claimed = running.size() < concurrency ? inAutoCommit(this::claim) : List.of();
                 backoffMillis = 0;
+            } catch (HandlerMismatch mismatch) {
+                throw mismatch;
             } catch (SQLException | RuntimeException error) {
                 backoffMillis = Math.min(2 * backoffMillis + 100, 2000);
                 awaitRetry(error, backoffMillis);
@@ -112,6 +118,11 @@ final class Worker {
     }
 
     private List<WorkerRequest> claim(Connection connection) throws SQLException {
+        if (unverified != null) {
+            HandlerCheck.runForWorker(unverified, connection);
+            unverified = null;
+        }
+
         // A request that waited for a connection would use up its time limit, and a DataSource does not reveal its size.
         var held = Stream.concat(Stream.of(connection.unwrap(PGConnection.class)), running.keySet().stream().map(open -> open.physical));
         connections = Math.max(connections, held.filter(Objects::nonNull).distinct().count());

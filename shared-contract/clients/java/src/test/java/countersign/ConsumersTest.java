@@ -30,6 +30,7 @@ import java.util.function.Predicate;
 import java.util.function.ToLongFunction;
 import java.util.logging.Logger;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
@@ -64,6 +65,7 @@ class ConsumersTest {
     private JdbcTemplate jdbc;
     private SpringInbox inbox;
     private Consumer<Event> handler = event -> jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId());
+    private Handlers handlers = allHandlers();
     private KafkaProducer<byte[], byte[]> producer;
     private String deadLetterTopic;
 
@@ -96,8 +98,13 @@ class ConsumersTest {
         inbox.handle(ReceivedEvent.fromWebhook(body), handlers);
     }
 
-    private void apply(Event event) {
-        handler.accept(event);
+    /** Only some tests publish the contracts of the other formats. */
+    private Handlers allHandlers() {
+        Handlers all = new Handlers();
+        for (String name : Stream.concat(FORMATS.stream().map(ConsumersTest::contract), Stream.of("shop.order.erased")).toList()) {
+            all = all.on(name, (connection, event) -> handler.accept(event.received().event())).external(name);
+        }
+        return all;
     }
 
     private static final Duration PARENT_WAIT = Duration.ofMinutes(5);
@@ -110,8 +117,7 @@ class ConsumersTest {
 
     private void handle(ConsumerRecord<byte[], byte[]> record, String source) throws ExecutionException, InterruptedException {
         try {
-            Event event = KafkaEvents.from(record);
-            inbox.handle(event, () -> apply(event));
+            inbox.handle(KafkaEvents.received(record), handlers);
         } catch (RuntimeException error) {
             if (!Inbox.isPermanentFailure(error) || parentMayArrive(error, source)) {
                 throw error;
@@ -122,6 +128,11 @@ class ConsumersTest {
             producer.send(letter).get();
             log.warning("dead-lettered " + source + ": " + error.getClass().getSimpleName());
         }
+    }
+
+    private void subscribe(KafkaConsumer<byte[], byte[]> consumer, String topic) {
+        inbox.checkHandlers(dataSource, handlers);
+        consumer.subscribe(List.of(topic));
     }
 
     private void poll(KafkaConsumer<byte[], byte[]> consumer) throws InterruptedException {
@@ -154,7 +165,7 @@ class ConsumersTest {
 
     private void consumeUntil(String topic, Predicate<KafkaConsumer<?, ?>> condition) throws Exception {
         try (var consumer = consumer(topic)) {
-            consumer.subscribe(List.of(topic));
+            subscribe(consumer, topic);
             Database.waitUntil(() -> {
                 poll(consumer);
                 return condition.test(consumer);
@@ -163,12 +174,24 @@ class ConsumersTest {
     }
 
     static String envelope(String id, String aggregate) {
-        return "{\"eventId\":\"%s\",\"aggregate\":{\"id\":\"%s\"},\"payload\":{}}".formatted(id, aggregate);
+        return "{\"eventId\":\"%s\",\"contractId\":\"shop.order.placed\",\"aggregate\":{\"id\":\"%s\"},\"payload\":{}}".formatted(id, aggregate);
     }
 
     @Test
     void theRecipeDeadLettersPoisonMessagesAndRetriesTemporaryFailures(@TempDir Path directory) throws Exception {
         withTopics(directory, (database, topic) -> consumePoisonMessages(topic));
+    }
+
+    @Test
+    void theRecipeRefusesAMisspelledHandlerBeforeItSubscribes(@TempDir Path directory) throws Exception {
+        try (var database = Database.withContract(directory); var consumer = consumer("unused")) {
+            dataSource = database.pool;
+            inbox = new SpringInbox(new Inbox("billing"), new DataSourceTransactionManager(dataSource));
+            handlers = new Handlers().on("shop.order.plcaed", (connection, event) -> {});
+
+            assertThrows(HandlerMismatch.class, () -> subscribe(consumer, "unused"));
+            assertEquals(Set.of(), consumer.subscription());
+        }
     }
 
     private interface Scenario {

@@ -3,7 +3,10 @@ package countersign;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import jakarta.annotation.PostConstruct;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -11,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 import java.util.logging.Logger;
+import javax.sql.DataSource;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
@@ -22,10 +26,10 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.beans.factory.BeanCreationException;
 import org.springframework.context.annotation.AnnotationConfigApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.core.env.MapPropertySource;
-import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.kafka.KafkaException;
 import org.springframework.kafka.annotation.EnableKafka;
@@ -56,6 +60,7 @@ class KafkaListenerTest {
             Map.of("bootstrap.servers", BROKERS), ByteArraySerializer::new, ByteArraySerializer::new);
     private final KafkaTemplate<byte[], byte[]> template = new KafkaTemplate<>(producers);
     private Database database;
+    private String contract = "shop.order.placed";
 
     @EnableKafka
     static class Recipe {
@@ -86,21 +91,29 @@ class KafkaListenerTest {
         }
     }
 
-    record Shipping(SpringInbox inbox, JdbcTemplate jdbc) {
+    record Shipping(SpringInbox inbox, DataSource dataSource, Handlers handlers) {
+        @PostConstruct
+        void check() {
+            inbox.checkHandlers(dataSource, handlers);
+        }
+
         @KafkaListener(topics = "${shop.topic}")
         void onRecord(ConsumerRecord<byte[], byte[]> record) {
-            Event event = KafkaEvents.from(record);
-            inbox.handle(event, () -> jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId()));
+            inbox.handle(KafkaEvents.received(record), handlers);
         }
     }
 
-    record BatchShipping(SpringInbox inbox, JdbcTemplate jdbc) {
+    record BatchShipping(SpringInbox inbox, DataSource dataSource, Handlers handlers) {
+        @PostConstruct
+        void check() {
+            inbox.checkHandlers(dataSource, handlers);
+        }
+
         @KafkaListener(topics = "${shop.topic}", batch = "true")
         void onRecords(List<ConsumerRecord<byte[], byte[]>> records) {
             for (var record : records) {
                 try {
-                    Event event = KafkaEvents.from(record);
-                    inbox.handle(event, () -> jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId()));
+                    inbox.handle(KafkaEvents.received(record), handlers);
                 } catch (Exception error) {
                     throw new BatchListenerFailedException("cannot apply the record", error, record);
                 }
@@ -136,7 +149,9 @@ class KafkaListenerTest {
             return factory;
         });
         context.registerBean(Recipe.class);
-        context.registerBean(JdbcTemplate.class, () -> database.jdbc);
+        context.registerBean(DataSource.class, () -> database.pool);
+        context.registerBean(Handlers.class, () -> new Handlers().on(contract, (connection, event) ->
+                database.jdbc.update("INSERT INTO shipments VALUES (?)", event.aggregateId())));
     }
 
     @AfterEach
@@ -183,6 +198,16 @@ class KafkaListenerTest {
     @Tag("extended")
     void aBatchListenerDeadLettersOnlyBadRecords() throws Exception {
         consumeBadRecords(BatchShipping.class);
+    }
+
+    @Test
+    void aMisspelledHandlerStopsTheApplicationBeforeItAcknowledgesARecord() throws Exception {
+        contract = "shop.order.plcaed";
+        template.send(topic, ConsumersTest.envelope("e-1", "a").getBytes(UTF_8)).get();
+        context.registerBean(Shipping.class);
+
+        assertInstanceOf(HandlerMismatch.class, assertThrows(BeanCreationException.class, context::refresh).getCause());
+        assertEquals(0, committedOffset());
     }
 
     /** The third attempt shows that the record is retried after the back-off is exhausted. */

@@ -172,7 +172,7 @@ class PackagingTest {
                 .matcher(Files.readString(Path.of("../docs/guides", guide))).results().map(m -> m.group(1)).toList();
         assertEquals(count, examples.size());
         for (String example : examples) {
-            int limit = example.contains("Record") || example.contains("Kafka") ? 25 : 10; // the Kafka recipes are longer
+            int limit = example.contains("Record") || example.contains("Kafka") ? 30 : 10; // the Kafka recipes are longer
             assertTrue(example.lines().count() <= limit && tests.contains(example.replaceAll("\\s+", " ")), example);
         }
     }

@@ -46,6 +46,15 @@ final class QuarkusApplication {
         return new String(Files.readAllBytes(log), UTF_8);
     }
 
+    String logAtExit() throws Exception {
+        try {
+            Database.waitUntil(() -> !process.isAlive());
+            return Files.readString(log);
+        } finally {
+            kill();
+        }
+    }
+
     /** Returns the response's status. */
     int post(String path) throws Exception {
         Database.waitUntil(() -> LISTENING.matcher(log()).find());

@@ -141,12 +141,30 @@ class QuarkusTest {
     }
 
     @ParameterizedTest
-    @CsvSource({"after-service, 0", "in-transaction, 0", "with-rollback-on, 0", "without-rollback-on, 1"})
+    @CsvSource({"after-service, 0", "in-transaction, 0", "with-rollback-on, 0", "without-rollback-on, 0", "in-new-transaction, 0",
+        "with-dont-rollback-on, 1", "after-caught-exception, 1", "beside-service, 0"})
     void aFailedDeliveryHasNoEffect(String route, int receipts) throws Exception {
         assertEquals(500, application.post("/deliveries/" + route));
 
         assertEquals(List.of(), column(SHIPMENTS));
         assertEquals(receipts, column(RECEIPTS).size());
+    }
+
+    @Test
+    void aModelThatDoesNotMatchItsContractStopsTheApplicationBeforeItConsumes(@TempDir Path directory) throws Exception {
+        String topic = TOPIC + "-mismatch";
+        admin.createTopics(List.of(new NewTopic(topic, 1, (short) 1))).all().get();
+
+        try (var withoutCustomers = Database.withContract(directory)) {
+            withoutCustomers.sampleContracts();
+            send(topic, List.of(envelope("e-1", "a")));
+            String log = new QuarkusApplication(withoutCustomers, topic).logAtExit();
+
+            assertTrue(log.contains("payload/customer: the schema has no such member"), log);
+            assertEquals(0, committedOffset(topic));
+        } finally {
+            admin.deleteTopics(List.of(topic)).all().get();
+        }
     }
 
     @Test
@@ -158,7 +176,7 @@ class QuarkusTest {
         List<String> records = Stream.of(good.subList(0, 50), bad, good).flatMap(List::stream).toList();
 
         try (Connection first = pauseAfterWriting("e-20"); Connection second = pauseAfterWriting("e-40")) {
-            send(records);
+            send(TOPIC, records);
             Database.awaitWaiter(first, new CompletableFuture<>());
             application.kill();
             Transactions.query(first, "SELECT pg_advisory_unlock_all()");
@@ -173,9 +191,9 @@ class QuarkusTest {
         database.pool.getHikariPoolMXBean().softEvictConnections();
 
         awaitRetries("50");
-        assertTrue(committedOffset() <= 50, "a record was skipped without its dead letter");
+        assertTrue(committedOffset(TOPIC) <= 50, "a record was skipped without its dead letter");
         acceptDeadLetters();
-        Database.waitUntil(() -> committedOffset() == records.size());
+        Database.waitUntil(() -> committedOffset(TOPIC) == records.size());
 
         assertEquals(ids, column(RECEIPTS));
         assertEquals(column(RECEIPTS), column(SHIPMENTS));
@@ -197,10 +215,10 @@ class QuarkusTest {
         return connection;
     }
 
-    private static void send(List<String> values) throws Exception {
+    private static void send(String topic, List<String> values) throws Exception {
         try (var producer = new KafkaProducer<>(KAFKA, new StringSerializer(), new StringSerializer())) {
             for (String value : values) {
-                producer.send(new ProducerRecord<>(TOPIC, "a", value)).get();
+                producer.send(new ProducerRecord<>(topic, "a", value)).get();
             }
         }
     }
@@ -210,8 +228,8 @@ class QuarkusTest {
         Database.waitUntil(() -> retry.matcher(application.log()).results().count() >= 3);
     }
 
-    private static long committedOffset() throws Exception {
-        var offset = admin.listConsumerGroupOffsets(TOPIC).partitionsToOffsetAndMetadata().get().get(new TopicPartition(TOPIC, 0));
+    private static long committedOffset(String topic) throws Exception {
+        var offset = admin.listConsumerGroupOffsets(topic).partitionsToOffsetAndMetadata().get().get(new TopicPartition(topic, 0));
         return offset == null ? 0 : offset.offset();
     }
 

@@ -6,11 +6,14 @@ import countersign.Inbox;
 import countersign.Outbox;
 import countersign.ReceivedEvent;
 import countersign.TypedEvent;
+import io.micronaut.context.event.StartupEvent;
 import io.micronaut.data.annotation.Id;
 import io.micronaut.data.annotation.MappedEntity;
+import io.micronaut.data.connection.annotation.Connectable;
 import io.micronaut.data.jdbc.annotation.JdbcRepository;
 import io.micronaut.data.model.query.builder.sql.Dialect;
 import io.micronaut.data.repository.CrudRepository;
+import io.micronaut.runtime.event.annotation.EventListener;
 import jakarta.inject.Singleton;
 import jakarta.transaction.Transactional;
 import java.math.BigDecimal;
@@ -53,6 +56,12 @@ class Shop {
     static final EventType<Placed> ORDER_PLACED = new EventType<>("shop.order.placed", Placed.class);
 
     private final Handlers handlers = new Handlers().on(ORDER_PLACED, this::onOrderPlaced);
+
+    @EventListener
+    @Connectable
+    public void check(StartupEvent start) {
+        inbox.checkHandlers(connection, handlers, outbox);
+    }
 
     @Transactional
     public void apply(ReceivedEvent event) throws SQLException {

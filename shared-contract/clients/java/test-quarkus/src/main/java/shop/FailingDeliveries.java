@@ -58,6 +58,54 @@ public class FailingDeliveries {
         receiveAndFail();
     }
 
+    @POST
+    @Path("in-new-transaction")
+    @Transactional(Transactional.TxType.REQUIRES_NEW)
+    public void inNewTransaction() throws IOException, SQLException {
+        receiveAndFail();
+    }
+
+    @POST
+    @Path("with-dont-rollback-on")
+    @Transactional(dontRollbackOn = IOException.class)
+    public void withDontRollbackOn() throws IOException, SQLException {
+        receiveAndFail();
+    }
+
+    /** The receipt is older than the service's exception, which is caught. The last exception concerns no receipt. */
+    @POST
+    @Path("after-caught-exception")
+    public void afterCaughtException() throws IOException, SQLException {
+        receiveAndCatch();
+        decline();
+    }
+
+    @Transactional
+    void receiveAndCatch() throws SQLException {
+        try (var connection = dataSource.getConnection()) {
+            PLAIN.receive(connection, EVENT);
+            decline();
+        } catch (IOException expected) {
+            // The event has no effect.
+        }
+    }
+
+    @Transactional
+    void decline() throws IOException {
+        throw new IOException("declined");
+    }
+
+    @POST
+    @Path("beside-service")
+    public void besideService() throws IOException, SQLException {
+        try (var connection = dataSource.getConnection()) {
+            PLAIN.handle(connection, EVENT, open -> {
+                shipments.ship(EVENT.id(), "Ada");
+                throw new IOException("declined");
+            });
+        }
+    }
+
     private void receiveAndFail() throws IOException, SQLException {
         try (var connection = dataSource.getConnection()) {
             PLAIN.receive(connection, EVENT);

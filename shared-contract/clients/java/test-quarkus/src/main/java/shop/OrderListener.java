@@ -8,8 +8,10 @@ import countersign.Inbox;
 import countersign.JtaInbox;
 import countersign.KafkaEvents;
 import io.quarkus.logging.Log;
+import io.quarkus.runtime.Startup;
 import io.smallrye.reactive.messaging.MutinyEmitter;
 import io.smallrye.reactive.messaging.annotations.Blocking;
+import jakarta.annotation.PostConstruct;
 import jakarta.enterprise.context.ApplicationScoped;
 import jakarta.inject.Inject;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
@@ -19,6 +21,7 @@ import org.eclipse.microprofile.reactive.messaging.Incoming;
 
 /** The guide's recipe for SmallRye Reactive Messaging. */
 @ApplicationScoped
+@Startup
 class OrderListener {
     @Inject
     JtaInbox inbox;
@@ -53,6 +56,11 @@ class OrderListener {
             deadLetters.sendAndAwait(letter);
             Log.warnf("dead-lettered %s: %s", source, reason);
         }
+    }
+
+    @PostConstruct
+    void check() {
+        inbox.checkHandlers(handlers);
     }
 
     @Incoming("orders")

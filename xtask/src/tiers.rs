@@ -12,8 +12,7 @@ use serde_json::Value;
 const SLOW_TESTS: &str = include_str!("../../.config/slow-tests.txt");
 const RELEASE_MODULES: &str = "test(/(^|::)(release_tier|soak)::/)";
 /// Tests that need released sources, the deployable binary or other languages' packages.
-const CI_ONLY: &str =
-    "binary(=compat) or binary(=production) or test(/^(runtime::dev_frameworks|wire::sdks)::/)";
+const CI_ONLY: &str = "binary(=compat) or binary(=production) or binary(=workers) or test(/^(runtime::dev_frameworks|wire::sdks)::/)";
 
 /// They need a local build of Citus, so only the matrix runs them.
 pub(crate) const CITUS: &str = "test(/^postgres::citus::/)";

@@ -53,6 +53,8 @@ class Steps(NamedTuple):
 
     first: str = ""
     last: str = ""
+    connected: Callable[[Any], None] = lambda _: None
+    """Gets the handle once that has a connection, before the first statement."""
 
     def opening(self) -> list[str]:
         return [_DECLARE, self.first] if self.first else [_DECLARE]
@@ -160,6 +162,7 @@ def _django(connection: Any, steps: Steps) -> Iterator[None]:
         raise AlreadyInTransaction(_IN_TRANSACTION)
 
     with transaction.atomic(using=connection.alias):
+        steps.connected(connection)
         _execute(connection, *steps.opening())
         with watch_django(connection) as savepoints:
             yield
@@ -184,6 +187,7 @@ def _sqlalchemy(handle: Any, steps: Steps) -> Iterator[None]:
         with handle.begin() as transaction:  # the block rejects statements after the handler's commit() or rollback()
             adapted = _adapt(handle, appends=False)  # rejects autocommit and other databases
             connection = handle.connection() if is_session else handle
+            steps.connected(connection)
             for statement in steps.opening():
                 connection.exec_driver_sql(statement)
             with watch_session(handle) if is_session else nullcontext() as savepoints:
@@ -209,6 +213,7 @@ def _psycopg(connection: Any, steps: Steps) -> Iterator[None]:
     if _is_busy(connection):
         raise AlreadyInTransaction(_IN_TRANSACTION)
 
+    steps.connected(connection)
     autocommit, connection.autocommit = connection.autocommit, False
     try:
         _send(connection, steps.opening(), steps.opening_message())
@@ -225,6 +230,8 @@ def _psycopg(connection: Any, steps: Steps) -> Iterator[None]:
 async def _psycopg_async(connection: Any, steps: Steps) -> AsyncIterator[None]:
     if _is_busy(connection):
         raise AlreadyInTransaction(_IN_TRANSACTION)
+
+    steps.connected(connection)
     autocommit = connection.autocommit
     await connection.set_autocommit(False)
 
@@ -248,6 +255,8 @@ async def _psycopg_async(connection: Any, steps: Steps) -> AsyncIterator[None]:
 async def _asyncpg(connection: Any, steps: Steps) -> AsyncIterator[None]:
     if connection.is_in_transaction():
         raise AlreadyInTransaction(_IN_TRANSACTION)
+
+    steps.connected(connection)
     async with connection.transaction():
         await connection.execute(steps.opening_message())
         yield

@@ -38,7 +38,7 @@ def setup_hint(state: str | None, statement: str) -> str | None:
         return None  # it needs the schema's owner, and not a role
 
     receives = "countersign.receive" in statement
-    claims = "countersign.claim_requests" in statement
+    claims = "countersign.take_requests" in statement
     role = "countersign_consumer" if receives or claims else "countersign_business"
     migrate = "run `countersign migrate`"
     if receives:

@@ -18,7 +18,7 @@ from ._handlers import AsyncHandlers, Handlers, HandlerSet
 from ._returned_work import finish, finish_async
 from ._side_writes import rejecting_side_writes, rejecting_side_writes_async
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, sqlstate, to_boolean
-from ._worker import AsyncWorker, ThreadWorker
+from ._worker import Worker
 
 _RECEIVE = (
     "SELECT countersign.receive_in_transaction(%s::text, %s::text, %s::bytea, %s::text, %s::timestamptz, %s::interval)")
@@ -115,10 +115,10 @@ class Inbox:
         a `sessionmaker` do. The connection and `handler` are as for `handle`.
 
         It returns once `stop` is set and each running handler has ended or passed its deadline. It logs database errors
-        and tries again, but raises if the database lacks the schema or its user lacks the role. It first checks the
-        models as `check_handlers` does, but accepts a contract that is not yet published.
+        and tries again, but raises if its user lacks the role, or if the database lacks the schema for a minute. It
+        first checks the models as `check_handlers` does, but accepts a contract that is not yet published.
         """
-        ThreadWorker(self._consumer, connect, handler, concurrency).run(stop or threading.Event())
+        Worker(self._consumer, connect, handler, concurrency, is_async=False).run(stop or threading.Event())
 
     async def run_async[H: AsyncHandle](
         self, connect: Callable[[], AbstractAsyncContextManager[H]],
@@ -126,7 +126,7 @@ class Inbox:
         concurrency: int = 8, stop: asyncio.Event | None = None,
     ) -> None:
         """`run` with tasks, on the connections of `handle_async`. Cancelling it also waits for the running handlers."""
-        await AsyncWorker(self._consumer, connect, handler, concurrency).run(stop or asyncio.Event())
+        await Worker(self._consumer, connect, handler, concurrency, is_async=True).run_async(stop or asyncio.Event())
 
     def receive(self, connection: Handle, event: Event) -> bool:
         """Records the event in the transaction. Returns True if you must apply it, and False for a duplicate.

@@ -11,6 +11,7 @@ from inspect import iscoroutinefunction
 from itertools import count
 from typing import Any, NamedTuple, Protocol
 
+from ._causes import explicit_chain
 from ._hints import setup_hint, with_note
 from ._misuse import WROTE_NOTHING, check_django_test_case, check_session_binds, expect_commit
 
@@ -124,14 +125,15 @@ def is_statement_error(error: BaseException) -> bool:
     return "ERROR" in (getattr(diagnostics, name, None) for name in ("severity_nonlocalized", "severity_en"))
 
 
-def _diagnostics(error: BaseException | None) -> object:
+def _diagnostics(error: BaseException) -> object:
     """Frameworks chain the driver's error as the cause of their own, so the innermost one has the server's fields."""
     found = None
-    while error is not None:
-        diagnostics = getattr(error, "diag", error)
-        if getattr(diagnostics, "sqlstate", None):
-            found = diagnostics
-        error = error.__cause__
+    for cause in explicit_chain(error):
+        with suppress(Exception):  # an application's error may have a `__getattr__` that raises anything
+            diagnostics = getattr(cause, "diag", cause)
+            state = getattr(diagnostics, "sqlstate", None)
+            if state and isinstance(state, str):
+                found = diagnostics
     return found
 
 

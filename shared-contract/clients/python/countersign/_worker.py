@@ -1,305 +1,228 @@
-"""Claims a subscription's requests, and runs each one's handler in a transaction that also finishes the request.
+"""A worker's loop: it claims a subscription's requests, starts a job for each, and reports their failures.
 
-A worker never holds two connections for one request, or one between claims, so it works with a pool of any size.
+The loop itself never waits for a connection, the database or a handler, so it can always enforce their deadlines.
 """
 
-# ruff: noqa: BLE001 (a worker outlives every error of a handler or of the database)
-
 import asyncio
+import json
 import logging
-import re
 import threading
 import time
-import traceback
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
-from queue import SimpleQueue
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from ._connections import disconnector, fetch_alone, fetch_alone_async
-from ._event import Event
-from ._failures import is_permanent_failure
-from ._fence import fenced
-from ._guard import Steps, pin_session, run_guarded, run_guarded_async
+from ._connections import fetch_alone, fetch_alone_async
 from ._handler_check import HandlerCheck
 from ._handlers import HandlerSet
 from ._hints import setup_hint, with_note
-from ._returned_work import finish, finish_async
-from ._side_writes import rejecting_side_writes, rejecting_side_writes_async
-from ._transactions import sqlstate
+from ._jobs import SWEEP_SECONDS, Job, TaskRunner, ThreadRunner
+from ._pace import Pace
+from ._request import Request, Withdrawn
 
-_CLAIM = "SELECT token::text, seconds, body FROM countersign.claim_requests(%s::text, %s::text[], %s::integer)"
-_FAIL = "SELECT countersign.fail_request(%s::text::uuid, %s::boolean, %s::text)::text"
-_WITHDRAWN = "CS022"
-_MAX_ERROR_CHARACTERS = 512
-_SHORTEST_SLEEP, _LONGEST_SLEEP, _LONGEST_BACKOFF = 0.001, 0.1, 2.0
+_CLAIM = (
+    "SELECT coalesce(json_agg(json_build_array(token, seconds, encode(body, 'base64'))), '[]')::text"
+    " FROM countersign.take_requests(%s::text, %s::text[], %s::integer)")
+_REPORT = "SELECT countersign.report_failure(%s::text::uuid, %s::boolean, %s::text, %s::text)::text"
+_RELEASE = "SELECT countersign.release_request(%s::text::uuid)::text"
+_CHECK = "SELECT countersign.check_worker(%s::text, %s::text[])"
+_NO_SCHEMA = "3F000", "42883"
+
+# All times are in seconds.
+_SHORTEST_SLEEP, _LONGEST_BACKOFF, _IDLE_AFTER = 0.001, 2.0, 1.0
+_CALL_LIMIT = 10.0
+# After one silent connection, the pool probably has more. For a while, each costs only the shorter limit.
+_SHORT_CALL_LIMIT, _SUSPICION = 2.0, 30.0
+# A new schema's contracts are published a moment after it appears.
+_SCHEMA_WAIT, _PUBLICATION_WAIT = 60.0, 10.0
+_FIRST_CHECK, _CHECK_INTERVAL = 3.0, 60.0
 
 _log = logging.getLogger("countersign")
 
 
-class _Request:
-    """One claimed attempt to apply an event."""
+class Worker:
+    """Call `run` or `run_async`, once."""
 
-    def __init__(self, subscription: str, token: str, seconds: float, body: bytes) -> None:
-        self.deadline = time.monotonic() + seconds
-        self.is_overdue = False
-        self.disconnect: Callable[[], bool] | None = None  # set from the handler's start to the transaction's end
-        self.checkout = ExitStack()
-        # The token is a UUID from the database. Without parameters, the steps can share a message with the guard.
-        self.steps = Steps(*(f"SELECT countersign.{step}_request('{token}')::text" for step in ("start", "finish")))
-        self._subscription, self._token, self._body = subscription, token, body
-        self._subject = "an event"
-
-    def parse(self) -> Event:
-        event = Event.from_webhook(self._body)
-        self._subject = f"event {event.id!r}"
-        return event
-
-    def abandon(self) -> bool:
-        """Returns whether to give the connection back. It records no failure, because `serve` counts the timeout."""
-        self.is_overdue = True
-        self.warn("exceeded the subscription's timeout; closing its connection")
-        return self.disconnect is not None and self.disconnect()
-
-    def failure(self, error: BaseException) -> list[Any] | None:
-        """Logs the error without its message, which may quote the payload. Returns `_FAIL`'s parameters, or None."""
-        if self.is_overdue:
-            return None
-        if sqlstate(error) == _WITHDRAWN:
-            self.warn("was rolled back, because its request expired or was withdrawn")
-            return None
-
-        self.warn(f"failed with {_kind(error)}\n{''.join(traceback.format_tb(error.__traceback__)).rstrip()}")
-        text = f"{type(error).__name__}: {error}"[:_MAX_ERROR_CHARACTERS]
-        return [self._token, is_permanent_failure(error), re.sub(r"[\0\ud800-\udfff]", "\ufffd", text)]
-
-    def warn_unreported(self, error: Exception) -> None:
-        self.warn(f"will be retried after its timeout, because recording its failure raised {_kind(error)}")
-
-    def warn(self, problem: str) -> None:
-        _log.warning("worker %s: %s %s", self._subscription, self._subject, problem)
-
-
-class _Worker:
-    """Decides what to claim, and when."""
-
-    def __init__(self, subscription: str, connect: Callable[[], Any], handler: Any, concurrency: int) -> None:
+    def __init__(
+        self, subscription: str, connect: Callable[[], Any], handler: Any, concurrency: int, *, is_async: bool,
+    ) -> None:
         if not callable(connect):
             raise TypeError("connect must be a function that lends a connection, such as pool.connection")
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
 
-        self._subscription, self._connect, self._concurrency = subscription, connect, concurrency
+        self._subscription, self._handlers, self._is_async = subscription, handler, is_async
         self._handler = HandlerSet(handler) if isinstance(handler, Mapping) else handler
         if not callable(self._handler):
             raise TypeError("expected a handler, or a mapping from event types and contract names to handlers")
 
         self._contracts = sorted(self._handler.contracts) if isinstance(self._handler, HandlerSet) else ["*"]
-        self._check = HandlerCheck(handler)
-        self._running: set[Any] = set()
-        self._active_at = self._retry_at = time.monotonic()
-        self._failures = 0
+        self._runner = TaskRunner(connect) if is_async else ThreadRunner(connect)
+        self._pace = Pace(concurrency)
 
-    def _next_claim(self) -> list[Any] | None:
-        """`_CLAIM`'s parameters, or None if there is no free slot or the last claim has just failed."""
-        free = self._concurrency - len(self._running)
-        return [self._subscription, self._contracts, free] if free and time.monotonic() >= self._retry_at else None
-
-    def _claimed(self, rows: list[Any]) -> list[_Request]:
-        self._failures = 0
-        if rows:
-            self._active_at = time.monotonic()
-        return [_Request(self._subscription, *row) for row in rows]
-
-    def _claim_failed(self, error: Exception) -> None:
-        """Raises an error that no retry can fix."""
-        hint = setup_hint(sqlstate(error), _CLAIM)
-        if hint or isinstance(error, TypeError):
-            raise with_note(error, hint)
-
-        self._failures += 1
-        self._retry_at = time.monotonic() + min(self._failures * _LONGEST_SLEEP, _LONGEST_BACKOFF)
-        _log.warning("worker %s: cannot claim requests, and will try again: %r", self._subscription, error)
-
-    def _sleep_seconds(self) -> float:
-        return min(max((time.monotonic() - self._active_at) / 4, _SHORTEST_SLEEP), _LONGEST_SLEEP)
-
-    def _free(self, slot: object, wake: threading.Event | asyncio.Event) -> None:
-        self._running.discard(slot)
         self._active_at = time.monotonic()
-        wake.set()
-
-
-class ThreadWorker(_Worker):
-    """Its threads are reused, because Django has a connection for each. As daemons, hung ones cannot block an exit."""
-
-    def __init__(self, subscription: str, connect: Callable[[], Any], handler: Any, concurrency: int) -> None:
-        super().__init__(subscription, connect, handler, concurrency)
-        self._queue: SimpleQueue[_Request | None] = SimpleQueue()
-        self._wake, self._ended = threading.Event(), threading.Event()
-        self._lock = threading.Lock()  # decides whether a request's thread or the watchdog returns its connection
+        self._check_at = self._active_at + _FIRST_CHECK
+        self._retry_at = self._suspicious_until = self._published_by = 0.0
+        self._schema_deadline: float | None = None
+        self._failures = 0
+        self._has_connected = False
 
     def run(self, stop: threading.Event) -> None:
-        self._check.read_published(lambda sql, parameters: self._fetch(sql, parameters)[0][0])
-        self._check.finish(requires_contracts=False)
+        with suppress(StopIteration):
+            self.run_async(stop).send(None)  # with threads, the coroutine never suspends
 
-        for target in [self._watch, *[self._work] * self._concurrency]:
-            _start_thread(target)
-
+    async def run_async(self, stop: threading.Event | asyncio.Event) -> None:
         try:
+            await self._check_handlers()  # a wrong model is refused even without a database
+            while not stop.is_set() and not await self._is_database_ready():
+                await self._wait(SWEEP_SECONDS)
+            if not stop.is_set():
+                await self._check_handlers()
+
             while not stop.is_set():  # `stop.wait` could deadlock with a signal handler that calls `stop.set`
-                self._wake.clear()
-                for request in self._claim():
-                    self._running.add(request)
-                    self._queue.put(request)
-                self._wake.wait(self._sleep_seconds())
+                await self._poll()
         finally:
-            while self._running:
-                time.sleep(_SHORTEST_SLEEP)
-            self._ended.set()
-            for _ in range(self._concurrency):
-                self._queue.put(None)
+            while self._runner.jobs:
+                await self._wait(SWEEP_SECONDS)
+            self._runner.close()
 
-    def _claim(self) -> list[_Request]:
-        try:
-            if parameters := self._next_claim():
-                return self._claimed(self._fetch(_CLAIM, parameters))
-        except Exception as error:
-            self._claim_failed(error)
-        return []
+    async def _check_handlers(self) -> None:
+        async def fetch(sql: str, parameters: list[Any]) -> Any:
+            job = await self._call(sql, parameters)
+            if job.failure:
+                raise job.failure.error
+            return job.result
 
-    def _fetch(self, sql: str, parameters: list[Any]) -> list[Any]:
-        with self._connect() as connection:
-            return fetch_alone(connection, sql, parameters)
+        check = HandlerCheck(self._handlers)
+        await check.read_published_async(fetch)
+        check.finish(requires_contracts=False)
 
-    def _work(self) -> None:
-        while request := self._queue.get():
-            try:
-                self._apply(request)
-            except BaseException as error:  # includes a handler's sys.exit()
-                try:
-                    if parameters := request.failure(error):
-                        self._fetch(_FAIL, parameters)
-                except Exception as cause:
-                    request.warn_unreported(cause)
+    async def _is_database_ready(self) -> bool:
+        if time.monotonic() < self._retry_at:
+            return False
 
-            with self._lock:
-                if request.is_overdue:
-                    return  # another thread has taken this one's place
-                self._free(request, self._wake)
+        job = await self._call(_CHECK, [self._subscription, self._contracts])
+        return self._has_succeeded(job) and (job.result is None or time.monotonic() > self._published_by)
 
-    def _apply(self, request: _Request) -> None:
-        event = request.parse()
+    async def _poll(self) -> None:
+        if time.monotonic() >= self._retry_at and (most := self._pace.room()):
+            job = await self._call(_CLAIM, [self._subscription, self._contracts, most], self._start_requests)
+            if self._has_succeeded(job) and self._pace.is_idle() and time.monotonic() - self._active_at > _IDLE_AFTER:
+                await self._idle()
+            if self._active_at > job.connected_at and self._pace.room():
+                return
 
-        def apply() -> bool:
-            request.disconnect = disconnector(connection)
-            with rejecting_side_writes(connection):
-                finish(connection, self._handler(connection, event))
+        await self._wait(min(max((time.monotonic() - self._active_at) / 4, _SHORTEST_SLEEP), SWEEP_SECONDS))
+
+    async def _idle(self) -> None:
+        self._pace.reset()
+        if time.monotonic() < self._check_at:
+            return
+
+        self._check_at = time.monotonic() + _CHECK_INTERVAL
+        job = await self._call(_CHECK, [self._subscription, self._contracts])
+        if self._has_succeeded(job) and job.result:
+            _log.error("worker %s: %s", self._subscription, job.result)
+
+    def _has_succeeded(self, job: Job) -> bool:
+        """Raises an error that no retry can fix, and backs off after any other."""
+        failure, now = job.failure, time.monotonic()
+        if not failure:
+            self._has_connected, self._schema_deadline = True, None
             return True
 
-        with ExitStack() as checkout:
-            connection = pin_session(request.checkout.enter_context(self._connect()))
-            try:
-                run_guarded(connection, apply, request.steps)
-            finally:
-                checkout.push(self._take_checkout(request))
+        hint = setup_hint(failure.state, _CLAIM)
+        if failure.state in _NO_SCHEMA and now < (deadline := self._schema_deadline or now + _SCHEMA_WAIT):
+            self._schema_deadline, self._published_by, self._retry_at = deadline, now + _PUBLICATION_WAIT, now + 1
+            self._warn(f"waiting up to {deadline - now:.0f} more seconds for the schema: {hint}")
+            return False
+        # Once `connect` has worked, a TypeError is a passing error of the driver or the pool.
+        if hint or (isinstance(failure.error, TypeError) and not self._has_connected):
+            raise with_note(failure.error, hint)
 
-    def _take_checkout(self, request: _Request) -> ExitStack:
-        with self._lock:
-            request.disconnect = None
-            return request.checkout.pop_all()
+        if job.is_overdue and job.connected_at and now > self._suspicious_until + _SHORT_CALL_LIMIT * 2:
+            self._suspicious_until = now + _SUSPICION
+        self._back_off()
+        self._warn(f"cannot claim requests, and will try again: {failure.text}")
+        return False
 
-    def _watch(self) -> None:
-        """It is a thread of its own, because a claim may be waiting for the connection of a hung handler."""
-        while not self._ended.wait(_LONGEST_SLEEP):
-            with self._lock:
-                for request in list(self._running):
-                    if request.deadline < time.monotonic():
-                        if request.abandon():
-                            _start_thread(self._release, request)
-                        _start_thread(self._work)
-                        self._free(request, self._wake)
+    def _back_off(self) -> None:
+        self._failures += 1
+        self._retry_at = time.monotonic() + min(self._failures * SWEEP_SECONDS, _LONGEST_BACKOFF)
 
-    def _release(self, request: _Request) -> None:
-        """Gives a hung handler's closed connection back, so that the pool can replace it."""
-        time.sleep(_LONGEST_SLEEP)  # a handler that was waiting for the database fails, and does this itself
-        with suppress(Exception), self._take_checkout(request):
-            raise TimeoutError  # the context manager must not commit
+    def _start_requests(self, claim: Job) -> None:
+        if claim.failure:
+            return
 
+        rows = json.loads(claim.result)
+        if not rows:
+            self._failures = 0
+        for row in rows:
+            request = Request(*row, claimed_at=claim.connected_at, handler=self._handler, pace=self._pace)
+            apply = request.apply_async if self._is_async else request.apply
 
-class AsyncWorker(_Worker):
-    async def run(self, stop: asyncio.Event) -> None:
-        async def fetch_value(sql: str, parameters: list[Any]) -> Any:
-            return (await self._fetch(sql, parameters))[0][0]
+            self._active_at = time.monotonic()
+            self._pace.hold(request)
+            self._runner.start(Job(apply, request.start_by, partial(self._end_request, request), self._pace))
 
-        await self._check.read_published_async(fetch_value)
-        self._check.finish(requires_contracts=False)
+    def _end_request(self, request: Request, job: Job) -> None:
+        """Logs no message of a handler's error, which may quote the payload."""
+        failure = job.failure
+        if request.has_started:
+            self._failures = 0
 
-        wake = asyncio.Event()
-        try:
-            while not stop.is_set():
-                wake.clear()
-                for request in await self._claim():
-                    self._running.add(task := asyncio.create_task(self._supervise(request)))
-                    task.add_done_callback(lambda slot: self._free(slot, wake))
+        if not failure:
+            self._free(request)
+        elif failure.state == Withdrawn.sqlstate:
+            self._warn(f"{request.subject} was rolled back, because its request expired or was withdrawn")
+            self._free(request)
+        elif not request.has_started:
+            self._warn(f"giving back an event whose handler could not start: {failure.text}")
+            self._pace.reset()
+            self._back_off()
+            self._report(request, _RELEASE, [request.token])
+        elif time.monotonic() > job.deadline:  # `serve` counts the timeout
+            self._warn(f"{request.subject} exceeded the subscription's timeout; closing its connection")
+            self._free(request)
+        else:
+            self._warn(f"{request.subject} failed with {failure.types}\n{failure.frames}")
+            self._report(request, _REPORT, [request.token, failure.is_permanent, failure.text, failure.state])
 
-                timer = asyncio.get_running_loop().call_later(self._sleep_seconds(), wake.set)
-                await wake.wait()
-                timer.cancel()
-        finally:
-            if self._running:
-                await asyncio.wait(self._running)
+    def _report(self, request: Request, sql: str, parameters: list[Any]) -> None:
+        def done(job: Job) -> None:
+            if job.failure:
+                self._warn(f"{request.subject} will be retried once its claim has expired, because recording its"
+                           f" failure raised {job.failure.types}")
+            self._free(request)
 
-    async def _claim(self) -> list[_Request]:
-        try:
-            if parameters := self._next_claim():
-                return self._claimed(await self._fetch(_CLAIM, parameters))
-        except Exception as error:
-            self._claim_failed(error)
-        return []
+        self._start_call(sql, parameters, _CALL_LIMIT, done)
 
-    async def _fetch(self, sql: str, parameters: list[Any]) -> list[Any]:
-        async with self._connect() as connection:
-            return await fetch_alone_async(connection, sql, parameters)
+    def _free(self, request: Request) -> None:
+        self._pace.free(request)
+        self._active_at = time.monotonic()
 
-    async def _supervise(self, request: _Request) -> None:
-        """Ends at the deadline even if the handler ignores its cancellation."""
-        task = asyncio.create_task(self._work(request))
-        await asyncio.wait([task], timeout=request.deadline - time.monotonic())
-        if not task.done():
-            request.abandon()
-            task.cancel()
+    async def _call(self, sql: str, parameters: list[Any], done: Callable[[Job], None] = lambda _: None) -> Job:
+        """Runs a statement, and returns its job after that has ended. `done` runs even if the loop is interrupted."""
+        limit = _SHORT_CALL_LIMIT if time.monotonic() < self._suspicious_until else _CALL_LIMIT
+        job = self._start_call(sql, parameters, limit, done)
+        while job in self._runner.jobs:
+            await self._wait(SWEEP_SECONDS)
+        return job
 
-    async def _work(self, request: _Request) -> None:
-        try:
-            await self._apply(request)
-        except (Exception, asyncio.CancelledError) as error:
-            try:
-                if parameters := request.failure(error):
-                    await self._fetch(_FAIL, parameters)
-            except Exception as cause:
-                request.warn_unreported(cause)
+    def _start_call(self, sql: str, parameters: list[Any], limit: float, done: Callable[[Job], None]) -> Job:
+        def use(job: Job, connection: Any) -> Any:
+            return (fetch_alone_async if self._is_async else fetch_alone)(connection, sql, parameters, job.connected)
 
-    async def _apply(self, request: _Request) -> None:
-        event = request.parse()
+        self._runner.start(job := Job(use, time.monotonic() + limit, done, self._pace))
+        return job
 
-        async def apply() -> bool:
-            request.disconnect = disconnector(connection)
-            async with fenced(connection) as argument, rejecting_side_writes_async(connection):
-                await finish_async(argument, await self._handler(argument, event))
-            return True
+    async def _wait(self, seconds: float) -> None:
+        await self._runner.wait(seconds)
+        self._pace.tick()
+        for job in self._runner.collect():
+            self._pace.give_back(job)
+            job.done(job)
 
-        async with self._connect() as lent:
-            connection = pin_session(lent)
-            try:
-                await run_guarded_async(connection, apply, request.steps)
-            finally:
-                request.disconnect = None
-
-
-def _start_thread(target: Callable[..., None], *arguments: object) -> None:
-    threading.Thread(target=target, args=arguments, name="countersign-worker", daemon=True).start()
-
-
-def _kind(error: BaseException) -> str:
-    return type(error).__name__ + (f" (SQLSTATE {state})" if (state := sqlstate(error)) else "")
+    def _warn(self, message: str) -> None:
+        _log.warning("worker %s: %s", self._subscription, message)

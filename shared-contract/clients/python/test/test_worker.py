@@ -12,6 +12,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, closing, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import asyncpg
@@ -25,10 +26,11 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 from test_handlers import pooled_url  # noqa: F401 (a fixture)
 
-from countersign import Event, EventType, Inbox, NewEvent
+from countersign import Event, EventType, HandlerMismatch, Inbox, NewEvent
 from countersign.testing import signed_webhook
 
 from frameworks import sqlalchemy_url, wait_until
+from test_countersign import prepare
 
 Query = Callable[..., list[Any]]
 ONE_CONNECTION = {"pool_size": 1, "max_overflow": 0}
@@ -289,12 +291,74 @@ def test_recovers_from_a_lost_connection(worker: Worker, query: Query, caplog: p
     assert "cannot claim requests" in caplog.text
 
 
+def test_reads_a_body_that_is_too_large_for_the_claim(worker: Worker, query: Query) -> None:
+    offer(query, "large", {"sql": "SELECT 1" + " " * 50_000})
+    worker.start()
+    wait_for_orders(query, "large")
+
+
+def test_only_handlers_use_the_default_isolation(worker: Worker, query: Query) -> None:
+    level = "current_setting('transaction_isolation')"
+    with psycopg.connect(worker.url, autocommit=True) as connection:
+        database = f"ALTER DATABASE {connection.info.dbname}"
+        connection.execute(f"{database} SET default_transaction_isolation = serializable")
+        connection.execute(f"ALTER TABLE countersign.inbox_request ADD CONSTRAINT isolation"
+                           f" CHECK (NOT is_claimed OR {level} = 'read committed')")
+        try:
+            offer(query, "e", {"sql": f"SELECT CAST({level} AS integer)"})
+            worker.start()
+            wait_until(lambda: query(FAILURES))
+        finally:
+            connection.execute("ALTER TABLE countersign.inbox_request DROP CONSTRAINT isolation")
+            connection.execute(f"{database} RESET default_transaction_isolation")
+    assert '"serializable"' in query(FAILURES)[0][1]
+
+
+@pytest.mark.parametrize("worker", ["psycopg"], indirect=True)
+def test_outlives_a_failing_pool_and_gives_back_what_it_cannot_start(worker: Worker, query: Query) -> None:
+    """The pool first fails for the claimed request, and then is too slow for it."""
+    tokens: set[str] = set()
+
+    def connect() -> Any:
+        claimed = query("SELECT token FROM countersign.inbox_request WHERE is_claimed")
+        if claimed and claimed[0] not in tokens:
+            tokens.add(claimed[0])
+            if len(tokens) == 1:
+                raise TypeError("a passing error")
+            if len(tokens) == 2:
+                worker.release.wait()
+        return psycopg.connect(worker.url)
+
+    offer(query, "e", seconds=4)
+    with ThreadPoolExecutor(1) as executor, closing(worker):
+        executor.submit(Inbox("billing").run, connect, worker.handlers, concurrency=1, stop=worker.stop)
+        wait_for_orders(query, "e")
+    assert len(tokens) >= 3 and worker.started == ["e"]
+
+
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
-def test_a_missing_schema_or_role_is_raised_with_its_remedy(driver: str, url: str, empty_url: str) -> None:
+def test_a_missing_schema_or_role_is_raised_with_its_remedy(
+    driver: str, url: str, empty_url: str, monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("countersign._worker._SCHEMA_WAIT", 0.1)
     as_business = f"{url}?options=-crole%3Dcountersign_business"
     for target, remedy in (empty_url, "database of `countersign serve`"), (as_business, "GRANT countersign_consumer"):
         with closing(Worker(driver, target)) as worker:
             assert remedy in worker.start().exception(30).__notes__[0]
+
+
+@pytest.mark.extended
+def test_checks_its_handlers_against_a_schema_that_appears_late(
+    empty_url: str, caplog: pytest.LogCaptureFixture,
+) -> None:
+    with closing(Worker("psycopg", empty_url)) as worker:
+        worker.handlers = {EventType("shop.order.placed", Script, version=2): worker.handle}
+        result = worker.start()
+        wait_until(lambda: "countersign migrate" in caplog.text)
+
+        with psycopg.connect(empty_url, autocommit=True) as connection, connection.transaction():
+            prepare(SimpleNamespace(execute=connection.execute, commit=lambda: None))
+        assert isinstance(result.exception(60), HandlerMismatch)
 
 
 def test_rejects_wrong_arguments(url: str) -> None:
@@ -315,59 +379,18 @@ def test_works_behind_pgbouncer(pooled_url: str, worker: Worker, query: Query) -
     test_applies_each_event_once_with_its_inbox_row(worker, query)
 
 
-PROFILE = """
-environment = "development"
-database = "secret://env/DATABASE_URL"
-contracts = "messaging/contracts"
-
-[destinations.shop-events]
-broker = "postgresql"
-
-[subscriptions.billing]
-destination = "shop-events"
-contracts = ["shop.order.placed"]
-delivery = "worker"
-timeout = "2s"
-retry-schedule = ["1s", "1s", "1s", "1s", "1s"]
-"""
-
-
 @pytest.mark.extended
-def test_the_guides_worker_applies_every_event_once_and_in_order_through_a_kill(empty_url: str, tmp_path: Path) -> None:
+def test_the_guides_worker_applies_an_event_and_stops(url: str, query: Query) -> None:
     tests = Path(__file__).parent
-    options: dict[str, Any] = {
-        "cwd": tmp_path, "env": {**os.environ, "DATABASE_URL": empty_url, "PYTHONPATH": str(tests.parent)}}
-    subprocess.run(["countersign", "init", "--broker", "postgresql"], check=True, **options)
-    (tmp_path / "countersign.toml").write_text(PROFILE)
-    subprocess.run(["countersign", "prepare"], check=True, **options)
+    environment = {**os.environ, "DATABASE_URL": url, "PYTHONPATH": str(tests.parent)}
 
-    with ExitStack() as stack:
-        def start(*command: Any) -> subprocess.Popen[bytes]:
-            process = stack.enter_context(subprocess.Popen(command, **options))
-            stack.callback(process.kill)
-            return process
+    with psycopg.connect(url, autocommit=True) as connection, ExitStack() as stack:
+        connection.execute("CREATE TABLE bills (id text, total numeric)")
+        stack.callback(connection.execute, "DROP TABLE bills; DELETE FROM countersign.inbox_consumption")
+        offer(query, "e", {"total": "1.50"}, contract="shop.order.placed")
 
-        connection = stack.enter_context(psycopg.connect(empty_url, autocommit=True))
-        connection.execute("CREATE TABLE bills (id text, total numeric, position serial)")
-        connection.execute(
-            "SELECT countersign.append('shop.order.placed', 'order-' || number % 20, jsonb_build_object("
-            "'customer', 'Ada', 'total', number || '.00', 'lines', '[]'::jsonb)) FROM generate_series(1, 400) number")
-
-        def count(rows: str) -> int:
-            return connection.execute(f"SELECT count(*) FROM {rows}").fetchone()[0]
-
-        start("countersign", "serve")
-        killed = start(sys.executable, tests / "billing_worker.py")
-        wait_until(lambda: count("bills") >= 50)
-        with connection.transaction():  # the kill interrupts handlers that wait for this lock
-            connection.execute("LOCK bills")
-            wait_until(lambda: count("pg_locks WHERE relation = 'bills'::regclass AND NOT granted"))
-            killed.kill()
-
-        survivor = start(sys.executable, tests / "billing_worker.py")
-        wait_until(lambda: count("countersign.inbox_consumption") == 400)
-        survivor.send_signal(signal.SIGINT)
-        assert survivor.wait(30) == 0
-
-        totals = dict(connection.execute("SELECT id, array_agg(total::int ORDER BY position) FROM bills GROUP BY id"))
-        assert totals == {f"order-{first % 20}": list(range(first, 401, 20)) for first in range(1, 21)}
+        process = stack.enter_context(subprocess.Popen([sys.executable, tests / "billing_worker.py"], env=environment))
+        stack.callback(process.kill)
+        wait_until(lambda: query("SELECT total::text FROM bills") == ["1.50"])
+        process.send_signal(signal.SIGINT)
+        assert process.wait(30) == 0

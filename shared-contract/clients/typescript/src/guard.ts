@@ -7,12 +7,14 @@
 
 import { types } from "node:util";
 import { sharedSet } from "./copies.js";
+import { attempt } from "./failure.js";
 import { abortUnfenced, copyWith, Fence, forever } from "./fence.js";
 import { AlreadyInTransaction, TransactionAborted, TransactionEnded } from "./handler-errors.js";
 import { diagnostics, type Handle, has, type Transaction, transactionOf } from "./transactions.js";
 
 const EARLY_COMMIT = "countersign: a handler must not commit its transaction";
 const DECLARE = `DECLARE countersign_guard NO SCROLL CURSOR WITH HOLD FOR SELECT pg_catalog.current_setting('${EARLY_COMMIT}')`;
+const READ_COMMITTED = "ISOLATION LEVEL READ COMMITTED";
 const CLOSE = "CLOSE countersign_guard";
 const IF_GUARDED = " WHERE EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = 'countersign_guard')";
 /** The errors of postgres.js 4, Knex and Kysely for a statement after their own commit or rollback method. */
@@ -54,7 +56,7 @@ interface Root {
 }
 
 interface PgClient {
-  query(text: string): Promise<{ command: string; rows: unknown[] }>;
+  query(text: string, values?: unknown[]): Promise<{ command: string; rows: unknown[] }>;
 }
 
 interface PgPool {
@@ -95,7 +97,7 @@ export async function runGuarded(
         await closeGuard(tx, fence, closing);
         wrote = result;
       } catch (error) {
-        failure = { error: explain(error) };
+        failure = { error: attempt(() => explain(error)) ?? error };
         await fence.abort();
       }
 
@@ -128,16 +130,28 @@ export async function runGuarded(
   return wrote;
 }
 
-/** Runs `use` without a guard: in autocommit on a pool of pg, and otherwise in a transaction of its own. */
-export async function runAlone(database: object, ambient: Begin | undefined, use: (transaction: Transaction) => Promise<string>): Promise<string> {
+/**
+ * Runs `use` without a guard: in autocommit on a pool of pg, and otherwise in a transaction of its own. With
+ * `setsIsolation`, it always runs in a transaction, at READ COMMITTED.
+ */
+export async function runAlone(
+  database: object, { ambient, setsIsolation }: { ambient?: Begin; setsIsolation: boolean }, use: (transaction: Transaction) => Promise<string>,
+): Promise<string> {
   const own = await frameworkOf(database);
   const framework = ambient ?? own;
-  if (!framework) {
-    const pool = database as { query(text: string, values: unknown[]): Promise<{ rows: unknown[] }> };
-    return use({ query: async (text, values) => (await pool.query(text, values)).rows });
+  if (framework) {
+    return runUnfenced(framework, async (transaction) => {
+      await (setsIsolation && transaction.query(`SET TRANSACTION ${READ_COMMITTED}`, []));
+      return use({ ...transaction, probe: false });
+    });
   }
 
-  return runUnfenced(framework, (transaction) => use({ ...transaction, probe: false }));
+  return withClient(database, async (client) => {
+    await (setsIsolation && client.query(`BEGIN ${READ_COMMITTED}`));
+    const result = await use({ query: async (text, values) => (await client.query(text, values)).rows });
+    await (setsIsolation && client.query("COMMIT"));
+    return result;
+  });
 }
 
 /** Runs this library's own statements in a transaction of the framework. */
@@ -241,15 +255,16 @@ async function frameworkOf(database: object): Promise<Begin | undefined> {
 }
 
 /** Destroys the client after a failure. That rolls back, and no statement can follow. */
-async function withClient(pool: object, use: (client: PgClient) => PromiseLike<unknown>): Promise<void> {
+async function withClient<Result>(pool: object, use: (client: PgClient) => PromiseLike<Result>): Promise<Result> {
   const client = await (pool as PgPool).connect();
   const ignore = (): void => undefined; // without a listener, a lost connection ends the process; the next query reports it
   client.on("error", ignore);
 
   let failed = true;
   try {
-    await use(client);
+    const result = await use(client);
     failed = false;
+    return result;
   } finally {
     client.release(failed);
     client.off("error", ignore);

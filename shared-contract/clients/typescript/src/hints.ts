@@ -39,7 +39,7 @@ export function setupHint(state: string | undefined, statement: string): string 
   }
 
   const receives = /countersign\.(try_)?receive/.test(statement);
-  const claims = statement.includes("countersign.claim_requests");
+  const claims = /countersign\.(take_requests|check_worker)/.test(statement);
   const role = receives || claims ? "countersign_consumer" : "countersign_business";
   const migrate = `run \`countersign migrate\`${receives ? ", with `--only receipts` if the database only receives events" : ""}`
     + (claims ? "; a worker must connect to the database of `countersign serve`" : "");

@@ -140,8 +140,8 @@ export class Inbox {
    * `database` is a pool of pg or a framework's root object, on the database of `countersign serve`. `handler` is as for `handle`.
    *
    * The promise resolves once `signal` is aborted and each running handler has ended or passed its deadline. The worker
-   * logs database errors and tries again, but rejects if the database lacks the schema or its user lacks the role. It first checks
-   * the schemas as `checkHandlers` does, but accepts a contract that is not yet published.
+   * logs database errors and tries again, but rejects if its user lacks the role, or if the database lacks the schema for a minute.
+   * It first checks the schemas as `checkHandlers` does, but accepts a contract that is not yet published.
    */
   async run<Database extends object>(
     database: Database, handler: Handler<TransactionOf<Database>> | Handlers<TransactionOf<Database>>, options: RunOptions = {},

@@ -1,17 +1,15 @@
-/**
- * Claims a subscription's requests, and runs each one's handler in a transaction that also finishes the request.
- *
- * A worker never holds two connections for one request, or one between claims, so it works with a pool of any size.
- */
+/** A worker's loop: it claims a subscription's requests, starts each, and reports their failures. */
 
 import type { EventEmitter } from "node:events";
 import { ambientTransactions } from "./ambient.js";
-import { type Begin, runAlone, runGuarded } from "./guard.js";
+import { attempt, Failure } from "./failure.js";
 import type { CheckOptions } from "./handler-check.js";
 import { AlreadyInTransaction } from "./handler-errors.js";
 import { setupHint } from "./hints.js";
-import type { ReceivedEvent } from "./inbox.js";
-import { diagnostics, evaluate, type Handle, has, sqlstate } from "./transactions.js";
+import { Pace } from "./pace.js";
+import { type Applier, type Claim, Request, WITHDRAWN } from "./request.js";
+import { has } from "./transactions.js";
+import { WorkerDatabase } from "./worker-database.js";
 
 /** The options of `Inbox.run`. */
 export interface RunOptions {
@@ -19,176 +17,225 @@ export interface RunOptions {
   concurrency?: number;
   /** An `AbortSignal` that stops the worker. Naming that type would fail in a project without Node's or the DOM's types. */
   signal?: { readonly aborted: boolean };
-  /** Gets the worker's warnings, which never quote a payload. The default is `console`. */
-  logger?: { warn(message: string): unknown };
+  /** Gets the worker's messages, which never quote a payload. Without `error`, `warn` gets them all. The default is `console`. */
+  logger?: { warn(message: string): unknown; error?(message: string): unknown };
 }
 
 /** What a worker shares with `Inbox.handle`. */
-interface Consumer {
+interface Consumer extends Applier {
   contracts: string[];
   check(options: CheckOptions): Promise<void>;
-  parse(body: Uint8Array): ReceivedEvent;
-  apply(tx: Handle, event: ReceivedEvent): Promise<void>;
   isPermanentFailure(error: unknown): boolean;
 }
 
-type Request = [token: string, seconds: number, base64Body: string];
-
 const CLAIM = `(SELECT coalesce(json_agg(json_build_array(token, seconds, encode(body, 'base64'))), '[]')
-  FROM countersign.claim_requests($1::text, string_to_array($2::text, ','), $3::text::integer))`;
-/** `evaluate` needs a value, which the function does not return. */
-const FAIL = "(countersign.fail_request($1::text::uuid, $2::text::boolean, $3::text) IS NULL)";
-const WITHDRAWN = "CS022";
-const MAX_ERROR_CHARACTERS = 512;
-const [SHORTEST_SLEEP_MILLIS, LONGEST_SLEEP_MILLIS, LONGEST_BACKOFF_MILLIS] = [1, 100, 2000];
-/** ROLLBACK should precede the server's timeout, because a write to a closing socket can keep postgres.js 3 from reconnecting. */
-const DEADLINE_MARGIN_MILLIS = 100;
-/** `setTimeout` fires at once for a longer delay. */
-const LONGEST_TIMER_MILLIS = 2 ** 31 - 1;
+  FROM countersign.take_requests($1::text, string_to_array($2::text, ','), $3::text::integer))`;
+const REPORT = "countersign.report_failure($1::text::uuid, $2::text::boolean, $3::text, $4::text)";
+const RELEASE = "countersign.release_request($1::text::uuid)";
+const CHECK = "countersign.check_worker($1::text, string_to_array($2::text, ','))";
+const NO_SCHEMA: unknown[] = ["3F000", "42883"];
+
+const [SHORTEST_SLEEP_MILLIS, LONGEST_SLEEP_MILLIS, LONGEST_BACKOFF_MILLIS, IDLE_AFTER_MILLIS] = [1, 100, 2000, 1000];
+/** A new schema's contracts are published a moment after it appears. */
+const [SCHEMA_WAIT_MILLIS, PUBLICATION_WAIT_MILLIS] = [60_000, 10_000];
+const [FIRST_CHECK_MILLIS, CHECK_INTERVAL_MILLIS] = [3000, 60_000];
 
 export class Worker {
-  readonly #running = new Set<Promise<void>>();
-  #ambient: Begin | undefined;
-  #activeAt = performance.now();
-  #retryAt = 0;
-  #failures = 0;
+  readonly #slots = new Set<Promise<void>>();
+  readonly #names: string[];
+  readonly #pace: Pace;
+  #database!: WorkerDatabase;
   #wake = (): void => undefined;
 
-  constructor(
-    private readonly subscription: string, private readonly database: object, private readonly options: RunOptions,
-    private readonly consumer: Consumer,
-  ) {}
+  #activeAt = performance.now();
+  #checkAt = performance.now() + FIRST_CHECK_MILLIS;
+  #retryAt = 0;
+  #publishedBy = 0;
+  #schemaDeadline: number | undefined;
+  #failures = 0;
+  #hasConnected = false;
 
-  async run(): Promise<void> {
-    const { concurrency = 8, signal } = this.options;
+  constructor(
+    private readonly subscription: string, private readonly root: object, private readonly options: RunOptions,
+    private readonly consumer: Consumer,
+  ) {
+    const { concurrency = 8 } = options;
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new RangeError("concurrency must be a whole number of at least 1");
     }
 
-    const driver = (this.database as { session?: { client?: object } }).session?.client ?? this.database; // Drizzle's
+    this.#names = [subscription, consumer.contracts.join()];
+    this.#pace = new Pace(concurrency);
+  }
+
+  async run(): Promise<void> {
+    const driver = (this.root as { session?: { client?: object } }).session?.client ?? this.root; // Drizzle's
     if (has(driver, "setTypeParser")) {
       throw new TypeError("a worker needs a pool, because it replaces lost connections and runs several transactions at once; pass a pg.Pool");
     }
-    this.#ambient = await ambientTransactions(this.database);
+    this.#database = new WorkerDatabase(this.root, await ambientTransactions(this.root), this.#pace, (message) => this.#log(message));
 
-    // Without a listener, the loss of an idle connection ends the process.
+    // Without these listeners, the loss of an idle or a new connection ends the process.
     const pool = "totalCount" in driver ? (driver as unknown as EventEmitter) : undefined;
-    const onError = (error: unknown): void => this.#warn(`lost an idle connection: ${String(error)}`);
-    pool?.on("error", onError);
+    const onError = (error: unknown): void => this.#log(`lost an idle connection: ${String(error)}`);
+    const onConnect = (client: EventEmitter): unknown => client.on("error", () => undefined); // the next query reports it
+    pool?.on("error", onError).on("connect", onConnect);
+    const ticker = setInterval(() => this.#pace.tick(), LONGEST_SLEEP_MILLIS);
 
     try {
-      await this.consumer.check({ evaluate: (expression, values) => this.#evaluate(expression, values), warn: (message) => this.#warn(message) });
-
-      while (!signal?.aborted) {
-        const { promise: woken, resolve: wake } = Promise.withResolvers<void>();
-        this.#wake = wake;
-        (await this.#claim(concurrency - this.#running.size)).forEach((request) => this.#start(request));
-
-        const millis = Math.min(Math.max((performance.now() - this.#activeAt) / 4, SHORTEST_SLEEP_MILLIS), LONGEST_SLEEP_MILLIS);
-        const timer = setTimeout(this.#wake, millis);
-        await woken;
-        clearTimeout(timer);
+      await this.#prepare();
+      while (!this.options.signal?.aborted) {
+        await this.#poll();
       }
     } finally {
-      await Promise.all(this.#running);
-      pool?.off("error", onError);
+      await Promise.all(this.#slots);
+      clearInterval(ticker);
+      pool?.off("error", onError).off("connect", onConnect);
     }
   }
 
-  /** Throws only an error that no retry can fix. */
-  async #claim(most: number): Promise<Request[]> {
-    if (most === 0 || performance.now() < this.#retryAt) {
-      return [];
+  /** Checks the handlers at once, which refuses a wrong schema even without a database, and again when that is ready. */
+  async #prepare(): Promise<void> {
+    const check = (): Promise<void> => this.consumer.check({
+      evaluate: (expression, values) => this.#database.evaluate(expression, values), warn: (message) => this.#log(message),
+    });
+    await check();
+
+    while (!this.options.signal?.aborted) {
+      const problem = await this.#ask(CHECK, this.#names);
+      if (problem === "" || (problem && performance.now() > this.#publishedBy)) {
+        return check();
+      }
+      await new Promise((resolve) => setTimeout(resolve, LONGEST_SLEEP_MILLIS));
+    }
+  }
+
+  async #poll(): Promise<void> {
+    const { promise: woken, resolve: wake } = Promise.withResolvers<void>();
+    this.#wake = wake;
+
+    await this.#claim();
+    if (this.#pace.isIdle && performance.now() - this.#activeAt > IDLE_AFTER_MILLIS) {
+      await this.#idle();
+    }
+
+    const timer = setTimeout(wake, Math.min(Math.max((performance.now() - this.#activeAt) / 4, SHORTEST_SLEEP_MILLIS), LONGEST_SLEEP_MILLIS));
+    await woken;
+    clearTimeout(timer);
+  }
+
+  async #claim(): Promise<void> {
+    let claimedAt = 0;
+    const most = this.#pace.room();
+    const answer = most > 0 && await this.#ask(CLAIM, [...this.#names, most], () => (claimedAt = performance.now()));
+
+    if (answer === "[]") {
+      this.#failures = 0;
+    } else if (answer) {
+      (JSON.parse(answer) as Claim[]).forEach((claim) => this.#start(new Request(claim, claimedAt, this.consumer, this.#pace)));
+    }
+  }
+
+  async #idle(): Promise<void> {
+    this.#pace.reset();
+    if (performance.now() < this.#checkAt || this.#failures > 0) {
+      return;
+    }
+
+    this.#checkAt = performance.now() + CHECK_INTERVAL_MILLIS;
+    const problem = await this.#ask(CHECK, this.#names);
+    if (problem) {
+      this.#log(problem, "error");
+    }
+  }
+
+  /** Returns nothing after a failure, and while it backs off from one. Throws only an error that no retry can fix. */
+  async #ask(expression: string, values: unknown[], connected?: () => void): Promise<string | undefined> {
+    if (performance.now() < this.#retryAt) {
+      return undefined;
     }
 
     try {
-      const answer = await this.#evaluate(CLAIM, [this.subscription, this.consumer.contracts.join(), most]);
-      this.#failures = 0;
-      return JSON.parse(answer) as Request[];
+      const answer = await this.#database.evaluate(expression, values, { isPoll: true, connected });
+      this.#hasConnected = true;
+      this.#schemaDeadline = undefined;
+      return answer;
     } catch (error) {
-      if (error instanceof TypeError || error instanceof AlreadyInTransaction || setupHint(sqlstate(error), CLAIM)) {
-        throw error;
-      }
-      this.#retryAt = performance.now() + Math.min(++this.#failures * LONGEST_SLEEP_MILLIS, LONGEST_BACKOFF_MILLIS);
-      this.#warn(`cannot claim requests, and will try again: ${describe(error)}`);
-      return [];
+      this.#tolerate(new Failure(error));
+      return undefined;
     }
   }
 
-  /** Takes a slot until the request has ended or its deadline has passed. */
-  #start([token, seconds, body]: Request): void {
-    const millis = Math.max(seconds * 1000 - DEADLINE_MARGIN_MILLIS, seconds * 500);
-    const { promise: deadline, resolve: expire } = Promise.withResolvers<void>();
-    const timer = setTimeout(expire, Math.min(millis, LONGEST_TIMER_MILLIS));
-    const slot = Promise.race([this.#work(token, Buffer.from(body, "base64"), deadline), deadline]).finally(() => {
-      clearTimeout(timer);
-      this.#running.delete(slot);
+  #tolerate({ error, state, text }: Failure): void {
+    const [hint, now] = [setupHint(state, CLAIM), performance.now()];
+    if (NO_SCHEMA.includes(state) && now < (this.#schemaDeadline ??= now + SCHEMA_WAIT_MILLIS)) {
+      this.#publishedBy = now + PUBLICATION_WAIT_MILLIS;
+      this.#retryAt = now + 1000;
+      return this.#log(`waiting up to ${Math.round((this.#schemaDeadline - now) / 1000)} more seconds for the schema: ${hint}`);
+    }
+
+    // Once the database object has worked, these are passing errors of the driver or the pool.
+    if (hint || (!this.#hasConnected && (error instanceof TypeError || error instanceof AlreadyInTransaction))) {
+      throw error;
+    }
+
+    this.#backOff();
+    this.#log(`cannot claim requests, and will try again: ${text}`);
+  }
+
+  #backOff(): void {
+    this.#retryAt = performance.now() + Math.min(++this.#failures * LONGEST_SLEEP_MILLIS, LONGEST_BACKOFF_MILLIS);
+  }
+
+  /** Takes a slot until the request has ended and its failure is reported. */
+  #start(request: Request): void {
+    this.#pace.hold(request);
+    this.#activeAt = performance.now();
+
+    const slot = request.run(this.#database).then((failure) => this.#end(request, failure)).finally(() => {
+      this.#slots.delete(slot);
+      this.#pace.free(request);
       this.#activeAt = performance.now();
       this.#wake();
     });
-
-    this.#running.add(slot);
-    this.#activeAt = performance.now();
+    this.#slots.add(slot);
   }
 
-  async #work(token: string, body: Buffer, deadline: Promise<void>): Promise<void> {
-    let [subject, isOverdue] = ["an event", false];
-    const overdue = deadline.then(() => {
-      isOverdue = true;
-      this.#warn(`${subject} exceeded the subscription's timeout; ending its transaction`);
-      throw new Error("the handler exceeded the subscription's timeout");
-    });
-    overdue.catch(() => undefined); // the handler may not have started
+  /** Logs no message of a handler's error, which may quote the payload. */
+  async #end({ token, subject, hasStarted, isOverdue }: Request, failure: Failure | undefined): Promise<void> {
+    if (hasStarted) {
+      this.#failures = 0;
+    }
+    if (!failure) {
+      return;
+    }
 
+    if (failure.state === WITHDRAWN) {
+      this.#log(`${subject} was rolled back, because its request expired or was withdrawn`);
+    } else if (!hasStarted) {
+      this.#log(`giving back an event whose handler could not start: ${failure.text}`);
+      this.#pace.reset();
+      this.#backOff();
+      await this.#report(subject, RELEASE, [token]);
+    } else if (isOverdue) { // `serve` counts the timeout
+      this.#log(`${subject} exceeded the subscription's timeout; ending its transaction`);
+    } else {
+      this.#log(`${subject} failed with ${failure.types}${failure.frames}`);
+      const isPermanent = attempt(() => this.consumer.isPermanentFailure(failure.error)) ?? false;
+      await this.#report(subject, REPORT, [token, String(isPermanent), failure.text, failure.state]);
+    }
+  }
+
+  async #report(subject: string, expression: string, values: unknown[]): Promise<void> {
     try {
-      const event = this.consumer.parse(body);
-      subject = `event ${JSON.stringify(event.id)}`;
-
-      // The token is a UUID from the database. Without parameters, the steps can share a message with the guard.
-      const step = (name: string): string => `SELECT countersign.${name}_request('${token}')::text AS id`;
-      // If the deadline comes first, the guard treats it as the handler's failure, and rejects its later statements.
-      const apply = (tx: Handle): Promise<boolean> => Promise.race([overdue, this.consumer.apply(tx, event)]).then(() => true);
-      await runGuarded(this.database, apply, { ambient: this.#ambient, steps: { first: step("start"), last: step("finish") } });
+      await this.#database.evaluate(expression, values);
     } catch (error) {
-      if (!isOverdue) { // `serve` counts a timeout
-        await this.#fail(token, subject, error);
-      }
+      this.#log(`${subject} will be retried once its claim has expired, because recording its failure threw ${new Failure(error).types}`);
     }
   }
 
-  /** Logs the error without its message, which may quote the payload, and records it for `serve`. */
-  async #fail(token: string, subject: string, error: unknown): Promise<void> {
-    if (sqlstate(error) === WITHDRAWN) {
-      return this.#warn(`${subject} was rolled back, because its request expired or was withdrawn`);
-    }
-
-    try {
-      const frames = String((error as Partial<Error> | undefined)?.stack).match(/\n {4}at .*/g) ?? [];
-      this.#warn(`${subject} failed with ${kind(error)}${frames.join("")}`);
-
-      const text = describe(error).slice(0, MAX_ERROR_CHARACTERS).replaceAll(/[\0\p{Surrogate}]/gu, "\ufffd");
-      await this.#evaluate(FAIL, [token, String(this.consumer.isPermanentFailure(error)), text]);
-    } catch (cause) {
-      this.#warn(`${subject} will be retried after its timeout, because recording its failure threw ${kind(cause)}`);
-    }
+  #log(message: string, level: "warn" | "error" = "warn"): void {
+    const logger: RunOptions["logger"] = this.options.logger ?? console;
+    logger[logger.error ? level : "warn"]!(`countersign worker ${this.subscription}: ${message}`);
   }
-
-  #evaluate(expression: string, values: unknown[]): Promise<string> {
-    return runAlone(this.database, this.#ambient, (transaction) => evaluate(transaction, expression, values));
-  }
-
-  #warn(message: string): void {
-    (this.options.logger ?? console).warn(`countersign worker ${this.subscription}: ${message}`);
-  }
-}
-
-/** The error as text. The server's message comes first if a framework has left it out, as Drizzle does. */
-function describe(error: unknown): string {
-  const [text, { message = "" }] = [String(error), diagnostics(error)];
-  return text.includes(message) ? text : `${message}: ${text}`;
-}
-
-function kind(error: unknown): string {
-  const state = sqlstate(error);
-  return `${(error as object | undefined)?.constructor?.name ?? typeof error}${state ? ` (SQLSTATE ${state})` : ""}`;
 }

@@ -1,11 +1,12 @@
-/** `Inbox.run` on pg. The extended tier has the frameworks and `serve`, in worker-extended.ts. */
+/** `Inbox.run` on pg. The extended tier has the frameworks, in worker-extended.ts. */
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import pg from "pg";
 import { Inbox, on } from "../src/countersign.js";
+import { Failure } from "../src/failure.js";
 import { emptyDatabase, shopDatabase, waitUntil } from "./database.js";
-import { Placed, testWorker } from "./workers.js";
+import { offerRequest, Placed, testWorker } from "./workers.js";
 
 const database = await shopDatabase();
 const [inbox, handlers] = [new Inbox("billing"), [on(Placed, () => undefined)]];
@@ -30,17 +31,53 @@ test("a worker survives the loss of an idle connection", async () => {
   await result.finally(() => pool.end());
 });
 
-test("a worker rejects with the remedy for a missing schema or role", async (t) => {
+test("a worker rejects with the remedy for a missing role, and for a schema that is missing for a minute", async (t) => {
   const empty = await emptyDatabase();
   t.after(empty.drop);
+
+  // Each warning takes half a minute.
+  const [now, warnings] = [performance.now.bind(performance), [] as string[]];
+  t.mock.method(performance, "now", () => now() + 30_000 * warnings.length);
+  const options = { signal: AbortSignal.timeout(30_000), logger: { warn: (message: string) => warnings.push(message) } };
 
   for (const [config, hint] of [
     [{ connectionString: empty.url }, /the database of `countersign serve`/],
     [{ connectionString: database.url, options: "-c role=countersign_business" }, /GRANT countersign_consumer/],
   ] as const) {
     const pool = new pg.Pool(config);
-    await assert.rejects(inbox.run(pool, handlers, { signal: AbortSignal.timeout(30_000) }).finally(() => pool.end()), { hint });
+    await assert.rejects(inbox.run(pool, () => undefined, options).finally(() => pool.end()), { hint });
   }
+  assert.deepEqual(warnings.map((message) => message.includes("run `countersign migrate`")), [true, true]);
+});
+
+test("a worker outlives a failing pool, and gives back what it cannot start", async (t) => {
+  const pool = new pg.Pool({ connectionString: database.url });
+  const [stop, tokens, connect] = [new AbortController(), new Set<unknown>(), pool.connect.bind(pool)];
+  // The pool first fails for the claimed request, and then is too slow for it.
+  t.mock.method(pool, "connect", async () => {
+    const [token] = await database.column("SELECT token FROM countersign.inbox_request WHERE is_claimed");
+    if (token && !tokens.has(token) && tokens.add(token).size <= 2) {
+      await (tokens.size === 1 ? Promise.reject(new TypeError("a passing error")) : new Promise(() => undefined));
+    }
+    return connect();
+  });
+
+  await offerRequest(database, "e", {}, { seconds: 4 });
+  await inbox.run(pool, () => stop.abort(), { concurrency: 1, signal: stop.signal, logger: { warn: () => undefined } }).finally(() => pool.end());
+  assert.ok(tokens.size >= 3);
+  assert.deepEqual(await database.column("DELETE FROM countersign.inbox_consumption RETURNING event_id"), ["e"]);
+});
+
+test("a failure has a bounded chain of causes, each with a share of the text", () => {
+  const refused = new AggregateError([{ code: "40001", message: "conflict" }, { status: 503 }], "y".repeat(9000));
+  const { text, types, state } = new Failure(new TypeError("x".repeat(9000), { cause: refused }));
+  assert.deepEqual([text.length, types, state],
+    [512, "TypeError, caused by AggregateError, caused by Object, caused by Object (SQLSTATE 40001)", "40001"]);
+  assert.match(text, /y; caused by Object: conflict; caused by \{ status: 503 \}$/);
+
+  const endless = (): object => ({ message: "again", get cause() { return endless(); } });
+  assert.equal(new Failure(endless()).text.match(/again/g)?.length, 8);
+  assert.doesNotMatch(new Failure(new Error("a\n    at secret")).frames, /secret/);
 });
 
 test("a worker rejects wrong arguments", async () => {

@@ -21,13 +21,17 @@ const CUT_BLOCKED = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHER
 
 type Connection = Pick<Framework, "pool" | "close"> & Partial<Pick<Framework, "transaction">>;
 
+export function offerRequest(
+  { column }: Pick<Database, "column">, eventId: string, payload: object = {}, { contract = "shop.order.placed", version = 1, seconds = 60 } = {},
+): Promise<unknown> {
+  const body = `$body$${signedWebhook("A".repeat(32), { contract, version, eventId, aggregateId: "a", payload }).body}$body$`;
+  return column(`INSERT INTO countersign.inbox_request
+      (consumer_id, effect_generation, tenant_scope, event_id, contract_id, envelope_sha256, headers, body, time_limit, expires_at)
+    VALUES ('billing', 0, 'system', '${eventId}', '${contract}', sha256(''), '{}', convert_to(${body}, 'UTF8'), '${seconds} s', now() + '1 h')`);
+}
+
 export function testWorker(name: string, { url, column }: Database, connect: (url: string) => Connection): void {
-  const offer = (eventId: string, payload: object = {}, { contract = "shop.order.placed", version = 1, seconds = 60 } = {}): Promise<unknown> => {
-    const body = `$body$${signedWebhook("A".repeat(32), { contract, version, eventId, aggregateId: "a", payload }).body}$body$`;
-    return column(`INSERT INTO countersign.inbox_request
-        (consumer_id, effect_generation, tenant_scope, event_id, contract_id, envelope_sha256, headers, body, time_limit, expires_at)
-      VALUES ('billing', 0, 'system', '${eventId}', '${contract}', sha256(''), '{}', convert_to(${body}, 'UTF8'), '${seconds} s', now() + '1 h')`);
-  };
+  const offer = offerRequest.bind(undefined, { column });
 
   async function waitForOrders(...ids: string[]): Promise<void> {
     await waitUntil(async () => (await column(INBOX_ROWS)).length >= ids.length);
@@ -108,6 +112,24 @@ export function testWorker(name: string, { url, column }: Database, connect: (ur
       (await column(FAILURES)).forEach((failure, number) => assert.match(String(failure), cases[number]![2]));
       assert.match(log(), /event "e-0" failed with Error/);
       assert.doesNotMatch(log(), /hunter2|recording its failure/);
+    });
+
+    test("reads a body that is too large for the claim", async (t) => {
+      await offer("large", { sql: `SELECT 1 AS id${" ".repeat(50_000)}` });
+      await start(t);
+      await waitForOrders("large");
+    });
+
+    test("uses the default isolation only for handlers", async (t) => {
+      const [database, level] = [`ALTER DATABASE ${new URL(url).pathname.slice(1)}`, "current_setting('transaction_isolation')"];
+      await column(`${database} SET default_transaction_isolation = serializable;
+        ALTER TABLE countersign.inbox_request ADD CONSTRAINT isolation CHECK (NOT is_claimed OR ${level} = 'read committed')`);
+      await offer("e", { sql: `SELECT ${level}::integer` });
+      await start(t);
+      t.after(() => column(`${database} RESET default_transaction_isolation; ALTER TABLE countersign.inbox_request DROP CONSTRAINT isolation`));
+
+      await waitUntil(async () => (await column(FAILURES)).length > 0);
+      assert.match(String(await column(FAILURES)), /"serializable"/);
     });
 
     test("rolls back a withdrawn request", async (t) => {

@@ -1,0 +1,103 @@
+/** A worker's use of its pool. Its own statements run at READ COMMITTED, and have a deadline. */
+
+import { type Begin, runAlone, runGuarded } from "./guard.js";
+import { Loan, LOAN_MARK } from "./loan.js";
+import type { Pace } from "./pace.js";
+import { evaluate, type Handle } from "./transactions.js";
+
+const CALL_MILLIS = 10_000;
+/** After one silent connection, the pool probably has more. For a while, each costs only the shorter limit. */
+const [SHORT_CALL_MILLIS, SUSPICION_MILLIS] = [2000, 30_000];
+/** The last part of a limit has a timer of its own, so that an answer that came while the event loop was blocked is read. */
+const LAST_MILLIS = 200;
+/** The time that a failed or abandoned transaction has to end by itself. */
+const GRACE_MILLIS = 5000;
+
+/** A statement or a handler has passed its deadline. */
+export class Overdue extends Error {
+  override readonly name = "Overdue";
+}
+
+interface CallOptions {
+  /** The statement is repeated soon in any case, so a shorter deadline loses little. */
+  isPoll?: boolean;
+  /** Called when the statement has a connection, just before it is sent. */
+  connected?: () => void;
+}
+
+export class WorkerDatabase {
+  #setsIsolation = false;
+  #suspiciousUntil = -Infinity;
+
+  constructor(
+    private readonly database: object, private readonly ambient: Begin | undefined, private readonly pace: Pace,
+    private readonly warn: (message: string) => void,
+  ) {}
+
+  /** Returns an SQL expression's value as text, with "" for null, from a transaction of its own. It may throw `Overdue`. */
+  async evaluate(expression: string, values: unknown[], { isPoll, connected }: CallOptions = {}): Promise<string> {
+    const guarded = `${LOAN_MARK} (CASE WHEN pg_catalog.current_setting('transaction_isolation') = 'read committed'
+      THEN '=' || coalesce(${expression}::text, '') ELSE '' END)`;
+    const isShort = isPoll && performance.now() < this.#suspiciousUntil;
+    const setsIsolation = this.#setsIsolation;
+
+    const answer = await this.#within(isShort ? SHORT_CALL_MILLIS : CALL_MILLIS, (isOverdue) =>
+      runAlone(this.database, { ambient: this.ambient, setsIsolation }, async (transaction) => {
+        if (isOverdue()) {
+          return ""; // nobody would run the requests that it claims
+        }
+        connected?.();
+        return evaluate(transaction, guarded, values);
+      }));
+
+    if (answer || setsIsolation) {
+      return answer.slice(1);
+    }
+    this.#setsIsolation = true;
+    return this.evaluate(expression, values, { isPoll, connected });
+  }
+
+  /** Runs `body` in a request's transaction. It stops waiting for that when `overdue` rejects. */
+  async transact(token: string, overdue: Promise<never>, body: (tx: Handle) => Promise<boolean>): Promise<void> {
+    // The token is a UUID from the database. Without parameters, the steps can share a message with the guard.
+    const step = (name: string): string => `SELECT countersign.${name}_request('${token}')::text AS id`;
+    const options = { ambient: this.ambient, steps: { first: step("start"), last: step("finish") } };
+
+    const loan = new Loan(this.pace);
+    try {
+      await Promise.race([loan.run(() => runGuarded(this.database, body, options)), overdue]);
+    } catch (error) {
+      this.#discardLater(loan);
+      throw error;
+    }
+  }
+
+  async #within(millis: number, work: (isOverdue: () => boolean) => Promise<string>): Promise<string> {
+    const loan = new Loan(this.pace);
+    const { promise: overdue, reject } = Promise.withResolvers<never>();
+    let isOverdue = false;
+
+    const expire = (): void => {
+      isOverdue = true;
+      const isSilent = loan.discard();
+      if (isSilent && millis === CALL_MILLIS) {
+        this.#suspiciousUntil = performance.now() + SUSPICION_MILLIS;
+      }
+      reject(new Overdue(`${isSilent ? "the database did not answer" : "no connection was available"} in time`));
+    };
+    let timer = setTimeout(() => (timer = setTimeout(expire, LAST_MILLIS)), millis - LAST_MILLIS);
+
+    try {
+      return await Promise.race([loan.run(() => work(() => isOverdue)), overdue]);
+    } catch (error) {
+      this.#discardLater(loan);
+      throw error;
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  #discardLater(loan: Loan): void {
+    setTimeout(() => loan.discard() && this.warn("closed a connection that did not answer"), GRACE_MILLIS).unref();
+  }
+}

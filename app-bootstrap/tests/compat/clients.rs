@@ -33,6 +33,17 @@ const INTENDED_BREAKS: &[(&str, &str, &str)] = &[
         " new (class { get total(): number { return 1; } })(),",
         "",
     ),
+    // A worker waits for a missing schema for a minute before it raises.
+    (
+        "python/test/test_worker.py",
+        r#"(empty_url, "database of `countersign serve`"), (as_business, "GRANT countersign_consumer"):"#,
+        r#"[(as_business, "GRANT countersign_consumer")]:"#,
+    ),
+    (
+        "typescript/test/worker.test.ts",
+        "[{ connectionString: empty.url }, /the database of `countersign serve`/],",
+        "",
+    ),
     // The jar has the release's version.
     ("java/src/test/java/countersign/PackagingTest.java", RELEASED_JAR, ANY_JAR),
     ("java/src/test/java/countersign/MigrationsTest.java", RELEASED_JAR, ANY_JAR),

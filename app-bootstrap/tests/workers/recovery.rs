@@ -205,7 +205,8 @@ pub(crate) async fn outlives_lost_connections(program: &Program) {
     let (mut worker, mut proxy) = behind_proxy(program, &shop).await;
 
     shop.append("order", 4, json!({"sleep": 1})).await;
-    await_row_count(&shop.app, "inbox_request WHERE is_claimed", 4).await;
+    let runs = || worker.log().matches("started order").count();
+    eventually("a handler is running", async || (runs() > 8).then_some(())).await;
     proxy.cut().await;
     pass(seconds(3)).await;
     proxy.restore().await;

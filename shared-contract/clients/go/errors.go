@@ -1,7 +1,6 @@
 package countersign
 
 import (
-	"errors"
 	"reflect"
 	"strings"
 
@@ -22,8 +21,8 @@ type fieldError interface {
 
 // SQLState returns the PostgreSQL error code in an error from pgx, lib/pq or bun's pgdriver, or "" if it has none.
 func SQLState(err error) string {
-	if server, ok := errors.AsType[serverError](err); ok {
-		return server.SQLState()
+	if server, ok := asError[serverError](err); ok {
+		return orZero(server.SQLState)
 	}
 	state, _ := errorField(err, 'C', "Code")
 	return state
@@ -34,11 +33,14 @@ func SQLState(err error) string {
 // data (SQLSTATE class 22 or 23). Retry any other error. That includes a failed login, which can have the same SQLSTATE.
 func IsPermanentFailure(err error) bool {
 	severity, _ := errorField(err, 'V', "Severity")
-	if severity == "FATAL" || errors.As(err, new(beginError)) || errors.As(err, new(*pgconn.ConnectError)) {
+	_, hasNotBegun := asError[beginError](err)
+	_, hasNotConnected := asError[*pgconn.ConnectError](err)
+	if severity == "FATAL" || hasNotBegun || hasNotConnected {
 		return false
 	}
+
 	state := SQLState(err)
-	return errors.Is(err, ErrInbox) || strings.HasPrefix(state, "22") || strings.HasPrefix(state, "23")
+	return isError(err, ErrInbox) || strings.HasPrefix(state, "22") || strings.HasPrefix(state, "23")
 }
 
 // beginError kept a transaction from beginning, so the event did not cause it.
@@ -64,10 +66,10 @@ func detail(err error) string {
 
 // errorField returns a field of a server error. pgx and lib/pq agree on its name, but have no method for it.
 func errorField(err error, code byte, name string) (string, bool) {
-	if fields, ok := errors.AsType[fieldError](err); ok {
-		return fields.Field(code), true
+	if fields, ok := asError[fieldError](err); ok {
+		return orZero(func() string { return fields.Field(code) }), true
 	}
-	server, _ := errors.AsType[serverError](err)
+	server, _ := asError[serverError](err)
 	text, ok := field(reflect.ValueOf(server), name).(string)
 	return text, ok
 }
@@ -75,6 +77,6 @@ func errorField(err error, code byte, name string) (string, bool) {
 // failsCommit reports whether the error has aborted the transaction, in a driver whose Commit then fails.
 // pgdriver's would report success.
 func failsCommit(err error) bool {
-	server, ok := errors.AsType[serverError](err)
+	server, ok := asError[serverError](err)
 	return ok && server.SQLState() != ""
 }

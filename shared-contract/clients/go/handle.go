@@ -160,12 +160,13 @@ func (i Inbox) guarded(ctx context.Context, tx transaction, event Event, handler
 // explainMisuse wraps an error that shows that the handler ended or aborted its transaction.
 func explainMisuse(ctx context.Context, err error) error {
 	switch state := SQLState(err); {
+	case chainOf(err).isEndless: // Wrapping it would read its message.
 	case state == "25P02":
 		return fmt.Errorf("%w (%w)", ErrTransactionAborted, err)
-	case state == "42704" && strings.Contains(err.Error(), earlyCommit),
-		state == "34000" && strings.Contains(err.Error(), "countersign_guard"),
+	case state == "42704" && strings.Contains(message(err), earlyCommit),
+		state == "34000" && strings.Contains(message(err), "countersign_guard"),
 		// database/sql also ends a transaction whose context is cancelled.
-		ctx.Err() == nil && (errors.Is(err, sql.ErrTxDone) || errors.Is(err, pgx.ErrTxClosed)):
+		ctx.Err() == nil && (isError(err, sql.ErrTxDone) || isError(err, pgx.ErrTxClosed)):
 		return fmt.Errorf("%w (%w)", ErrTransactionEnded, err)
 	}
 	return err

@@ -66,7 +66,7 @@ func setupHint(state, statement string) string {
 		role = "countersign_consumer"
 		migrate += ", with `--only receipts` if the database only receives events"
 	}
-	if strings.Contains(statement, "countersign.claim_requests") {
+	if strings.Contains(statement, "countersign.take_requests") {
 		role = "countersign_consumer"
 		migrate += "; a worker must connect to the database of `countersign serve`"
 	}

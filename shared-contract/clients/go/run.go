@@ -24,13 +24,13 @@ type PgxPool interface {
 // handler's context ends at the subscription's timeout, after which its transaction cannot commit.
 //
 // Once ctx is cancelled, Run waits for the running handlers and returns nil. It returns an error only for invalid
-// arguments, if the database lacks the workers' functions or the privilege to call them, and a *HandlerMismatch for a
-// model that [Inbox.CheckHandlers] would refuse. It accepts a contract that is not published yet.
+// arguments, if the user may not call the workers' functions or the database has lacked them for a minute, and a
+// *HandlerMismatch for a model that [Inbox.CheckHandlers] would refuse. It accepts a contract that is not published yet.
 func (i Inbox) Run(ctx context.Context, pool PgxPool, handlers Handlers[pgx.Tx], options RunOptions) error {
 	if err := handlers.check(); err != nil {
 		return err
 	}
-	return worker[pgx.Tx]{i.Consumer, pgxWorkerPool{pool}, handlers.contracts(), handlers.apply, handlers}.run(ctx, options)
+	return runWorker(ctx, i.Consumer, pgxWorkerPool{pool}, handlers, handlers.apply, options)
 }
 
 // RunSQL is [Inbox.Run] for database/sql.
@@ -38,15 +38,15 @@ func (i Inbox) RunSQL(ctx context.Context, db *sql.DB, handlers Handlers[*sql.Tx
 	if err := handlers.check(); err != nil {
 		return err
 	}
-	return worker[*sql.Tx]{i.Consumer, sqlWorkerPool{db}, handlers.contracts(), handlers.apply, handlers}.run(ctx, options)
+	return runWorker(ctx, i.Consumer, sqlWorkerPool{db}, handlers, handlers.apply, options)
 }
 
 // RunFunc is [Inbox.Run] with one handler for every contract.
 func (i Inbox) RunFunc(ctx context.Context, pool PgxPool, handler func(context.Context, pgx.Tx, Event) error, options RunOptions) error {
-	return worker[pgx.Tx]{i.Consumer, pgxWorkerPool{pool}, []string{"*"}, handler, nil}.run(ctx, options)
+	return runWorker(ctx, i.Consumer, pgxWorkerPool{pool}, nil, handler, options)
 }
 
 // RunFuncSQL is [Inbox.RunFunc] for database/sql.
 func (i Inbox) RunFuncSQL(ctx context.Context, db *sql.DB, handler func(context.Context, *sql.Tx, Event) error, options RunOptions) error {
-	return worker[*sql.Tx]{i.Consumer, sqlWorkerPool{db}, []string{"*"}, handler, nil}.run(ctx, options)
+	return runWorker(ctx, i.Consumer, sqlWorkerPool{db}, nil, handler, options)
 }

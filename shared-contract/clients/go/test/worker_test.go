@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"log"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/uptrace/bun/driver/pgdriver"
 )
 
@@ -62,9 +64,30 @@ var workerDrivers = map[string]runFunc{
 	"pgx":              runWithPgx,
 	"database/sql pgx": runWithSQL(func(url string) *sql.DB { return must(sql.Open("pgx", url)) }),
 	"database/sql pq":  runWithSQL(func(url string) *sql.DB { return must(sql.Open("postgres", url)) }),
+	"database/sql wrapped": runWithSQL(func(url string) *sql.DB {
+		return sql.OpenDB(wrappingConnector{stdlib.GetConnector(*must(pgx.ParseConfig(url)))})
+	}),
 	"database/sql bun": runWithSQL(func(url string) *sql.DB {
 		return sql.OpenDB(pgdriver.NewConnector(pgdriver.WithDSN(url), pgdriver.WithInsecure(true)))
 	}),
+}
+
+// wrappingConnector hides its driver's connections, as one that adds tracing does.
+type wrappingConnector struct{ driver.Connector }
+
+type wrappedConn interface {
+	driver.Conn
+	driver.ConnBeginTx
+	driver.ExecerContext
+	driver.QueryerContext
+}
+
+func (c wrappingConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	conn, err := c.Connector.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return struct{ wrappedConn }{conn.(wrappedConn)}, nil
 }
 
 // workerTest plays the part of serve for a subscription of its own.
@@ -159,6 +182,11 @@ var workerCases = map[string]func(workerTest){
 		stop()
 		equal(w.T, w.rows("total", "effects"), "{7,8}")
 		equal(w.T, w.rows("event_id || ':' || is_claimed", "countersign.inbox_request"), "{other:false}")
+	},
+	"reads an event that is too large for its claim": func(w workerTest) {
+		w.offer("a", 1, "7"+strings.Repeat(" ", 100_000), "1 minute")
+		w.start(1, w.write)
+		w.awaitApplied("{a}")
 	},
 	"records failures with their text": func(w workerTest) {
 		failures := []struct {
@@ -324,8 +352,25 @@ func TestWorker(t *testing.T) {
 		expect(inbox.RunSQL(limited, d.DB, nil, fourSlots), "add a handler")
 		expect(runWithPgx(limited, countersign.Inbox{}, d.url, 1, w.write), "the subscription's name")
 		expect(runWithPgx(limited, inbox, w.urlFor("countersign_business"), 1, w.write), "GRANT countersign_consumer TO")
-		must(d.Exec("DROP FUNCTION countersign.claim_requests"))
-		expect(workerDrivers["database/sql pq"](limited, inbox, w.urlFor("countersign_consumer"), 1, w.write),
-			"run `countersign migrate`; a worker must connect to the database of `countersign serve`")
+	})
+
+	t.Run("claims only for the connections that the application leaves", func(t *testing.T) {
+		w := newTest(t, runWithSQL(func(url string) *sql.DB {
+			db := must(sql.Open("pgx", url))
+			for range 3 {
+				taken := must(db.Conn(ctx))
+				t.Cleanup(func() { taken.Close() })
+			}
+			return db
+		}))
+		for _, id := range []string{"a", "b", "c"} {
+			w.offer(id, 1, 1, "1 minute")
+		}
+
+		w.start(4, func(exec func(string) error, event countersign.TypedEvent[Placed]) error {
+			equal(t, strings.Count(w.rows("is_claimed", "countersign.inbox_request"), "t"), "1")
+			return w.write(exec, event)
+		})
+		w.awaitApplied("{a,b,c}")
 	})
 }

@@ -143,6 +143,9 @@ def recorder(tmp_path: Path) -> RecordingOutbox:
     (Annotated[Any, NO_LIMIT], math.nan), (list[Annotated[float, NO_LIMIT]], [1.5, -math.inf]),
     (Summary, Summary()), (Hidden, Hidden()), (Iterable[float | None], [None, 1.5]),
     (RootModel[float | None], None), (dict[float, None], {math.inf: None}),
+    (Any, Summary()), (Any, [Hidden()]), (Any, model(Any, None)), (Any, model(Annotated[Any, NO_LIMIT], math.nan)),
+    (Any, create_model("Open", __base__=Unbounded, limit=Any)(limit=math.inf)),
+    (Annotated[Any, PlainSerializer(lambda _: {"value": None}, when_used="json")], model(Any, math.nan)),
 ])
 def test_stores_what_pydantic_writes(recorder: RecordingOutbox, annotation: Any, value: object) -> None:
     recorder.append(None, "any", 1, payload=model(annotation, value))
@@ -156,6 +159,8 @@ def test_a_model_can_ask_for_null_by_name(recorder: RecordingOutbox) -> None:
 
 @pytest.mark.parametrize(("annotation", "value"), [
     (set[Line], {Line(price=math.inf)}), (Any, [Line(price=math.nan)]), (int | float, math.inf),
+    (Any, model(Any, math.nan)), (dict[str, Any], {"a": (model(Any, [model(Any, math.inf)]),)}),
+    (dict[Any, Any], {(1, 2): math.nan}),
     (Annotated[float, PlainSerializer(lambda number: number * 1e308, when_used="json")], 10),
 ])
 def test_rejects_a_number_that_becomes_null(recorder: RecordingOutbox, annotation: Any, value: object) -> None:

@@ -14,8 +14,8 @@ from ._side_writes import rejecting_side_writes, rejecting_side_writes_async
 from ._transactions import run, run_async
 
 _READ = "SELECT (SELECT encode(body, 'base64') FROM countersign.read_request(%s::text::uuid))"
-# A request is given back if it has not started after a quarter of its time, within these limits.
-_SHORTEST_WAIT, _LONGEST_WAIT = 1.0, 5.0
+# A claim lapses after 15 seconds outside a transaction.
+_SHORTEST_WAIT, _LONGEST_WAIT = 1.0, 10.0
 
 
 class Withdrawn(Exception):
@@ -34,10 +34,13 @@ class Request:
         self.token = token
         self.subject = "an event"
         self.has_started = False
-        self.start_by = claimed_at + min(max(seconds / 4, _SHORTEST_WAIT), _LONGEST_WAIT)
 
-        self._deadline = claimed_at + seconds
+        self._claimed_at, self._seconds = claimed_at, seconds
         self._body, self._handler, self._pace = body, handler, pace
+
+    def start_by(self, failures: int) -> float:
+        """When to give the request back. Each of the worker's `failures` in a row gives a slow database more time."""
+        return self._claimed_at + min(max(self._seconds / 4, _SHORTEST_WAIT) * (1 + failures), _LONGEST_WAIT)
 
     def apply(self, job: Job, connection: Any) -> None:
         def handle() -> None:
@@ -63,7 +66,7 @@ class Request:
         return Steps(first, last, job.connected)
 
     def _start(self, job: Job) -> None:
-        job.postpone(self._deadline)
+        job.postpone(self._claimed_at + self._seconds)
         self.has_started = True
         self._pace.start(self)
 

@@ -66,7 +66,7 @@ class Worker:
         self._retry_at = self._suspicious_until = self._published_by = 0.0
         self._schema_deadline: float | None = None
         self._failures = 0
-        self._has_connected = False
+        self._has_connected = self._has_checked = False
 
     def run(self, stop: threading.Event) -> None:
         with suppress(StopIteration):
@@ -108,22 +108,26 @@ class Worker:
     async def _poll(self) -> None:
         if time.monotonic() >= self._retry_at and (most := self._pace.room()):
             job = await self._call(_CLAIM, [self._subscription, self._contracts, most], self._start_requests)
-            if self._has_succeeded(job) and self._pace.is_idle() and time.monotonic() - self._active_at > _IDLE_AFTER:
-                await self._idle()
+            if self._has_succeeded(job):
+                await self._after_claim()
             if self._active_at > job.connected_at and self._pace.room():
-                return
+                return  # a slot became free meanwhile
 
         await self._wait(min(max((time.monotonic() - self._active_at) / 4, _SHORTEST_SLEEP), SWEEP_SECONDS))
 
-    async def _idle(self) -> None:
-        self._pace.reset()
-        if time.monotonic() < self._check_at:
+    async def _after_claim(self) -> None:
+        """Checks the worker's names once soon after its start, and then from time to time while it is idle."""
+        is_idle = self._pace.is_idle() and time.monotonic() - self._active_at > _IDLE_AFTER
+        if is_idle:
+            self._pace.reset()
+        if time.monotonic() < self._check_at or (self._has_checked and not is_idle):
             return
 
-        self._check_at = time.monotonic() + _CHECK_INTERVAL
         job = await self._call(_CHECK, [self._subscription, self._contracts])
-        if self._has_succeeded(job) and job.result:
-            _log.error("worker %s: %s", self._subscription, job.result)
+        if self._has_succeeded(job):
+            self._has_checked, self._check_at = True, time.monotonic() + _CHECK_INTERVAL
+            if job.result:
+                _log.error("worker %s: %s", self._subscription, job.result)
 
     def _has_succeeded(self, job: Job) -> bool:
         """Raises an error that no retry can fix, and backs off after any other."""
@@ -141,7 +145,8 @@ class Worker:
         if hint or (isinstance(failure.error, TypeError) and not self._has_connected):
             raise with_note(failure.error, hint)
 
-        if job.is_overdue and job.connected_at and now > self._suspicious_until + _SHORT_CALL_LIMIT * 2:
+        had_full_limit = job.deadline - _SHORT_CALL_LIMIT > self._suspicious_until
+        if job.is_overdue and job.connected_at and had_full_limit:
             self._suspicious_until = now + _SUSPICION
         self._back_off()
         self._warn(f"cannot claim requests, and will try again: {failure.text}")
@@ -161,10 +166,11 @@ class Worker:
         for row in rows:
             request = Request(*row, claimed_at=claim.connected_at, handler=self._handler, pace=self._pace)
             apply = request.apply_async if self._is_async else request.apply
+            start_by = request.start_by(self._failures)
 
             self._active_at = time.monotonic()
             self._pace.hold(request)
-            self._runner.start(Job(apply, request.start_by, partial(self._end_request, request), self._pace))
+            self._runner.start(Job(apply, start_by, partial(self._end_request, request), self._pace))
 
     def _end_request(self, request: Request, job: Job) -> None:
         """Logs no message of a handler's error, which may quote the payload."""

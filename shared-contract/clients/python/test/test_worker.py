@@ -336,6 +336,19 @@ def test_outlives_a_failing_pool_and_gives_back_what_it_cannot_start(worker: Wor
     assert len(tokens) >= 3 and worker.started == ["e"]
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("worker", ["psycopg"], indirect=True)
+def test_applies_events_although_every_connection_is_slow(worker: Worker, query: Query) -> None:
+    def connect() -> Any:
+        time.sleep(1.5 if query("SELECT 1 FROM countersign.inbox_request WHERE is_claimed") else 0)
+        return psycopg.connect(worker.url)
+
+    offer(query, "e", seconds=4)
+    with ThreadPoolExecutor(1) as executor, closing(worker):
+        executor.submit(Inbox("billing").run, connect, worker.handlers, concurrency=1, stop=worker.stop)
+        wait_for_orders(query, "e")
+
+
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 def test_a_missing_schema_or_role_is_raised_with_its_remedy(
     driver: str, url: str, empty_url: str, monkeypatch: pytest.MonkeyPatch,

@@ -8,8 +8,8 @@ import { Overdue, type WorkerDatabase } from "./worker-database.js";
 
 export const WITHDRAWN = "CS022";
 const READ = "coalesce((SELECT encode(body, 'base64') FROM countersign.read_request($1::text::uuid)), '')";
-/** A request that has not started after a quarter of its time, within these limits, is given back before its claim lapses. */
-const [SHORTEST_WAIT_MILLIS, LONGEST_WAIT_MILLIS] = [1000, 5000];
+/** A claim lapses after 15 seconds outside a transaction. */
+const [SHORTEST_WAIT_MILLIS, LONGEST_WAIT_MILLIS] = [1000, 10_000];
 /** ROLLBACK should precede the server's timeout, because a write to a closing socket can keep postgres.js 3 from reconnecting. */
 const DEADLINE_MARGIN_MILLIS = 100;
 /** `setTimeout` fires at once for a longer delay. */
@@ -37,11 +37,15 @@ export class Request {
   readonly #overdue = Promise.withResolvers<never>();
   #timer: NodeJS.Timeout | undefined;
 
-  constructor([token, seconds, body]: Claim, claimedAt: number, private readonly applier: Applier, private readonly pace: Pace) {
+  /** Each of the worker's `failures` in a row gives a slow database more time to begin the transaction. */
+  constructor(
+    [token, seconds, body]: Claim, { claimedAt, failures }: { claimedAt: number; failures: number },
+    private readonly applier: Applier, private readonly pace: Pace,
+  ) {
     const millis = seconds * 1000;
     this.token = token;
     this.#body = body;
-    this.#startBy = claimedAt + Math.min(Math.max(millis / 4, SHORTEST_WAIT_MILLIS), LONGEST_WAIT_MILLIS);
+    this.#startBy = claimedAt + Math.min(Math.max(millis / 4, SHORTEST_WAIT_MILLIS) * (1 + failures), LONGEST_WAIT_MILLIS);
     this.#deadline = claimedAt + Math.max(millis - DEADLINE_MARGIN_MILLIS, millis / 2);
   }
 

@@ -54,6 +54,7 @@ export class Worker {
   #schemaDeadline: number | undefined;
   #failures = 0;
   #hasConnected = false;
+  #hasChecked = false;
 
   constructor(
     private readonly subscription: string, private readonly root: object, private readonly options: RunOptions,
@@ -115,8 +116,12 @@ export class Worker {
     this.#wake = wake;
 
     await this.#claim();
-    if (this.#pace.isIdle && performance.now() - this.#activeAt > IDLE_AFTER_MILLIS) {
-      await this.#idle();
+    const isIdle = this.#pace.isIdle && performance.now() - this.#activeAt > IDLE_AFTER_MILLIS;
+    if (isIdle) {
+      this.#pace.reset();
+    }
+    if (performance.now() > this.#checkAt && (isIdle || !this.#hasChecked)) {
+      await this.#checkNames();
     }
 
     const timer = setTimeout(wake, Math.min(Math.max((performance.now() - this.#activeAt) / 4, SHORTEST_SLEEP_MILLIS), LONGEST_SLEEP_MILLIS));
@@ -132,18 +137,17 @@ export class Worker {
     if (answer === "[]") {
       this.#failures = 0;
     } else if (answer) {
-      (JSON.parse(answer) as Claim[]).forEach((claim) => this.#start(new Request(claim, claimedAt, this.consumer, this.#pace)));
+      const timing = { claimedAt, failures: this.#failures };
+      (JSON.parse(answer) as Claim[]).forEach((claim) => this.#start(new Request(claim, timing, this.consumer, this.#pace)));
     }
   }
 
-  async #idle(): Promise<void> {
-    this.#pace.reset();
-    if (performance.now() < this.#checkAt || this.#failures > 0) {
-      return;
-    }
-
-    this.#checkAt = performance.now() + CHECK_INTERVAL_MILLIS;
+  async #checkNames(): Promise<void> {
     const problem = await this.#ask(CHECK, this.#names);
+    if (problem !== undefined) {
+      this.#hasChecked = true;
+      this.#checkAt = performance.now() + CHECK_INTERVAL_MILLIS;
+    }
     if (problem) {
       this.#log(problem, "error");
     }

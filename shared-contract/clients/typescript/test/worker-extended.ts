@@ -5,6 +5,9 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import pg from "pg";
+import { Inbox } from "../src/countersign.js";
 import { runGuarded } from "../src/guard.js";
 import { Loan } from "../src/loan.js";
 import { Pace } from "../src/pace.js";
@@ -41,6 +44,20 @@ for (const [name, connect] of Object.entries(FRAMEWORKS)) {
     }
   });
 }
+
+test("a worker applies events although every connection is slow", async (t) => {
+  const pool = new pg.Pool({ connectionString: database.url });
+  const [stop, connect] = [new AbortController(), pool.connect.bind(pool)];
+  t.mock.method(pool, "connect", async () => {
+    await setTimeout(1500 * (await database.column("SELECT 1 FROM countersign.inbox_request WHERE is_claimed")).length);
+    return connect();
+  });
+
+  await offerRequest(database, "slow", {}, { seconds: 4 });
+  const options = { concurrency: 1, signal: AbortSignal.any([stop.signal, AbortSignal.timeout(60_000)]), logger: { warn: () => undefined } };
+  await new Inbox("billing").run(pool, () => stop.abort(), options).finally(() => pool.end());
+  assert.deepEqual(await database.column("DELETE FROM countersign.inbox_consumption RETURNING event_id"), ["slow"]);
+});
 
 test("the guide's worker applies an event and stops", async (t) => {
   await database.column("CREATE TABLE bills (id text, total numeric)");

@@ -108,6 +108,7 @@ def sqlalchemy_lender(create_engine: Any, sessionmaker: Any, driver: str) -> Any
 
 
 def django_lender() -> Callable[[], Any]:
+    import django
     from django.conf import settings
     from django.db import connection
     from psycopg.conninfo import conninfo_to_dict
@@ -117,6 +118,7 @@ def django_lender() -> Callable[[], Any]:
         options["pool"] = {"min_size": POOL}
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
     settings.configure(DATABASES={"default": database})
+    django.setup()
     return lambda: nullcontext(connection)
 
 

@@ -66,7 +66,7 @@ function typeName(error: unknown): string {
 }
 
 function describe(error: unknown): string {
-  if (typeof error !== "object" || error instanceof Error || types.isNativeError(error)) {
+  if (typeof error === "string" || error instanceof Error || types.isNativeError(error)) {
     return String(error);
   }
 

@@ -3,6 +3,7 @@
 import type { EventEmitter } from "node:events";
 import { ambientTransactions } from "./ambient.js";
 import { attempt, Failure } from "./failure.js";
+import { nextTurn } from "./fence.js";
 import type { CheckOptions } from "./handler-check.js";
 import { AlreadyInTransaction } from "./handler-errors.js";
 import { setupHint } from "./hints.js";
@@ -127,6 +128,7 @@ export class Worker {
     const timer = setTimeout(wake, Math.min(Math.max((performance.now() - this.#activeAt) / 4, SHORTEST_SLEEP_MILLIS), LONGEST_SLEEP_MILLIS));
     await woken;
     clearTimeout(timer);
+    await nextTurn(); // the requests that end in this turn share one claim
   }
 
   async #claim(): Promise<void> {

@@ -90,6 +90,6 @@ final class HandlerGuard {
 
     /** The error and its causes, outermost first. The limit ends a cycle. */
     static Stream<Throwable> causes(Throwable error) {
-        return Stream.iterate(error, Objects::nonNull, Throwable::getCause).limit(64);
+        return Stream.iterate(error, Objects::nonNull, outer -> Failure.orElse(outer::getCause, null)).limit(64);
     }
 }

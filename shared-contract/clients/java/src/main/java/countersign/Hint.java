@@ -57,7 +57,7 @@ final class Hint extends Exception {
         }
 
         boolean receives = statement.contains("countersign.receive");
-        boolean claims = statement.contains("countersign.claim_requests");
+        boolean claims = statement.contains("countersign.take_requests");
         String role = receives || claims ? "countersign_consumer" : "countersign_business";
         String migrate = "run `countersign migrate`"
                 + (receives ? ", with `--only receipts` if the database only receives events" : "")

@@ -172,7 +172,7 @@ public final class Inbox {
      * <p>Interrupt the calling thread to stop. This method then waits for the running handlers, and returns with the
      * interrupt flag set. Handlers must write through the connection that they get; in Spring, use {@link SpringInbox#run}.
      *
-     * @throws SQLException only if the database lacks the workers' functions, or the user may not call them
+     * @throws SQLException only if the user may not call the workers' functions, or the database has lacked them for a minute
      * @throws HandlerMismatch for a model that {@link #checkHandlers} would refuse; a contract need not be published yet
      */
     public void run(DataSource dataSource, Handlers handlers, int concurrency) throws SQLException {

@@ -1,34 +1,30 @@
 package countersign;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
-import static java.util.stream.Collectors.joining;
 
 import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.time.Duration;
-import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
 import java.util.Objects;
 import java.util.UUID;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
-import java.util.concurrent.Future;
-import java.util.concurrent.Semaphore;
-import java.util.stream.Stream;
 import javax.sql.DataSource;
-import org.postgresql.PGConnection;
 
-/** Claims a subscription's requests and runs their handlers. R__05_inbox_workers.sql describes the protocol. */
+/** Claims a subscription's requests for its {@link WorkerSlots}. R__05_inbox_workers_claims.sql has the protocol. */
 final class Worker {
     private static final System.Logger LOG = System.getLogger("countersign");
-    private static final String CLAIM = "SELECT token, seconds, body FROM countersign.claim_requests(?, ?, ?)";
-    private static final String FAIL = "SELECT countersign.fail_request(?, ?, ?)";
-    /** A claim on a connection to a database that has vanished would otherwise never end. */
-    private static final int NETWORK_TIMEOUT_MILLIS = 10_000;
+    private static final String CLAIM = "SELECT token, seconds, body FROM countersign.take_requests(?, ?, ?)";
+    private static final String CHECK = "SELECT countersign.check_worker(?, ?)";
+
+    // All times are in milliseconds.
+    private static final long IDLE_AFTER = 1000;
+    private static final long FIRST_CHECK = 3000;
+    private static final long CHECK_INTERVAL = 60_000;
+    private static final long SCHEMA_WAIT = 60_000;
+    /** A new schema's contracts are published a moment after it appears. */
+    private static final long PUBLICATION_WAIT = 10_000;
 
     /** Commits the request's {@code start}, the event's handler and the request's {@code finish} together. */
     interface Transaction {
@@ -36,23 +32,24 @@ final class Worker {
     }
 
     private final String subscription;
-    private final DataSource dataSource;
     private final String[] contracts;
-    private final int concurrency;
-    private final Transaction transaction;
-
-    /** The requests that occupy a slot. Each future completes when its slot is free. */
-    private final Map<WorkerRequest, CompletableFuture<Void>> running = new ConcurrentHashMap<>();
-    private final Semaphore wakeUp = new Semaphore(0);
+    private final WorkerDatabase database;
+    private final WorkerSlots slots;
     private final ExecutorService threads = Executors.newCachedThreadPool(task -> {
         var thread = new Thread(task, "countersign-worker");
         thread.setDaemon(true); // a handler that hangs must not keep the process alive
         return thread;
     });
-    /** The most connections that the pool has lent to this worker at once. */
-    private long connections;
+    private final long startNanos = System.nanoTime();
+
     /** Their models are checked before the first claim. It is null for a single handler, and after the check. */
     private Handlers unverified;
+    private long activeAt;
+    private long backoff;
+    private long checkAt = FIRST_CHECK;
+    /** These two are zero unless the schema was missing. */
+    private long schemaDeadline;
+    private long publishedBy;
 
     /** {@code handlers} is null if one handler takes every contract. */
     Worker(String subscription, DataSource dataSource, Handlers handlers, int concurrency, Transaction transaction) {
@@ -61,181 +58,133 @@ final class Worker {
         }
 
         this.subscription = Objects.requireNonNull(subscription, "the subscription's name");
-        this.dataSource = Objects.requireNonNull(dataSource, "dataSource");
-        this.contracts = handlers == null ? new String[] {"*"} : handlers.contracts().toArray(String[]::new);
-        this.unverified = handlers;
-        this.concurrency = concurrency;
-        this.transaction = transaction;
+        contracts = handlers == null ? new String[] {"*"} : handlers.contracts().toArray(String[]::new);
+        unverified = handlers;
+        database = new WorkerDatabase(Objects.requireNonNull(dataSource, "dataSource"), threads);
+        slots = new WorkerSlots(concurrency, transaction, database, threads, message -> log(Level.WARNING, message));
     }
 
     void run() throws SQLException {
         try {
-            poll();
+            while (!Thread.currentThread().isInterrupted()) {
+                poll();
+            }
         } catch (InterruptedException stop) {
             Thread.currentThread().interrupt();
         } finally {
-            running.values().forEach(CompletableFuture::join);
+            slots.awaitAll();
             threads.shutdown();
         }
     }
 
     private void poll() throws SQLException, InterruptedException {
-        long lastActivity = System.nanoTime();
-        long backoffMillis = 0;
-        while (!Thread.currentThread().isInterrupted()) {
-            List<WorkerRequest> claimed;
-            try {
-                claimed = running.size() < concurrency ? inAutoCommit(this::claim) : List.of();
-                backoffMillis = 0;
-            } catch (HandlerMismatch mismatch) {
-                throw mismatch;
-            } catch (SQLException | RuntimeException error) {
-                backoffMillis = Math.min(2 * backoffMillis + 100, 2000);
-                awaitRetry(error, backoffMillis);
-                continue;
+        try {
+            if (!slots.isFull() && check() && !Thread.currentThread().isInterrupted()) {
+                for (WorkerRequest request : database.call(this::claim)) {
+                    slots.start(request);
+                    activeAt = now();
+                }
             }
-            claimed.forEach(this::start);
-
-            long idleMillis = claimed.isEmpty() ? (System.nanoTime() - lastActivity) / 1_000_000 : 0;
-            if (wakeUp.tryAcquire(Math.clamp(idleMillis / 4, 1, 100), MILLISECONDS) || !claimed.isEmpty()) {
-                lastActivity = System.nanoTime();
-            }
-            wakeUp.drainPermits();
-        }
-    }
-
-    /** Throws instead if the database is not set up for workers. */
-    private void awaitRetry(Exception error, long millis) throws SQLException, InterruptedException {
-        String hint = Hint.ofSetup(Inbox.sqlState(error), CLAIM);
-        if (hint != null) {
-            throw new SQLException("the worker cannot claim requests: " + hint, Inbox.sqlState(error), error);
+            backoff = schemaDeadline = 0;
+        } catch (HandlerMismatch mismatch) {
+            throw mismatch;
+        } catch (SQLException | RuntimeException | Error error) {
+            Thread.sleep(pauseAfter(error));
+            return;
         }
 
-        if (!Thread.currentThread().isInterrupted()) {
-            warn("cannot claim requests, and will retry: " + error);
+        if (isIdle()) {
+            slots.forgetConnections();
         }
-        Thread.sleep(millis);
+        if (slots.freed.tryAcquire(Math.clamp((now() - activeAt) / 4, 1, 100), MILLISECONDS)) {
+            activeAt = now();
+        }
+        slots.freed.drainPermits();
     }
 
     private List<WorkerRequest> claim(Connection connection) throws SQLException {
-        if (unverified != null) {
-            HandlerCheck.runForWorker(unverified, connection);
+        int most = slots.room(connection);
+        return most <= 0 ? List.of() : WorkerDatabase.query(connection, CLAIM,
+                row -> new WorkerRequest(row.getObject(1, UUID.class), row.getDouble(2), row.getBytes(3)), subscription, contracts, most);
+    }
+
+    /** From time to time, logs the names that serve does not know. Returns true once the handlers are verified. */
+    private boolean check() throws SQLException {
+        boolean isDue = now() > checkAt && (checkAt == FIRST_CHECK || isIdle());
+        if (!isDue && unverified == null) {
+            return true;
+        }
+
+        Object problem;
+        try {
+            problem = database.value(CHECK, subscription, contracts);
+        } catch (SQLException error) {
+            if (lacksSchema(error.getSQLState())) {
+                verifyHandlers(); // a model that no schema could fit is refused without waiting for one
+            }
+            throw error;
+        }
+
+        if (isDue) {
+            checkAt = now() + CHECK_INTERVAL;
+            if (problem != null) {
+                log(Level.ERROR, "is waiting, because " + problem);
+            }
+        }
+        if (problem == null || now() >= publishedBy) {
+            verifyHandlers();
             unverified = null;
         }
+        return unverified == null;
+    }
 
-        // A request that waited for a connection would use up its time limit, and a DataSource does not reveal its size.
-        var held = Stream.concat(Stream.of(connection.unwrap(PGConnection.class)), running.keySet().stream().map(open -> open.physical));
-        connections = Math.max(connections, held.filter(Objects::nonNull).distinct().count());
-        int most = (int) Math.min(concurrency, connections) - running.size();
-        if (most <= 0 || Thread.currentThread().isInterrupted()) {
-            return List.of();
-        }
-
-        try (var statement = connection.prepareStatement(CLAIM)) {
-            statement.setString(1, subscription);
-            statement.setArray(2, connection.createArrayOf("text", contracts));
-            statement.setInt(3, most);
-
-            List<WorkerRequest> claimed = new ArrayList<>();
-            for (var rows = statement.executeQuery(); rows.next();) {
-                var timeLimit = Duration.ofMillis(Math.round(rows.getDouble(2) * 1000));
-                claimed.add(new WorkerRequest(rows.getObject(1, UUID.class), timeLimit, rows.getBytes(3)));
-            }
-            return claimed;
+    private void verifyHandlers() throws SQLException {
+        if (unverified instanceof Handlers handlers) {
+            database.call(connection -> {
+                HandlerCheck.runForWorker(handlers, connection);
+                return null;
+            });
         }
     }
 
-    /** Runs a request's handler, and frees its slot when that returns or at the deadline. */
-    private void start(WorkerRequest request) {
-        var freed = new CompletableFuture<Void>();
-        var returned = new CompletableFuture<Void>();
-        running.put(request, freed);
-        Future<?> handler = threads.submit(() -> {
-            apply(request);
-            returned.complete(null);
-        });
-
-        returned.orTimeout(request.timeLimit.toMillis(), MILLISECONDS).whenCompleteAsync((none, timeout) -> {
-            try {
-                if (timeout != null) {
-                    request.abandon();
-                    handler.cancel(true);
-                    warn("closed the connection of a handler that exceeded the subscription's timeout");
-                }
-            } finally {
-                running.remove(request);
-                freed.complete(null);
-                wakeUp.release();
-            }
-            if (timeout != null) {
-                refillPool();
-            }
-        }, threads);
-    }
-
-    /**
-     * Makes the pool replace an abandoned connection. HikariCP with {@code minimumIdle=0} does so only for a new borrower, and
-     * not for one that is already waiting. The deadline's thread and the handler's both call it, because either may be the
-     * one that returns the connection.
-     */
-    private void refillPool() {
-        Thread.interrupted(); // a pool may refuse an interrupted thread
-        try {
-            dataSource.getConnection().close();
-        } catch (SQLException | RuntimeException _) {
-            // The next claim reports a pool that fails.
-        }
-    }
-
-    private void apply(WorkerRequest request) {
-        ReceivedEvent event = null;
-        try {
-            event = ReceivedEvent.fromWebhook(request.body);
-            transaction.run(request, event);
-        } catch (Throwable error) {
-            if (request.isAbandoned) { // serve notices a timeout by itself
-                refillPool();
-            } else {
-                fail(request, event, error);
+    /** Returns the time until the next poll, or throws if no retry can fix the error. */
+    private long pauseAfter(Throwable error) throws SQLException {
+        var failure = new Failure(error);
+        String hint = Hint.ofSetup(failure.sqlState, CLAIM);
+        if (lacksSchema(failure.sqlState)) {
+            schemaDeadline = schemaDeadline == 0 ? now() + SCHEMA_WAIT : schemaDeadline;
+            publishedBy = now() + PUBLICATION_WAIT;
+            if (now() < schemaDeadline) {
+                log(Level.WARNING, "waits up to " + Math.ceilDiv(schemaDeadline - now(), 1000) + " more seconds for the schema: " + hint);
+                return 1000;
             }
         }
-    }
-
-    /** The error's text may quote the payload, so it is stored and not logged. */
-    private void fail(WorkerRequest request, ReceivedEvent event, Throwable error) {
-        boolean isPermanent = Inbox.isPermanentFailure(error);
-        String state = Inbox.sqlState(error);
-        String frames = Stream.of(error.getStackTrace()).map(frame -> "\n\tat " + frame).collect(joining());
-        warn("failed " + (isPermanent ? "permanently" : "temporarily") + " to apply " + Objects.toString(event, "an event")
-                + ": " + error.getClass().getName() + (state == null ? "" : ", SQLSTATE " + state) + frames);
-
-        Thread.interrupted(); // a pool may refuse a thread that the handler has left interrupted
-        try {
-            String text = error.toString().replace('\0', '\uFFFD');
-            inAutoCommit(connection -> Transactions.query(connection, FAIL, request.token, isPermanent, text));
-        } catch (SQLException | RuntimeException unrecorded) {
-            warn("cannot record that failure, so the attempt will time out: " + unrecorded);
+        if (hint != null) {
+            throw new SQLException("the worker cannot claim requests: " + hint, failure.sqlState, error);
         }
-    }
 
-    private <T> T inAutoCommit(Transactions.Work<T> work) throws SQLException {
-        try (Connection connection = dataSource.getConnection()) {
-            boolean autoCommit = connection.getAutoCommit();
-            int timeout = connection.getNetworkTimeout();
-            Transactions.Cleanup restore = () -> {
-                connection.setNetworkTimeout(Runnable::run, timeout);
-                connection.setAutoCommit(autoCommit);
-            };
-
-            try (restore) {
-                connection.setNetworkTimeout(Runnable::run, NETWORK_TIMEOUT_MILLIS);
-                connection.setAutoCommit(true);
-                return work.run(connection);
-            }
+        // The worker's own handlers may have all the connections.
+        if (Thread.currentThread().isInterrupted() || error instanceof WorkerDatabase.NoConnection && !slots.isEmpty()) {
+            return 0;
         }
+        log(Level.WARNING, "cannot claim requests, and will retry: " + failure.text());
+        backoff = Math.min(2 * backoff + 100, 2000);
+        return backoff;
     }
 
-    private void warn(String message) {
-        LOG.log(Level.WARNING, "the worker of " + subscription + " " + message);
+    private static boolean lacksSchema(String state) {
+        return "3F000".equals(state) || "42883".equals(state);
+    }
+
+    private boolean isIdle() {
+        return now() - activeAt > IDLE_AFTER;
+    }
+
+    private long now() {
+        return (System.nanoTime() - startNanos) / 1_000_000;
+    }
+
+    private void log(Level level, String message) {
+        LOG.log(level, "the worker of " + subscription + " " + message);
     }
 }

@@ -19,17 +19,21 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.logging.Level;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 
 /** The worker loop. The tests play the part of {@code serve}. */
@@ -67,7 +71,8 @@ class WorkerTest {
     void reset() {
         database.jdbc.execute("DELETE FROM effects; DELETE FROM countersign.inbox_request;"
                 + " DELETE FROM countersign.inbox_consumption; DELETE FROM countersign.inbox_handler");
-        LOGGER.setFilter(record -> !log.add(record.getMessage()));
+        // After three seconds, a worker logs the error that no serve has its subscription.
+        LOGGER.setFilter(record -> record.getLevel() == Level.WARNING && !log.add(record.getMessage()));
 
         pool = database.pool(false);
         pool.setMinimumIdle(0); // Hikari then replaces a broken connection only for a new borrower
@@ -281,6 +286,52 @@ class WorkerTest {
     }
 
     @Test
+    void readsAnEventThatIsTooLargeForItsClaim() throws Exception {
+        offer(PLACED.contract(), "a", 1, "7" + " ".repeat(100_000), "1 minute");
+        start(Framework.JDBC, 1, this::write);
+        awaitApplied("a");
+    }
+
+    @Test
+    void outlivesAFaultyPoolAndGivesBackARequestThatGetsNoConnection() throws Exception {
+        var borrowed = new AtomicInteger();
+        var faulty = new DelegatingDataSource(pool) {
+            @Override
+            public Connection getConnection() throws SQLException {
+                // The borrowers are a claim, its retry, and the handler.
+                switch (borrowed.incrementAndGet()) {
+                    case 1 -> throw new LinkageError();
+                    case 3 -> resume.join();
+                    default -> { }
+                }
+                return super.getConnection();
+            }
+        };
+        offer(PLACED.contract(), "a", 1, 7, "4 seconds");
+        start(() -> {
+            INBOX.run(faulty, (connection, event) -> write(connection, new TypedEvent<>(event.received(), new Placed(7))), 1);
+            return Thread.interrupted();
+        });
+
+        awaitApplied("a");
+        assertTrue(log.toString().matches("(?s).*LinkageError.*its event is offered again.*"), log.toString());
+    }
+
+    @Test
+    void sharesTheStoredTextAmongCausesAndSuppressedExceptions() {
+        Throwable error = new SQLException("the root", "40001");
+        for (int depth = 0; depth < 20; depth++) {
+            error = new IllegalStateException("x".repeat(1000), error);
+        }
+        error.addSuppressed(new ArithmeticException("the cleanup"));
+
+        var failure = new Failure(error);
+        assertTrue(failure.text().length() <= 512);
+        assertTrue(failure.text().matches("(?s).*xxx.*the root.*the cleanup"), failure.text());
+        assertTrue(failure.trace().contains("SQLException, from java.lang.ArithmeticException, SQLSTATE 40001"), failure.trace());
+    }
+
+    @Test
     void stopsClaimingAndWaitsForRunningHandlers() throws Exception {
         offer("a", "b", "c", "d", "e");
         start(Framework.JDBC, 5, this::writeAndHang);
@@ -317,13 +368,38 @@ class WorkerTest {
         pool.addDataSourceProperty("options", "-c role=countersign_business");
         String denied = assertThrows(SQLException.class, () -> INBOX.run(pool, handlers, 1)).getMessage();
         assertTrue(denied.contains("GRANT countersign_consumer TO"), denied);
+    }
 
-        database.jdbc.execute("ALTER FUNCTION countersign.claim_requests RENAME TO absent");
+    @Test
+    @Tag("extended")
+    void checksItsModelsAgainstALateSchema() throws Exception {
+        record Misspelled(int totl) {}
+        Handlers handlers = new Handlers().on(new EventType<>(PLACED.contract(), Misspelled.class, 1), (_, _) -> { });
+        var refusal = new FutureTask<>(() -> assertThrows(HandlerMismatch.class, () -> INBOX.run(pool, handlers, 1)));
+
+        database.jdbc.execute("ALTER SCHEMA countersign RENAME TO late");
         try {
+            Thread.ofPlatform().daemon().start(refusal);
+            Database.waitUntil(() -> log.toString().contains("run `countersign migrate`"));
+        } finally {
+            database.jdbc.execute("ALTER SCHEMA late RENAME TO countersign");
+        }
+        assertTrue(refusal.get().getMessage().contains("payload/totl"));
+    }
+
+    @Test
+    @Tag("extended")
+    @Timeout(90)
+    void waitsAMinuteForAMissingFunction() {
+        Handlers handlers = new Handlers().on(PLACED, this::write);
+        database.jdbc.execute("ALTER FUNCTION countersign.take_requests RENAME TO absent");
+        try {
+            long started = System.nanoTime();
             String missing = assertThrows(SQLException.class, () -> INBOX.run(database.pool, handlers, 1)).getMessage();
+            assertTrue(System.nanoTime() - started >= SECONDS.toNanos(59));
             assertTrue(missing.contains("run `countersign migrate`; a worker must connect to the database of"), missing);
         } finally {
-            database.jdbc.execute("ALTER FUNCTION countersign.absent RENAME TO claim_requests");
+            database.jdbc.execute("ALTER FUNCTION countersign.absent RENAME TO take_requests");
         }
     }
 }

@@ -33,6 +33,8 @@ type worker[Tx any] struct {
 	waiting   chan slot[Tx]
 	// The number of slots that have a request.
 	busy atomic.Int64
+	// The number of requests that were given back since a handler last started.
+	givenBack atomic.Int64
 
 	// Only the loop uses the remaining fields. These handlers are checked before the first claim, and then are nil.
 	unverified Handlers[Tx]

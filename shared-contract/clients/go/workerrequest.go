@@ -72,7 +72,7 @@ func (w *worker[Tx]) apply(ctx context.Context, loan *loan[Tx], request request,
 	// Only the claim's own connection is known to answer. A silent one must not use up the request's time.
 	ctx, abandon := context.WithCancelCause(ctx)
 	defer abandon(nil)
-	overdue := time.AfterFunc(min(max(time.Until(request.deadline)/4, time.Second), 5*time.Second), func() { abandon(errOverdue) })
+	overdue := time.AfterFunc(w.startLimit(request), func() { abandon(errOverdue) })
 	defer overdue.Stop()
 
 	var hasStarted atomic.Bool
@@ -81,6 +81,7 @@ func (w *worker[Tx]) apply(ctx context.Context, loan *loan[Tx], request request,
 			return errOverdue
 		}
 		hasStarted.Store(true)
+		w.givenBack.Store(0)
 
 		defer func() {
 			if value := recover(); value != nil {
@@ -97,8 +98,16 @@ func (w *worker[Tx]) apply(ctx context.Context, loan *loan[Tx], request request,
 	return hasStarted.Load(), err
 }
 
+// startLimit grows with each request that is given back, so that a slow database still applies events. A claim without
+// a transaction expires after 15 seconds.
+func (w *worker[Tx]) startLimit(request request) time.Duration {
+	first := min(max(time.Until(request.deadline)/4, time.Second), callLimit/2)
+	return min(first*time.Duration(1+w.givenBack.Load()), callLimit)
+}
+
 // giveBack offers a request again, at no cost to its event. The slot then pauses, because the cause may last.
 func (w *worker[Tx]) giveBack(ctx context.Context, loan *loan[Tx], request request, cause error) {
+	w.givenBack.Add(1)
 	w.warn(ctx, "the handler's transaction could not begin, so its event is offered again", "error", message(cause))
 	w.report(context.WithoutCancel(ctx), loan, "SELECT countersign.release_request('"+request.token+"')::text")
 	loan.release()

@@ -165,3 +165,21 @@ func TestCheckHandlers(t *testing.T) {
 		equal(t, checked(folder("shop.order.placed", schema), wrongMember, wrongName), "shop.order.plcaed | shop.order.placed.v1, payload/totl")
 	})
 }
+
+// The contract is published a moment after the schema has appeared, as with `countersign dev`.
+func TestWorkerChecksItsModelsAgainstALateSchema(t *testing.T) {
+	d, logged := newDatabase(t, "destinations.shop.topic = 'shop'"), captureLog(t)
+	must(d.Exec("ALTER SCHEMA countersign RENAME TO absent"))
+	limited, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+
+	handlers, ended := countersign.Handlers[*sql.Tx]{route[misspelled]("shop.order.placed")}, make(chan error, 1)
+	go func() { ended <- inbox.RunSQL(limited, d.DB, handlers, fourSlots) }()
+	waitUntil(t, func() bool { return logged("run `countersign migrate`") > 0 })
+	must(d.Exec("ALTER SCHEMA absent RENAME TO countersign"))
+	waitUntil(t, func() bool { return logged("no subscription named") > 0 })
+
+	must(d.Exec("SELECT countersign.publish_destination('shop', 'shop', 1, 1000000)"))
+	must(d.Exec("SELECT countersign.publish_contract('shop.order.placed', 1, 'shop', 'order', true, '7 days', 'internal', $1)", schema))
+	equal(t, places(<-ended), "shop.order.placed.v1, payload/totl")
+}

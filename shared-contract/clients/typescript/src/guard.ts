@@ -97,7 +97,8 @@ export async function runGuarded(
         await closeGuard(tx, fence, closing);
         wrote = result;
       } catch (error) {
-        failure = { error: attempt(() => explain(error)) ?? error };
+        // A framework that fails to inspect the error may skip its rollback, as Kysely does.
+        failure = attempt(() => ({ error: explain(error) })) ?? { error: new Error("the handler threw a value that cannot be read", { cause: error }) };
         await fence.abort();
       }
 

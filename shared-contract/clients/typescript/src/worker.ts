@@ -1,7 +1,7 @@
 /** A worker's loop: it claims a subscription's requests, starts each, and reports their failures. */
 
 import type { EventEmitter } from "node:events";
-import { ambientTransactions } from "./ambient.js";
+import { ambientTransactions, defaultTransactionalDataSource } from "./ambient.js";
 import { attempt, Failure } from "./failure.js";
 import { nextTurn } from "./fence.js";
 import type { CheckOptions } from "./handler-check.js";
@@ -76,6 +76,7 @@ export class Worker {
       throw new TypeError("a worker needs a pool, because it replaces lost connections and runs several transactions at once; pass a pg.Pool");
     }
     this.#database = new WorkerDatabase(this.root, await ambientTransactions(this.root), this.#pace, (message) => this.#log(message));
+    await defaultTransactionalDataSource(); // it may load TypeORM, which must not take the first handler's time
 
     // Without these listeners, the loss of an idle or a new connection ends the process.
     const pool = "totalCount" in driver ? (driver as unknown as EventEmitter) : undefined;

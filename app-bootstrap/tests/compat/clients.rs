@@ -44,6 +44,24 @@ const INTENDED_BREAKS: &[(&str, &str, &str)] = &[
         "[{ connectionString: empty.url }, /the database of `countersign serve`/],",
         "",
     ),
+    (
+        "go/test/worker_test.go",
+        r#"countersign.claim_requests"))"#,
+        r#"countersign.claim_requests, countersign.take_requests")); limited := ctx"#,
+    ),
+    (JAVA_WORKER_TEST, "void namesTheRemedyForAW", "@Timeout(120) void namesTheRemedyForAW"),
+    (JAVA_WORKER_TEST, "FUNCTION countersign.claim_requests RENAME", "SCHEMA countersign RENAME"),
+    (
+        JAVA_WORKER_TEST,
+        "FUNCTION countersign.absent RENAME TO claim_requests",
+        "SCHEMA absent RENAME TO countersign",
+    ),
+    // A worker logs an error if no `serve` has registered its subscription.
+    (
+        JAVA_WORKER_TEST,
+        "record -> !log.add(",
+        "record -> record.getLevel() != java.util.logging.Level.SEVERE && !log.add(",
+    ),
     // The jar has the release's version.
     ("java/src/test/java/countersign/PackagingTest.java", RELEASED_JAR, ANY_JAR),
     ("java/src/test/java/countersign/MigrationsTest.java", RELEASED_JAR, ANY_JAR),
@@ -51,6 +69,7 @@ const INTENDED_BREAKS: &[(&str, &str, &str)] = &[
     ("python/test/test_migrations.py", "def test_a_version_keeps", "def skip_a_version_keeps"),
 ];
 
+const JAVA_WORKER_TEST: &str = "java/src/test/java/countersign/WorkerTest.java";
 const RELEASED_JAR: &str = r#"Path.of("clients/java/target/countersign-0.1.0.jar")"#;
 const ANY_JAR: &str = r#"new java.io.File("clients/java/target").listFiles((folder, name) -> name.endsWith(".jar"))[0].toPath()"#;
 

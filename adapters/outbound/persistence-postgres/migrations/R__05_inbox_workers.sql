@@ -106,10 +106,14 @@ BEGIN
         ELSIF offered IS NULL AND needs_worker AND NOT has_worker(consumer, contracts[i]) THEN
             offered := '00000000-0000-0000-0000-000000000000';
         ELSIF offered IS NULL THEN
+            -- A worker may have finished an earlier request for the event since it was screened.
             INSERT INTO inbox_request (consumer_id, effect_generation, tenant_scope, event_id, contract_id,
                                        envelope_sha256, twin_hash, headers, body, time_limit)
-            VALUES (consumer, generation, tenants[i], events[i], contracts[i],
-                    hashes[i], twins[i], all_headers[i], bodies[i], allowed)
+            SELECT consumer, generation, tenants[i], events[i], contracts[i],
+                   hashes[i], twins[i], all_headers[i], bodies[i], allowed
+             WHERE NOT EXISTS (SELECT FROM inbox_consumption
+                                WHERE (consumer_id, effect_generation, tenant_scope, event_id)
+                                    = (consumer, generation, tenants[i], events[i]))
                 ON CONFLICT DO NOTHING RETURNING token INTO offered;
         END IF;
         tokens := array_append(tokens, offered);

@@ -183,6 +183,19 @@ async fn a_handler_cannot_commit_an_event_that_was_skipped_meanwhile() {
 }
 
 #[tokio::test]
+async fn an_event_that_a_worker_applied_after_it_was_screened_is_not_offered_again() {
+    let mut requests = Requests::new().await;
+    requests.offer("e-1").await;
+    let token = requests.claim().await.unwrap();
+
+    let [start, finish] =
+        ["start", "finish"].map(|step| format!("SELECT countersign.{step}_request('{token}')"));
+    requests.run(&format!("BEGIN; {start}; {finish}; COMMIT")).await;
+
+    assert_eq!(requests.offer("e-1").await, None);
+}
+
+#[tokio::test]
 async fn a_request_cannot_be_finished_after_its_transaction_was_rolled_back() {
     let mut requests = Requests::new().await;
     requests.offer("e-1").await;

@@ -48,7 +48,7 @@ def claim(connection: Any) -> list[Any]:
     try:
         with connection.transaction():
             rows = connection.execute(CLAIM, [os.environ["SUBSCRIPTION"], os.environ["CONTRACT"], most]).fetchall()
-        requests = rows
+        requests.extend(rows)
     finally:
         for _ in range(most - len(requests)):
             free_slots.release()

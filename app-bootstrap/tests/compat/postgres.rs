@@ -52,10 +52,11 @@ pub(crate) async fn migrate_whole(app: &TestApp) {
     if !column(app, "SELECT instance FROM countersign.outbox_served_instance").await.is_empty() {
         assert_eq!(column(app, "SELECT sign FROM countersign.reported_copy()").await, ["OBJECTS"]);
 
-        // Makes the database look upgraded in place, which keeps its object ids. Accepting the copy
-        // with `outbox claim` instead would overwrite the ranks that the release has stored, which
-        // decide between two databases in one consumer group.
-        let in_place = "UPDATE countersign.outbox_served_instance SET instance = '0/' || countersign.database_objects()";
+        // Makes the database look upgraded in place, which keeps its object ids and its address.
+        // Accepting the copy with `outbox claim` instead would overwrite the ranks that the release
+        // has stored, which decide between two databases in one consumer group.
+        let in_place = "UPDATE countersign.outbox_served_instance
+                           SET instance = '0/' || countersign.database_objects(), addresses = '{}'";
         execute(app, in_place).await;
     }
 

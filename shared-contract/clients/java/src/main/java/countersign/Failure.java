@@ -48,6 +48,10 @@ final class Failure {
     /** Each message that no earlier one includes. Long ones are cut until all of them fit. */
     String text() {
         List<String> messages = errors.stream().map(Failure::message).toList();
+        if (errors.getFirst() instanceof HandlerTransactionException) {
+            return String.join("\nfrom ", messages); // its remedy must stay whole, so the database cuts the causes
+        }
+
         for (int width = TEXT_LENGTH; ; width = width * 7 / 8) {
             var text = new StringBuilder();
             for (String message : messages) {

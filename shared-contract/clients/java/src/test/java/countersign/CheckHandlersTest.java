@@ -211,7 +211,7 @@ class CheckHandlersTest {
 
     private static void offer() {
         database.jdbc.execute("""
-                DELETE FROM countersign.inbox_request;
+                TRUNCATE countersign.inbox_request, countersign.inbox_consumption;
                 SELECT countersign.offer_requests('billing', 0, NULL, '1 minute', '{system}', '{a}', '{shop.order.placed}', ARRAY[sha256('')],
                     '{NULL}', '{"{}"}',
                     ARRAY['{"eventId": "a", "contractId": "shop.order.placed", "payloadVersion": 1, "payload": {"totl": 7}}'::bytea]);

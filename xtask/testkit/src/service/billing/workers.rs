@@ -13,10 +13,11 @@ const CONCURRENT_WORKERS: usize = 4;
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// The starts of the settings that only a webhook may have.
 const WEBHOOK_KEYS: [&str; 2] = ["secret = ", "allow-http = "];
-/// Claims one offered event of any type (`*`). It takes the subscription's name from the offers in
-/// `inbox_request`, because a test may rename the subscription.
+/// Claims one offered event of any type (`*`). It serves every subscription that has workers,
+/// because a test may rename the subscription.
 const CLAIM: &str = "SELECT token::text, headers, body \
-                       FROM (SELECT DISTINCT consumer_id FROM countersign.inbox_request LIMIT 1) AS offering, \
+                       FROM (SELECT consumer_id FROM countersign.inbox_subscription \
+                              WHERE worker_contracts IS NOT NULL ORDER BY random() LIMIT 1) AS chosen, \
                             countersign.claim_requests(consumer_id, ARRAY['*'], 1)";
 
 impl Billing {

@@ -82,8 +82,10 @@ test("the same script upgrades an earlier release's outbox and keeps its events"
   run(`tar -xzOf '${RELEASE_0_1_2}' ./postgres/dump.sql | psql -Xq -v ON_ERROR_STOP=1 "$DATABASE_URL"`);
   const before = await column(EVENTS);
   assert.notDeepEqual(before, []);
-  // The release has bound the destination to its own topic.
-  await column("UPDATE countersign.outbox_destination SET topic = 'shop-events'");
+
+  const schema = readFileSync(join(CONTRACTS, "shop.order.placed.v2.schema.json"), "utf8");
+  await column(`SELECT countersign.publish_contract('shop.order.placed', 2, 'shop-events', 'order', true, '7 days', 'internal', $json$${schema}$json$)`);
+
   const canSchedule = "SELECT count(*) > 0 FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND proname = 'schedule'";
   assert.deepEqual(await column(canSchedule), [false]);
   run("drizzle-kit generate; npm run db:migrate");

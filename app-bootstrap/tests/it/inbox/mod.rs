@@ -22,6 +22,7 @@ macro_rules! on_both_brokers {
 mod advice;
 mod consumer_only;
 pub(crate) mod copies;
+mod crashes;
 mod decisions;
 mod deploys;
 mod erased;

@@ -7,8 +7,9 @@ use crate::shop::{CONTRACT, NO_SECOND_CHANCE, Shop, seconds};
 use serde_json::json;
 use sqlx::Executor as _;
 use std::time::Instant;
-use testkit::server::{Server, signal};
+use testkit::server::Server;
 use testkit::service::billing::await_row_count;
+use testkit::service::crash::UnwrittenCommits;
 use testkit::tcp_proxy::TcpProxy;
 use testkit::wait::{eventually, pass, within};
 
@@ -99,25 +100,15 @@ pub(crate) async fn holds_only_the_event_that_crashes_a_slowly_restarting_worker
 
 /// The crash comes after a commit that `serve` has seen, and before a checkpoint follows it.
 pub(crate) async fn applies_the_events_whose_commits_a_crash_has_lost(program: &Program) {
-    let mut server = Server::start("postgres", &[]);
+    let mut server = UnwrittenCommits::server();
     let shop = Shop::open_on(&mut server, "").await;
-    shop.execute("ALTER SYSTEM SET synchronous_commit = off").await;
     shop.append("order", 3, json!({})).await;
     await_row_count(&shop.app, "outbox_log", 3).await;
-    shop.execute("SELECT pg_reload_conf(); CHECKPOINT").await;
 
-    // The lock delays the subscription's checkpoint. Without this process, no commit is written.
-    let mut blocker = shop.app.connect().await;
-    blocker.execute("BEGIN; SELECT FROM countersign.inbox_subscription FOR SHARE").await.unwrap();
-    let wal_writer = "SELECT pid::text FROM pg_stat_activity WHERE backend_type = 'walwriter'";
-    let wal_writer = shop.column(wal_writer).await[0].parse().unwrap();
-    testkit::server::stop(wal_writer).await;
-
+    let commits = UnwrittenCommits::start(&shop.app).await;
     let worker = program.start(shop.url(), &[]);
     shop.applies(3).await;
-    // `serve` collects the results meanwhile.
-    pass(seconds(1)).await;
-    signal(wal_writer, "-KILL");
+    commits.crash().await;
 
     let runs = || worker.log().matches("started order").count();
     eventually("the handlers run again", async || (runs() == 6).then_some(())).await;

@@ -4,6 +4,7 @@ pub mod app;
 pub mod backlog;
 pub mod billing;
 pub(crate) mod cleanup;
+pub mod crash;
 pub mod jetstream;
 pub mod mock_registry;
 pub mod receiver;

@@ -50,11 +50,12 @@ pub(crate) async fn start(
     if let Some(token) = token {
         // The token bypasses the log, which may be shipped elsewhere.
         let address = local_address(server.address());
-        writeln!(
-            io::stderr(),
+        let lines = format!(
             "COUNTERSIGN_SERVER=http://{address} COUNTERSIGN_TOKEN={token}\n\
-             In a browser: http://{address}/console/sign-in?token={token}"
-        )?;
+             In a browser: http://{address}/console/sign-in?token={token}\n"
+        );
+        // Standard error is unbuffered, so `writeln!` would let a script read half of a line.
+        io::stderr().write_all(lines.as_bytes())?;
     }
     Ok(Some(server))
 }

@@ -63,11 +63,12 @@ pub(crate) fn is_closed() -> bool {
 /// Prints a message to standard error, prefixed with the program's name. Write errors are ignored.
 pub fn print_stderr(text: impl Display) {
     let text = aimed_message(&text.to_string());
-    let _ = if io::stderr().is_terminal() {
-        writeln!(io::stderr(), "countersign: {}", escape(&text))
+    let line = if io::stderr().is_terminal() {
+        format!("countersign: {}\n", escape(&text))
     } else {
-        writeln!(io::stderr(), "countersign: {text}")
+        format!("countersign: {text}\n")
     };
+    let _ = io::stderr().write_all(line.as_bytes());
 }
 
 /// Replaces control characters and bidirectional overrides with JSON's `\uXXXX`, which keeps a JSON

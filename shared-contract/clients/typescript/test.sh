@@ -30,7 +30,9 @@ if [ "${1-}" = extended ]; then
 else
     eslint --max-warnings 0 src test &
     lint=$!
-    find dist/test -name '*.test.js' ! -name packaging.test.js -exec node --test --test-concurrency=3 {} + || status=$?
+    # A test that hangs fails, and a connection that a test has left open does not keep its process alive.
+    find dist/test -name '*.test.js' ! -name packaging.test.js \
+        -exec node --test --test-concurrency=3 --test-timeout=300000 --test-force-exit {} + || status=$?
 fi
 wait "$lint" || status=$?
 exit "$status"

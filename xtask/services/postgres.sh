@@ -29,8 +29,13 @@ data=$folder/data
 export LC_ALL=C TZ=UTC
 cd "$folder"
 if [ ! -e "$data/PG_VERSION" ]; then
+    # By default, a client hashes its password 4,096 times for each connection. PostgreSQL 15 lacks this setting.
+    settings=(-c scram_iterations=1)
+    if is_benchmark || [ "${COUNTERSIGN_TEST_POSTGRES_VERSION:-}" = 15 ]; then
+        settings=()
+    fi
     "${as[@]}" "$bin/initdb" -D "$data" -U postgres -A scram-sha-256 --pwfile="$folder/password" \
-        -E UTF8 --locale=C --no-instructions --no-sync
+        -E UTF8 --locale=C --no-instructions --no-sync "${settings[@]}"
 fi
 
 # The first line of postmaster.pid is the process, the eighth its state.

@@ -51,10 +51,22 @@ pub(crate) fn last_release() -> String {
 
 /// Keeps the first and the last item, unless `COUNTERSIGN_TEST_RELEASES` is `all`.
 pub(crate) fn oldest_and_newest<T>(mut items: Vec<T>) -> Vec<T> {
-    if items.len() > 2 && std::env::var("COUNTERSIGN_TEST_RELEASES").as_deref() != Ok("all") {
+    if items.len() > 2 && !tests_all_releases() {
         items.drain(1..items.len() - 1);
     }
     items
+}
+
+/// Keeps the last item, unless `COUNTERSIGN_TEST_RELEASES` is `all`.
+pub(crate) fn newest<T>(mut items: Vec<T>) -> Vec<T> {
+    if !tests_all_releases() {
+        items.drain(..items.len().saturating_sub(1));
+    }
+    items
+}
+
+fn tests_all_releases() -> bool {
+    std::env::var("COUNTERSIGN_TEST_RELEASES").as_deref() == Ok("all")
 }
 
 /// The release that `COUNTERSIGN_RECORD_RELEASE` asks to record. This build must have its product

@@ -28,7 +28,7 @@ mod workers;
 
 use crate::app::TestApp;
 use crate::interface::Interface;
-use crate::release::{oldest_and_newest, read, recording, releases};
+use crate::release::{newest, read, recording, releases};
 use crate::service::parse;
 use std::fs;
 use std::path::Path;
@@ -48,7 +48,7 @@ async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(
     let fixtures: Vec<_> = fixtures.filter(|fixture| fixture.exists()).collect();
     assert!(!fixtures.is_empty(), "no release has recorded {name}");
 
-    for fixture in oldest_and_newest(fixtures) {
+    for fixture in newest(fixtures) {
         resume(&fixture).await;
     }
 }

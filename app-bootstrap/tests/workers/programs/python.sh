@@ -7,11 +7,11 @@ environment=$root/target/workers/python
 
 case $1 in
 build)
-    cmp -s "$client/requirements-test.txt" "$environment/installed.txt" && exit
+    cat "$0" "$client/requirements-test.txt" | cmp -s - "$environment/installed.txt" && exit
     python3 -m venv "$environment"
     "$environment/bin/python" -m pip install --quiet -c "$client/requirements-test.txt" \
-        asyncpg Django greenlet jsonschema-rs psycopg psycopg-binary psycopg-pool SQLAlchemy
-    cp "$client/requirements-test.txt" "$environment/installed.txt"
+        asyncpg Django greenlet jsonschema-rs opentelemetry-sdk psycopg psycopg-binary psycopg-pool SQLAlchemy
+    cat "$0" "$client/requirements-test.txt" > "$environment/installed.txt"
     ;;
 kinds)
     printf '%s\n' psycopg asyncpg psycopg-async django django-pool \

@@ -15,25 +15,31 @@ from ._event import Event, InboxError, MalformedEvent
 from ._event_type import EventType
 from ._failures import is_permanent_failure
 from ._guard import AlreadyInTransaction, TransactionAborted, TransactionEnded
-from ._handler_check import HandlerMismatch, external, unchecked
+from ._handler_check import HandlerMismatch
 from ._handlers import AsyncHandlers, Handlers, InvalidPayload, MissingHandler
 from ._hints import (
     NOT_JSON, OTHER_RULE, UNDECLARED_RULES, Hint, payload_hint, unknown_contract_hint, unknown_option_finding, with_note,
 )
 from ._inbox import IdentityCollision, Inbox, TooOld
+from ._marks import OutsideHandler, external, outside_transaction, unchecked
 from ._metadata import inherited_options, request_id, trace_context
 from ._misuse import TransactionWarning
 from ._payload_writer import _plain as _plain, _pydantic_json as _pydantic_json, _to_json as _to_json
 from ._record_metadata import RecordMetadata
 from ._side_writes import WriteOutsideTransaction, side_writes
+from ._tracing import context_to_continue
 from ._transactions import AsyncHandle, Handle, detail, run, run_async, server_hint, sqlstate, to_boolean
+from ._unawaited import AppendNotAwaited, must_be_awaited
+from ._verdicts import Reject, RetryLater
+from ._webhook import WebhookResponse
 
 __all__ = [
-    "AlreadyInTransaction", "AsyncHandle", "AsyncHandlers", "ContractMismatch", "Event", "EventType", "Handle",
-    "HandlerMismatch", "Handlers", "Id", "IdentityCollision", "Inbox", "InboxError", "InvalidPayload", "MalformedEvent",
-    "MissingHandler", "NewEvent", "Options", "Outbox", "Payload", "RecordMetadata", "Refused", "TooOld",
-    "TransactionAborted", "TransactionEnded", "TransactionWarning", "WriteOutsideTransaction", "external",
-    "is_permanent_failure", "side_writes", "sqlstate", "unchecked",
+    "AlreadyInTransaction", "AppendNotAwaited", "AsyncHandle", "AsyncHandlers", "ContractMismatch", "Event", "EventType",
+    "Handle", "HandlerMismatch", "Handlers", "Id", "IdentityCollision", "Inbox", "InboxError", "InvalidPayload",
+    "MalformedEvent", "MissingHandler", "NewEvent", "Options", "Outbox", "OutsideHandler", "Payload", "RecordMetadata",
+    "Refused", "Reject", "RetryLater", "TooOld", "TransactionAborted", "TransactionEnded", "TransactionWarning",
+    "WebhookResponse", "WriteOutsideTransaction", "external", "is_permanent_failure", "outside_transaction",
+    "side_writes", "sqlstate", "unchecked",
 ]
 
 # The parameters of `countersign.append`, in order.
@@ -81,7 +87,7 @@ class Options(TypedDict, total=False):
     traceparent: str  # W3C Trace Context; defaults to the active OpenTelemetry span
     tracestate: str
     tenant_id: Id
-    caused_by: Event  # the received event whose correlation id and tenant are the defaults, and its id the causation id
+    caused_by: Event  # the received event whose correlation id, tenant and trace are the defaults, and its id the causation id
 
 
 class NewEvent:
@@ -171,6 +177,7 @@ class Outbox:
             connection, lambda: self._call(NewEvent(contract, aggregate_id, sequence, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
+    @must_be_awaited
     async def append_async[P: Payload](
         self, connection: AsyncHandle, contract: str | EventType[P], aggregate_id: Id, sequence: int | None = None,
         payload: P = _REQUIRED, **options: Unpack[Options],
@@ -189,6 +196,7 @@ class Outbox:
         return list(run(
             connection, lambda: self._call_many(events, batch), lambda error: _refused_in(batch, error), appends=True))
 
+    @must_be_awaited
     async def append_many_async(self, connection: AsyncHandle, events: Iterable[NewEvent]) -> list[str]:
         """`append_many` on the handles of `append_async`."""
         batch: list[NewEvent] = []
@@ -212,6 +220,7 @@ class Outbox:
         """Cancels a scheduled event in the transaction. Returns False if it is unknown or has entered the outbox."""
         return to_boolean(run(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
 
+    @must_be_awaited
     async def schedule_async[P: Payload](
         self, connection: AsyncHandle, deliver_at: datetime, contract: str | EventType[P], aggregate_id: Id,
         payload: P, **options: Unpack[Options],
@@ -243,6 +252,7 @@ class Outbox:
         """Cancels the event that is pending under the tenant's `key`. Returns False if there is none."""
         return to_boolean(run(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
 
+    @must_be_awaited
     async def schedule_by_key_async[P: Payload](
         self, connection: AsyncHandle, key: Id, deliver_at: datetime, contract: str | EventType[P],
         aggregate_id: Id, payload: P, **options: Unpack[Options],
@@ -311,7 +321,7 @@ class Outbox:
         try:
             text = payload if isinstance(payload, str) else _pydantic_json(payload) or _to_json(payload)
             findings = schema.check(text)
-            hint = payload_hint(contract, version, findings, text) if findings else None
+            hint = payload_hint(contract, version, findings, text, self._schemas) if findings else None
         except Exception as error:  # whatever it is, the business row must not commit alone
             findings, hint = [f"payload: {error}"], NOT_JSON
 
@@ -354,6 +364,8 @@ def _resolved(contract: str | EventType[Any], options: Options) -> Options:
         if not isinstance(cause, Event):
             raise Refused(_name(contract), ["caused_by: must be a received Event; pass an id as causation_id"])
         defaults |= inherited_options(cause)
+        if given.get("traceparent") is None:
+            defaults |= context_to_continue(cause)
 
     return cast(Options, given | {name: value for name, value in defaults.items() if given.get(name) is None})
 

@@ -119,13 +119,15 @@ async def _autocommit_async(handle: Any) -> AsyncIterator[_Execute]:
             await handle.set_autocommit(autocommit)
 
 
-def django_returners() -> list[Callable[[], None]]:
+def django_returners(*, also_unpooled: bool = False) -> list[Callable[[], None]]:
     """For each of this thread's pooled Django connections, a function that gives it back. Any thread may call it."""
     if "django.db" not in sys.modules or not sys.modules["django.conf"].settings.configured:
         return []
 
     connections = sys.modules["django.db"].connections.all(initialized_only=True)
-    return [partial(_close_django, each) for each in connections if each.settings_dict["OPTIONS"].get("pool")]
+    return [
+        partial(_close_django, each) for each in connections
+        if also_unpooled or each.settings_dict["OPTIONS"].get("pool")]
 
 
 def _close_django(connection: Any) -> None:

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from typing import Any, Protocol
 
 from ._hints import body_hint, with_note
+from ._record_metadata import HttpHeaders
 
 _NO_PAYLOAD: Any = None
 
@@ -61,22 +62,30 @@ class Event[Model = Any]:
     occurred_at: datetime | None = field(default=None, repr=False, compare=False)
     sequence: int | None = field(default=None, repr=False, compare=False)  # the aggregate's version
     event_index: int | None = field(default=None, repr=False, compare=False)  # orders events that share a sequence
+    # From 1, plus one for each failure that counted. Only a subscription sends it.
+    attempt: int | None = field(default=None, repr=False, compare=False, kw_only=True)
+    traceparent: str | None = field(default=None, repr=False, compare=False, kw_only=True)  # W3C Trace Context
+    tracestate: str | None = field(default=None, repr=False, compare=False, kw_only=True)
     # A set of handlers ignores such an event if it has no handler for the contract.
     is_from_kafka: bool = field(default=False, repr=False, compare=False, kw_only=True)
 
     @classmethod
-    def from_webhook(cls, body: bytes | str) -> Event:
-        """Parses the raw body of a webhook request. Verify its signature first.
+    def from_webhook(cls, body: bytes | str, headers: HttpHeaders | None = None) -> Event:
+        """Parses the raw body of a webhook request. Verify its signature first, or call `Inbox.handle_webhook`.
 
+        The request's `headers` add the attempt, the trace context and `written_at`.
         Raises `MalformedEvent`, or `TypeError` for a body that is already parsed.
         """
-        content = _raw(body, "the raw request body", "read it before any JSON parsing")
+        content = raw_body(body)
+        named = {} if headers is None else {name.lower(): value for name, value in headers.items()}
         try:
             with _parsing("the request body is not an event envelope"):
-                return _from_envelope(content, None)
+                event = _from_envelope(content, _record_time(named.get("countersign-record-time")))
         except MalformedEvent as error:
             with_note(error, body_hint(content))
             raise
+
+        return replace(event, attempt=_count(named.get("countersign-attempt")) or None, **_trace(named))
 
     @classmethod
     def from_kafka(cls, message: KafkaMessage | KafkaRecord) -> Event:
@@ -89,7 +98,8 @@ class Event[Model = Any]:
 
         with _parsing("the record needs a JSON value and an event id in a known wire format"):
             written_at = datetime.fromtimestamp(millis / 1000, UTC) if millis > 0 else None
-            return replace(_from_record(value, headers, written_at), is_from_kafka=True)
+            event = _from_record(value, headers, written_at)
+            return replace(event, is_from_kafka=True, **(_trace(headers) or _trace(headers, "ce_")))
 
 
 _HEADERS = ("id", "tenant-id", "contract-id", "payload-version", "aggregate-id",
@@ -122,6 +132,10 @@ def _unpack(message: Any) -> tuple[bytes, dict[str, str], int]:
     return content, headers, int(millis or 0)
 
 
+def raw_body(body: object) -> bytes:
+    return _raw(body, "the raw request body", "read it before any JSON parsing")
+
+
 def _raw(value: object, subject: str, fix: str) -> bytes:
     if isinstance(value, str):
         return value.encode(errors="surrogateescape")
@@ -133,7 +147,7 @@ def _raw(value: object, subject: str, fix: str) -> bytes:
 def _from_record(value: bytes, headers: dict[str, str], written_at: datetime | None) -> Event:
     if headers.get("content-type", "").startswith("application/cloudevents+json"):
         document = json.loads(value)
-        return _from_fields(document, _ATTRIBUTES, value, written_at, document.get("data"))
+        return replace(_from_fields(document, _ATTRIBUTES, value, written_at, document.get("data")), **_trace(document))
 
     if "ce_id" in headers:
         names = tuple(f"ce_{name}" for name in _ATTRIBUTES)
@@ -166,6 +180,19 @@ def _from_fields(
         event_id, content, tenant_id, written_at, contract, version, aggregate_id, payload,
         _string(correlation_id), _string(causation_id), rfc_3339_time(occurred_at), _count(sequence),
         _count(event_index))
+
+
+def _trace(fields: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """An event's two trace fields, or neither."""
+    parent, state = _string(fields.get(f"{prefix}traceparent")), _string(fields.get(f"{prefix}tracestate"))
+    return {"traceparent": parent, "tracestate": state or None} if parent else {}
+
+
+def _record_time(millis: str | None) -> datetime | None:
+    with suppress(ValueError, OverflowError, OSError):
+        if count := _count(millis):
+            return datetime.fromtimestamp(count / 1000, UTC)
+    return None
 
 
 def _string(value: object) -> str | None:

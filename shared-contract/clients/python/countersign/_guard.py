@@ -158,7 +158,7 @@ def _django(connection: Any, steps: Steps) -> Iterator[None]:
     autocommit, blocks = connection.get_autocommit(), connection.atomic_blocks
     # As with atomic(durable=True), a TestCase's own transaction does not count.
     in_test_case = blocks and all(block._from_testcase for block in blocks)
-    if not in_test_case and (not autocommit or _is_busy(connection.connection)):
+    if not in_test_case and (not autocommit or is_busy(connection.connection)):
         raise AlreadyInTransaction(_IN_TRANSACTION)
 
     with transaction.atomic(using=connection.alias):
@@ -210,7 +210,7 @@ def _sqlalchemy(handle: Any, steps: Steps) -> Iterator[None]:
 @contextmanager
 def _psycopg(connection: Any, steps: Steps) -> Iterator[None]:
     """For psycopg 2 and 3. Without autocommit, writes after the handler's rollback() can still be rolled back."""
-    if _is_busy(connection):
+    if is_busy(connection):
         raise AlreadyInTransaction(_IN_TRANSACTION)
 
     steps.connected(connection)
@@ -228,7 +228,7 @@ def _psycopg(connection: Any, steps: Steps) -> Iterator[None]:
 
 @asynccontextmanager
 async def _psycopg_async(connection: Any, steps: Steps) -> AsyncIterator[None]:
-    if _is_busy(connection):
+    if is_busy(connection):
         raise AlreadyInTransaction(_IN_TRANSACTION)
 
     steps.connected(connection)
@@ -263,7 +263,7 @@ async def _asyncpg(connection: Any, steps: Steps) -> AsyncIterator[None]:
         await connection.execute(steps.closing_message())
 
 
-def _is_busy(connection: Any) -> bool:
+def is_busy(connection: Any) -> bool:
     """Whether libpq reports PQTRANS_ACTIVE, PQTRANS_INTRANS or PQTRANS_INERROR."""
     return connection.info.transaction_status in (1, 2, 3)
 

@@ -3,7 +3,6 @@
 import json
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from os import PathLike
 from typing import Any, Protocol
@@ -11,6 +10,7 @@ from typing import Any, Protocol
 from ._contracts import load_schemas
 from ._event_type import EventType
 from ._handlers import HandlerSet
+from ._marks import marks_of
 from ._model_check import model_findings
 from ._schema import Schema
 from ._transactions import sqlstate
@@ -40,32 +40,6 @@ class HandlerMismatch(Exception):
 
     def __str__(self) -> str:
         return "\n".join(["the handlers do not match their contracts:", *self.findings])
-
-
-@dataclass(frozen=True)
-class _Marked:
-    handler: Callable[..., Any]
-    is_unchecked: bool = False
-    is_external: bool = False
-
-    def __call__(self, connection: object, event: object) -> Any:
-        return self.handler(connection, event)
-
-
-def unchecked[C, E, R](handler: Callable[[C, E], R]) -> Callable[[C, E], R]:
-    """Exempts the model of this handler's event type from `Inbox.check_handlers`."""
-    return replace(_marks(handler), is_unchecked=True)
-
-
-def external[C, E, R](handler: Callable[[C, E], R]) -> Callable[[C, E], R]:
-    """Tells `Inbox.check_handlers` that this handler's contract is another team's, and need not be known here."""
-    return replace(_marks(handler), is_external=True)
-
-
-def _marks(handler: Callable[..., Any]) -> _Marked:
-    if not callable(handler):
-        raise TypeError("unchecked and external take a handler; pass the function without calling it")
-    return handler if isinstance(handler, _Marked) else _Marked(handler)
 
 
 class HandlerCheck:
@@ -99,7 +73,7 @@ class HandlerCheck:
         """Raises `HandlerMismatch`."""
         findings: list[str] = []
         for key, handler in self._handlers.items():
-            marks = _marks(handler)
+            marks = marks_of(handler)
             if requires_contracts and not marks.is_external:
                 findings += self._name_findings(key.contract if isinstance(key, EventType) else key)
             if isinstance(key, EventType) and not marks.is_unchecked:

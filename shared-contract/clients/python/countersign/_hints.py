@@ -5,8 +5,10 @@ A hint names fields and types, and never a payload's values.
 
 import json
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from difflib import get_close_matches
+
+from ._schema import Schema
 
 NOT_JSON = "the payload is not JSON; pass an object whose values JSON can represent, or valid JSON text"
 MISSING_DIRECTORY = (
@@ -39,7 +41,8 @@ def setup_hint(state: str | None, statement: str) -> str | None:
 
     receives = "countersign.receive" in statement
     claims = "countersign.take_requests" in statement
-    role = "countersign_consumer" if receives or claims else "countersign_business"
+    tests = "countersign.next_test_event" in statement
+    role = "countersign_consumer" if receives or claims or tests else "countersign_business"
     migrate = "run `countersign migrate`"
     if receives:
         migrate += ", with `--only receipts` if the database only receives events"
@@ -71,7 +74,7 @@ def unknown_option_finding(name: str, known: Collection[str]) -> str:
 
 def unknown_contract_hint(contract: str, stems: Collection[str]) -> str:
     """Explains a contract version that is not among the `stems`, which are names such as `shop.order.placed.v1`."""
-    known = [(parts[1], int(parts[2])) for stem in stems if (parts := re.fullmatch(r"(.+)\.v([0-9]+)", stem))]
+    known = _versions(stems)
     if not known:
         return "the contracts directory has no contracts; check its path, and that your build includes it"
 
@@ -87,11 +90,13 @@ def unknown_contract_hint(contract: str, stems: Collection[str]) -> str:
             " correct the name, or add the contract with `countersign contracts add`")
 
 
-def payload_hint(contract: str, version: int, findings: list[str], text: str) -> str | None:
+def payload_hint(
+    contract: str, version: int, findings: list[str], text: str, schemas: Mapping[str, Schema],
+) -> str | None:
     """Explains the findings of the payload `text`, with a line for each kind of mistake."""
     violations = [(place, rule) for place, _, rule in (finding.rpartition(": ") for finding in findings)]
-    hints = _undeclared_hint(contract, version, violations), _type_hint(violations, text), _time_hint(violations)
-    return "\n".join(filter(None, hints)) or None
+    undeclared = _undeclared_hint(contract, version, violations, text, schemas)
+    return "\n".join(filter(None, (undeclared, _type_hint(violations, text), _time_hint(violations)))) or None
 
 
 def body_hint(body: bytes) -> str:
@@ -103,12 +108,27 @@ def body_hint(body: bytes) -> str:
     return f"{cause}; pass the whole request body as it was received, before anything else reads or encodes it"
 
 
-def _undeclared_hint(contract: str, version: int, violations: list[tuple[str, str]]) -> str | None:
+def _versions(stems: Collection[str]) -> list[tuple[str, int]]:
+    return [(parts[1], int(parts[2])) for stem in stems if (parts := re.fullmatch(r"(.+)\.v([0-9]+)", stem))]
+
+
+def _undeclared_hint(
+    contract: str, version: int, violations: list[tuple[str, str]], text: str, schemas: Mapping[str, Schema],
+) -> str | None:
     fields = [place for place, rule in violations if rule in UNDECLARED_RULES]
     if not fields:
         return None
-    return (f"version {version} of {contract} does not declare {', '.join(fields)};"
-            " remove each undeclared field, or append with a version that declares it")
+
+    cause = f"version {version} of {contract} does not declare {', '.join(fields)}"
+    newer = sorted(other for name, other in _versions(schemas) if name == contract and other > version)
+    if not newer:
+        return (f"{cause}; remove each undeclared field, or if the model has gained a field, add version {version + 1}"
+                " with `countersign contracts add`, and append with that version")
+
+    for other in newer:
+        if not schemas[f"{contract}.v{other}"].check(text):
+            return f"{cause}; version {other} accepts the payload, so set that version in the event type or the append"
+    return f"{cause}; remove each undeclared field, or append with a version that declares it"
 
 
 def _type_hint(violations: list[tuple[str, str]], text: str) -> str | None:

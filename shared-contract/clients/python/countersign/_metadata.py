@@ -1,22 +1,16 @@
 """Prepares the metadata that comes from the application's request, or from the event that it is handling."""
 
 import re
-import sys
-from contextlib import suppress
 from hashlib import sha256
 
 from ._event import Event
+from ._tracing import active_context
 
 
 def trace_context(traceparent: object, tracestate: object) -> tuple[str | None, str | None]:
     """The W3C headers to send. Without a `traceparent`, the active OpenTelemetry span supplies the missing ones."""
-    # No span can be active unless the application has imported the API.
-    if traceparent is None and (trace := sys.modules.get("opentelemetry.trace")):
-        with suppress(Exception):  # tracing must not fail the business transaction
-            span = trace.get_current_span().get_span_context()
-            if span.is_valid:
-                traceparent = f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
-                tracestate = span.trace_state.to_header() if tracestate is None else tracestate
+    if traceparent is None and (active := active_context()):
+        traceparent, tracestate = active[0], active[1] if tracestate is None else tracestate
     return _trace_header(traceparent), _trace_header(tracestate)
 
 

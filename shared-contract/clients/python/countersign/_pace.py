@@ -3,6 +3,7 @@
 A claim's time limit also runs while it waits for a connection or for a blocked event loop, and a worker knows neither
 its pool's size nor its handlers. So it holds only as many requests as it has had connections at one time: its window.
 It claims one beyond that only when no request is waiting, because that one can take the claim's own connection.
+A request whose handler runs outside a transaction takes a slot, but no place in the window.
 """
 
 import time
@@ -10,15 +11,31 @@ import time
 # A handler that has run for this long without blocking the process is taken to be waiting for I/O.
 _SETTLING_SECONDS = 0.05
 _BLOCKED_SECONDS = 0.4
+_BACKOFF_STEP_SECONDS, _LONGEST_BACKOFF_SECONDS = 0.1, 2.0
+
+
+class Backoff:
+    """When a worker may claim again after its `failures` in a row."""
+
+    def __init__(self) -> None:
+        self.failures = 0
+        self.retry_at = 0.0
+
+    def add(self) -> None:
+        self.failures += 1
+        self.retry_at = time.monotonic() + min(self.failures * _BACKOFF_STEP_SECONDS, _LONGEST_BACKOFF_SECONDS)
 
 
 class Pace:
-    """A job's own thread may call `borrow` and `start`."""
+    """It knows each request by its token. A job's own thread may call `borrow` and `start`."""
 
     def __init__(self, concurrency: int) -> None:
+        self.outside: set[str] = set()
+        self.active_at = time.monotonic()  # when a request was last claimed or freed
+
         self._concurrency = concurrency
-        self._held: dict[object, float] = {}  # each request, with the time of its claim
-        self._waiting: set[object] = set()
+        self._held: dict[str, float] = {}  # each other request, with the time of its claim
+        self._waiting: set[str] = set()
         self._connections: dict[object, int] = {}  # the id of each job's connection
         self._ticked_at = time.monotonic()
         self.reset()
@@ -36,14 +53,15 @@ class Pace:
             self.reset()
 
     def is_idle(self) -> bool:
-        return not self._held
+        return not self._held and not self.outside
 
     def room(self) -> int:
         """The number of requests to claim now."""
-        if len(self._held) < self._window:
-            return self._window - len(self._held)
-        if len(self._held) >= self._concurrency:
+        slots = self._concurrency - len(self._held) - len(self.outside)
+        if slots <= 0:
             return 0
+        if len(self._held) < self._window:
+            return min(self._window - len(self._held), slots)
 
         if self._is_cautious:
             return int(not self._waiting and time.monotonic() > self._started_at + _SETTLING_SECONDS)
@@ -58,16 +76,23 @@ class Pace:
     def give_back(self, job: object) -> None:
         self._connections.pop(job, None)
 
-    def hold(self, request: object) -> None:
-        self._held[request] = time.monotonic()
-        self._waiting.add(request)
+    def hold(self, token: str) -> None:
+        self._held[token] = self.active_at = time.monotonic()
+        self._waiting.add(token)
 
-    def start(self, request: object) -> None:
+    def start(self, token: str) -> None:
         """The request's handler is about to run in its transaction."""
         self._started_at = time.monotonic()
-        self._waiting.discard(request)
+        self._waiting.discard(token)
 
-    def free(self, request: object) -> None:
-        self._waiting.discard(request)
-        if self._held.pop(request) > self._reset_at:
+    def start_outside(self, token: str) -> None:
+        self._waiting.discard(token)
+        del self._held[token]
+        self.outside.add(token)
+
+    def free(self, token: str) -> None:
+        self.active_at = time.monotonic()
+        self._waiting.discard(token)
+        self.outside.discard(token)
+        if self._held.pop(token, 0) > self._reset_at:
             self._is_cautious = False

@@ -14,7 +14,7 @@ from ._transactions import _is, run, run_async, to_boolean
 
 _NOT_RUN = (
     "the handler returned a coroutine, generator, function or statement instead of running it, so nothing was"
-    " committed: run it in the handler. An asynchronous handler needs handle_async")
+    " committed: run it in the handler. An asynchronous handler needs handle_async or run_async")
 _STILL_PENDING = (
     "a handler returned a task, future or coroutine that is still pending after ten seconds, and its transaction stays"
     " open until that ends; if the work is meant to outlive the transaction, do not return it")
@@ -29,7 +29,10 @@ _log = logging.getLogger("countersign")
 
 
 def finish(connection: Any, result: object) -> None:
-    """Waits for the futures in a handler's result, and raises `TypeError` for work that has not run."""
+    """Waits for the futures in a handler's result, and raises `TypeError` for work that has not run.
+
+    `connection` is None for a handler outside a transaction, whose writes cannot be seen.
+    """
     if _is_unstarted_generator(result):
         raise TypeError(_NOT_RUN)
     search = _Search(connection)
@@ -42,7 +45,7 @@ def finish(connection: Any, result: object) -> None:
                 raise TypeError(_NOT_RUN)
 
     visit(result)
-    if search.needs_write:
+    if search.needs_write and connection is not None:
         _require_write(run(connection, lambda: (_HAS_WRITTEN, []), lambda _: None))
 
 
@@ -68,7 +71,7 @@ async def finish_async(connection: Any, result: object) -> None:
     finally:
         warning.cancel()
 
-    if search.needs_write:
+    if search.needs_write and connection is not None:
         _require_write(await run_async(connection, lambda: (_HAS_WRITTEN, []), lambda _: None))
 
 

@@ -1,8 +1,6 @@
-"""Support for an application's tests: outboxes that need no database, test databases and signed webhooks."""
+"""Support for an application's tests: outboxes that need no database, test databases, workflows and webhooks."""
 
-import hmac
 import json
-from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -31,7 +29,14 @@ from . import (
     _to_json,
 )
 from ._contracts import contract_text, contracts_directory
+from ._test_events import TooManyEvents, run_handlers, run_handlers_async
 from ._transactions import Prepare, require_atomic_block, run, run_async, sqlstate
+from ._webhook import signature, signing_keys
+
+__all__ = [
+    "RecordedEvent", "RecordingOutbox", "TooManyEvents", "prepare_database", "prepare_database_async", "recording",
+    "run_handlers", "run_handlers_async", "signed_webhook",
+]
 
 
 @dataclass(frozen=True)
@@ -216,13 +221,7 @@ def signed_webhook(secret: str, event: NewEvent) -> tuple[bytes, dict[str, str]]
 
     `secret` is the subscription's. Post the result twice to test a redelivery.
     """
-    try:
-        key = b64decode(secret.removeprefix("whsec_"), validate=True)
-    except ValueError:
-        key = b""
-
-    if not 24 <= len(key) <= 64:
-        raise ValueError("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_")
+    keys = signing_keys(secret)
     if unknown := event.options.keys() - Options.__annotations__.keys():
         raise TypeError(f"no such option: {', '.join(sorted(unknown))}")
 
@@ -244,9 +243,9 @@ def signed_webhook(secret: str, event: NewEvent) -> tuple[bytes, dict[str, str]]
     head, payload = _to_json({name: value for name, value in envelope.items() if value is not None}), event.payload
     text = payload if isinstance(payload, str) else _pydantic_json(payload) or _to_json(payload)
     body, timestamp = f'{head[:-1]},"payload":{text}}}'.encode(), str(int(now.timestamp()))
-    signature = b64encode(hmac.digest(key, f"{event_id}.{timestamp}.".encode() + body, "sha256")).decode()
+    signatures = b" ".join(signature(key, event_id, timestamp, body) for key in keys).decode()
 
     trace: dict[str, str] = {name: options[name] for name in ("traceparent", "tracestate") if name in options}
     return body, {
         "content-type": "application/json", "webhook-id": event_id, "webhook-timestamp": timestamp,
-        "webhook-signature": f"v1,{signature}", **trace}
+        "webhook-signature": signatures, **trace}

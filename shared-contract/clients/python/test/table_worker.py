@@ -1,105 +1,43 @@
-"""The worker that app-bootstrap/tests/workers/README.md describes. Its argument is the kind of connection."""
+"""The program that app-bootstrap/tests/workers/README.md describes. Its argument is the kind of connection."""
 
 import asyncio
 import os
 import signal
 import sys
 import threading
-import time
 from collections.abc import Callable
 from contextlib import nullcontext
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-from countersign import Event, Inbox
+import psycopg
+from table_handlers import handle, handle_async, handlers, say
+
+from countersign import Inbox
 
 KIND = sys.argv[1]
 URL = os.environ["DATABASE_URL"]
 POOL = int(os.environ["POOL"])
-CONCURRENCY = int(os.environ["CONCURRENCY"])
-CONTRACT = os.environ["CONTRACT"]
+OPTIONS: dict[str, Any] = {"concurrency": int(os.environ["CONCURRENCY"])}
+if "STOP_SECONDS" in os.environ:
+    OPTIONS["stop_timeout"] = float(os.environ["STOP_SECONDS"])
 inbox = Inbox(os.environ["SUBSCRIPTION"])
 
 
-class InnerCause(Exception):
-    pass
+def print_spans() -> None:
+    from opentelemetry import trace
+    from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
 
+    class Printer(SpanProcessor):
+        def on_end(self, span: ReadableSpan) -> None:
+            ids = f"{span.context.trace_id:032x}", f"{span.context.span_id:016x}"
+            parent = f"{span.parent.span_id:016x}" if span.parent else ""
+            attributes = (span.attributes.get(name, "") for name in ("messaging.message.id", "error.type"))
+            say("span " + "|".join([span.name, span.kind.name.lower(), *ids, parent, *attributes]))
 
-class Unprintable(Exception):
-    def __str__(self) -> str:
-        raise ValueError
-
-
-class Odd(BaseException):
-    """It is no `Exception`, is false, and fails on every attribute that it lacks."""
-
-    def __bool__(self) -> bool:
-        return False
-
-    def __getattr__(self, name: str) -> Any:
-        raise KeyError(name)
-
-
-def fail(kind: str | None) -> None:
-    outer, inner = RuntimeError("outer secret"), InnerCause("inner secret")
-    match kind:
-        case "crash":
-            os.kill(os.getpid(), signal.SIGKILL)
-        case "wrapped":
-            raise outer from inner
-        case "cyclic":
-            raise outer from outer
-        case "unprintable":
-            raise Unprintable
-        case "exit":
-            sys.exit(1)
-        case "odd":
-            raise Odd
-
-
-def execute(connection: Any, sql: str) -> Any:
-    if KIND.startswith("django"):
-        with connection.cursor() as cursor:
-            return cursor.execute(sql)
-    if KIND.startswith("sqlalchemy"):
-        from sqlalchemy import text
-
-        return connection.execute(text(sql))
-    return connection.execute(sql)
-
-
-def insert(connection: Any, event: Event) -> Any:
-    values = f"'{event.aggregate_id}', {event.sequence}"
-    return execute(connection, f"INSERT INTO effect (aggregate, sequence) VALUES ({values})")
-
-
-def announce(event: Event) -> Any:
-    """Returns the payload to act on."""
-    print(f"started {event.aggregate_id}\n", end="")
-    return {} if "IGNORE_PAYLOADS" in os.environ else event.payload
-
-
-def handle(connection: Any, event: Event) -> None:
-    insert(connection, event)
-    payload = announce(event)
-
-    if "sql" in payload:
-        execute(connection, payload["sql"])
-    if seconds := payload.get("sleep", 0) + payload.get("block", 0):
-        time.sleep(seconds)
-    fail(payload.get("fail"))
-
-
-async def handle_async(connection: Any, event: Event) -> None:
-    await insert(connection, event)
-    payload = announce(event)
-
-    if "sql" in payload:
-        await execute(connection, payload["sql"])
-    if "sleep" in payload:
-        await asyncio.sleep(payload["sleep"])
-    if "block" in payload:
-        time.sleep(payload["block"])  # noqa: ASYNC251
-    fail(payload.get("fail"))
+    provider = TracerProvider()
+    provider.add_span_processor(Printer())
+    trace.set_tracer_provider(provider)
 
 
 def sqlalchemy_lender(create_engine: Any, sessionmaker: Any, driver: str) -> Any:
@@ -155,16 +93,49 @@ async def async_lender() -> Any:
 def run() -> None:
     stop = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stop.set())
-    inbox.run(lender(), {CONTRACT: handle}, concurrency=CONCURRENCY, stop=stop)
+    inbox.run(lender(), handlers(handle), stop=stop, **OPTIONS)
 
 
 async def run_async() -> None:
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-    await inbox.run_async(await async_lender(), {CONTRACT: handle_async}, concurrency=CONCURRENCY, stop=stop)
+    await inbox.run_async(await async_lender(), handlers(handle_async), stop=stop, **OPTIONS)
 
 
-if "async" in KIND:
+class Receiver(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["content-length"]))
+        with psycopg.connect(URL) as connection:
+            status, text = inbox.handle_webhook(os.environ["SECRET"], self.headers, body, connection, handlers(handle))
+
+        self.send_response(status)
+        self.send_header("content-length", str(len(text.encode())))
+        self.end_headers()
+        self.wfile.write(text.encode())
+
+
+def serve_webhook() -> None:
+    with ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Receiver) as server:
+        say("listening")
+        server.serve_forever()
+
+
+def run_test_helper() -> None:
+    from countersign.testing import run_handlers
+
+    with psycopg.connect(URL) as connection:
+        for event in run_handlers(connection, inbox, handlers(handle), scheduled="SCHEDULED" in os.environ):
+            say(f"applied {event.aggregate_id}")
+
+
+if "OTEL" in os.environ:
+    print_spans()
+
+if os.environ.get("MODE") == "webhook":
+    serve_webhook()
+elif os.environ.get("MODE") == "test":
+    run_test_helper()
+elif "async" in KIND:
     asyncio.run(run_async())
 else:
     run()

@@ -24,7 +24,6 @@ import pytest
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from psycopg_pool import ConnectionPool
-from standardwebhooks import Webhook
 
 from countersign import Event, HandlerMismatch, Inbox, MalformedEvent, Outbox, is_permanent_failure, sqlstate
 
@@ -44,9 +43,8 @@ def handle_webhook(url: str, body: bytes, headers: dict[str, str]) -> None:
     def bill(connection: psycopg.Connection, event: Event) -> None:
         connection.execute("INSERT INTO bills VALUES (%s, %s)", [event.aggregate_id, event.payload["total"]])
 
-    Webhook(SECRET).verify(body, headers)
     with psycopg.connect(url) as connection:
-        inbox.handle(connection, Event.from_webhook(body), bill)
+        assert inbox.handle_webhook(SECRET, headers, body, connection, bill).status == 200
 
 
 def ship(connection: psycopg.Connection, event: Event) -> None:

@@ -1,5 +1,6 @@
 """Finding the contracts, checking them at startup, and explaining an undeclared field."""
 
+import json
 import shutil
 from pathlib import Path
 
@@ -58,6 +59,17 @@ def test_the_check_needs_only_the_business_role_and_no_database_while_recording(
 def test_the_check_fails_if_there_are_no_contracts(url: str, tmp_path: Path) -> None:
     with psycopg.connect(url) as connection, pytest.raises(ContractMismatch, match="has no contracts"):
         Outbox(tmp_path).check_contracts(connection)
+
+
+def test_the_hint_names_the_version_for_a_new_field(tmp_path: Path) -> None:
+    for version, fields in (1, {}), (2, {}), (3, {"coupon": {}}):
+        schema = {"properties": fields, "additionalProperties": False}
+        (tmp_path / f"a.b.v{version}.schema.json").write_text(json.dumps(schema))
+
+    for version, field, remedy in (1, "coupon", "; version 3 accepts the payload"), (3, "note", "add version 4 with"):
+        with pytest.raises(Refused) as raised:
+            RecordingOutbox(tmp_path).append(None, "a.b", "a", payload={field: 1}, version=version)
+        assert remedy in raised.value.hint
 
 
 def test_the_hint_names_an_undeclared_field_and_the_version() -> None:

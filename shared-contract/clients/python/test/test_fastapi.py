@@ -8,13 +8,13 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from decimal import Decimal
 
-from fastapi import FastAPI, HTTPException, Request
+from fastapi import FastAPI, Request
+from fastapi.responses import PlainTextResponse
 from httpx import ASGITransport, AsyncClient
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
-from standardwebhooks import Webhook, WebhookVerificationError
 
-from countersign import Event, EventType, Inbox, NewEvent, is_permanent_failure
+from countersign import Event, EventType, Inbox, NewEvent
 from countersign.testing import prepare_database_async, signed_webhook
 
 from frameworks import sqlalchemy_url
@@ -43,19 +43,12 @@ def create_app(engine: AsyncEngine) -> FastAPI:
         values = {"order": event.aggregate_id, "total": event.payload.total}
         await session.execute(text("INSERT INTO bills VALUES (:order, :total)"), values)
 
-    @app.post("/events", status_code=204)
-    async def receive(request: Request) -> None:
+    @app.post("/events")
+    async def receive(request: Request) -> PlainTextResponse:
         body = await request.body()  # the signature covers the raw bytes, so do not declare a model
-        try:
-            Webhook(SECRET).verify(body, dict(request.headers))
-            async with AsyncSession(engine) as session:
-                await inbox.handle_async(session, Event.from_webhook(body), {ORDER_PLACED: bill})
-        except WebhookVerificationError:
-            raise HTTPException(401) from None
-        except Exception as error:
-            if is_permanent_failure(error):
-                raise HTTPException(422, type(error).__name__) from None
-            raise
+        async with AsyncSession(engine) as session:
+            response = await inbox.handle_webhook_async(SECRET, request.headers, body, session, {ORDER_PLACED: bill})
+        return PlainTextResponse(response.text, response.status)
 
     return app
 
@@ -79,7 +72,7 @@ def test_bills_the_largest_event_once(empty_url: str) -> None:
         async with engine.begin() as connection:
             await prepare_database_async(connection)
             await connection.execute(text("CREATE TABLE bills (id text PRIMARY KEY, total numeric)"))
-        assert [await post(body, headers), await post(body, headers)] == [204, 204]
+        assert [await post(body, headers), await post(body, headers)] == [200, 200]
         assert await post(body.replace(b"19.90", b"0.01"), headers) == 401
         assert await post(*signed_webhook(SECRET, event)) == 422  # a second event for the same order
         assert await post(*signed_webhook(SECRET, NewEvent("shop.order.placed", "order-2", payload={}))) == 422

@@ -193,7 +193,7 @@ def test_every_snippet_is_short_and_comes_from_a_test() -> None:
     sources = "".join(file.read_text("utf-8") for file in Path(__file__).parent.glob("*.py"))
     page = (SHARED.parent / "docs/guides/python.md").read_text("utf-8")
     snippets = re.findall(r"^```python\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)
-    assert len(snippets) == 21
+    assert len(snippets) == 23
     for snippet in snippets:
         assert len(snippet.splitlines()) <= (25 if re.search(r"process\(|@app", snippet) else 10), snippet
         assert any(indent(snippet, " " * depth) in sources for depth in (0, 4, 8)), snippet

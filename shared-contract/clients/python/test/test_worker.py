@@ -59,7 +59,8 @@ class Worker:
     """Runs a worker in a thread."""
 
     def __init__(self, driver: str, url: str) -> None:
-        self.driver, self.url, self.concurrency = driver, url, 4
+        self.driver, self.url = driver, url
+        self.options: dict[str, Any] = {"concurrency": 4}
         self.has_returned = False
         self.handlers: Any = {PLACED: self.handle_async if "async" in driver else self.handle}
         self.stop: Any = asyncio.Event() if "async" in driver else threading.Event()
@@ -94,7 +95,7 @@ class Worker:
                 connect = {
                     "django": lambda: nullcontext(django.db.connection),
                     "psycopg2": lambda: closing(psycopg2.connect(self.url))}[self.driver]
-            Inbox("billing").run(connect, self.handlers, concurrency=self.concurrency, stop=self.stop)
+            Inbox("billing").run(connect, self.handlers, stop=self.stop, **self.options)
             self.has_returned = True
 
     async def run_async(self) -> None:
@@ -109,7 +110,7 @@ class Worker:
                 engine = create_async_engine(sqlalchemy_url(self.url, "asyncpg"), **ONE_CONNECTION)
                 stack.push_async_callback(engine.dispose)
                 connect = async_sessionmaker(engine) if "session" in self.driver else engine.connect
-            await Inbox("billing").run_async(connect, self.handlers, concurrency=self.concurrency, stop=self.stop)
+            await Inbox("billing").run_async(connect, self.handlers, stop=self.stop, **self.options)
             self.has_returned = True
 
     def execute(self, connection: Any, sql: str) -> Any:
@@ -162,8 +163,8 @@ def offer(
     query(
         "INSERT INTO countersign.inbox_request (consumer_id, effect_generation, tenant_scope, event_id, contract_id,"
         " envelope_sha256, headers, body, time_limit, expires_at) VALUES ('billing', 0, 'system', %s, %s, sha256(%s),"
-        " '{}', %s, %s * interval '1 second', now() + interval '1 hour') RETURNING 1",
-        [event_id, contract, body, body, seconds])
+        " %s, %s, %s * interval '1 second', now() + interval '1 hour') RETURNING 1",
+        [event_id, contract, body, '{"countersign-attempt": "2"}', body, seconds])
 
 
 def wait_for_orders(query: Query, *ids: str) -> None:
@@ -210,7 +211,7 @@ def test_records_each_kind_of_failure(worker: Worker, query: Query, caplog: pyte
     failures = query(f"{FAILURES} ORDER BY event_id")
     for (is_permanent, excerpt), (*_, expected, part) in zip(failures, cases, strict=True):
         assert is_permanent == expected and part in excerpt
-    assert "event 'e-0' failed with RuntimeError" in caplog.text
+    assert "event 'e-0' (shop.order.scripted, attempt 2) failed with RuntimeError" in caplog.text
     assert "hunter2" not in caplog.text and "recording its failure" not in caplog.text
 
 
@@ -265,7 +266,7 @@ def test_closes_the_connection_of_a_handler_that_lifts_the_servers_timeout(worke
 
 def test_stopping_waits_for_the_running_handler(worker: Worker, query: Query) -> None:
     offer(query, "slow", {"waits": True})
-    worker.concurrency = 1  # otherwise a claim waits for the connection
+    worker.options["concurrency"] = 1  # otherwise a claim waits for the connection
     result = worker.start()
     wait_until(lambda: worker.started)
     worker.stop.set()
@@ -382,7 +383,16 @@ def test_rejects_wrong_arguments(url: str) -> None:
             inbox.run(connect, handlers)
     with pytest.raises(ValueError, match="concurrency"):
         inbox.run(engine.connect, handlers, concurrency=0)
+    with pytest.raises(TypeError, match=r"inbox\.run\("):
+        asyncio.run(inbox.run_async(sessionmaker(engine), handlers))
     engine.dispose()
+
+
+def test_run_names_run_async_for_an_asynchronous_pool(url: str) -> None:
+    engine = create_async_engine(sqlalchemy_url(url, "asyncpg"))
+    for connect in async_sessionmaker(engine), engine.connect, AsyncConnectionPool(url, open=False).connection:
+        with pytest.raises(TypeError, match=r"await inbox\.run_async"):
+            Inbox("billing").run(connect, {PLACED: print})
 
 
 @pytest.mark.extended

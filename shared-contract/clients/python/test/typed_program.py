@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from datetime import datetime
 
-from countersign import Event, EventType, Handlers, Inbox, NewEvent, Outbox, external, unchecked
+from countersign import Event, EventType, Handlers, Inbox, NewEvent, Outbox, external, outside_transaction, unchecked
 
 
 @dataclass
@@ -46,6 +46,23 @@ def ship(connection: Connection, event: Event[Paid]) -> None: ...
 
 def audit(connection: Connection, event: Event) -> None:
     print(event.payload["total"])
+
+
+@outside_transaction
+def mail(event: Event[Placed]) -> None: ...
+
+
+def notify(event: Event[Paid]) -> None: ...
+
+
+def handle_outside(inbox: Inbox, connection: Connection, event: Event) -> None:
+    inbox.handle(connection, event, {PLACED: unchecked(mail), PAID: ship})
+    inbox.handle(connection, event, {PLACED: bill, PAID: outside_transaction(external(notify))})
+    inbox.handle(connection, event, mail)
+    mail(event)
+
+    inbox.handle(connection, event, {PAID: notify})  # type: ignore[dict-item]
+    outside_transaction(ship)  # type: ignore[arg-type]
 
 
 def widen(event: Event[Placed]) -> Event[Placed | Paid]:

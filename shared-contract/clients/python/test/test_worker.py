@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import AsyncExitStack, ExitStack, closing, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -70,11 +70,18 @@ class Worker:
         self.ended: list[str] = []
         self.result: Future[None] | None = None
 
-    def start(self) -> Future[None]:
-        executor = ThreadPoolExecutor(1)
-        self.result = executor.submit(lambda: asyncio.run(self.run_async()) if "async" in self.driver else self.run())
-        executor.shutdown(wait=False)
-        return self.result
+    def start(self, run: Callable[[], None] | None = None) -> Future[None]:
+        """The thread is a daemon, so a worker that never returns fails its test, and cannot block the exit."""
+        def work() -> None:
+            try:
+                result.set_result(run() if run else asyncio.run(self.run_async()) if is_async else self.run())
+            except BaseException as error:  # noqa: BLE001
+                result.set_exception(error)
+
+        result, is_async = Future[None](), "async" in self.driver
+        self.result = result
+        threading.Thread(target=work, daemon=True).start()
+        return result
 
     def close(self) -> None:
         self.release.set()
@@ -331,8 +338,8 @@ def test_outlives_a_failing_pool_and_gives_back_what_it_cannot_start(worker: Wor
         return psycopg.connect(worker.url)
 
     offer(query, "e", seconds=4)
-    with ThreadPoolExecutor(1) as executor, closing(worker):
-        executor.submit(Inbox("billing").run, connect, worker.handlers, concurrency=1, stop=worker.stop)
+    with closing(worker):
+        worker.start(lambda: Inbox("billing").run(connect, worker.handlers, concurrency=1, stop=worker.stop))
         wait_for_orders(query, "e")
     assert len(tokens) >= 3 and worker.started == ["e"]
 
@@ -345,8 +352,8 @@ def test_applies_events_although_every_connection_is_slow(worker: Worker, query:
         return psycopg.connect(worker.url)
 
     offer(query, "e", seconds=4)
-    with ThreadPoolExecutor(1) as executor, closing(worker):
-        executor.submit(Inbox("billing").run, connect, worker.handlers, concurrency=1, stop=worker.stop)
+    with closing(worker):
+        worker.start(lambda: Inbox("billing").run(connect, worker.handlers, concurrency=1, stop=worker.stop))
         wait_for_orders(query, "e")
 
 

@@ -2,7 +2,7 @@
 
 import { type EventType, isEventType } from "./event-type.js";
 import type { ReceivedEvent } from "./inbox.js";
-import { inheritedOptions } from "./metadata.js";
+import { inheritedOptions, inheritedTrace } from "./metadata.js";
 
 /** Optional event metadata. */
 export interface Options {
@@ -17,11 +17,11 @@ export interface Options {
   /** Groups the events of one workflow. Defaults to the event ID. */
   correlationId?: string;
   causationId?: string;
-  /** W3C Trace Context. Defaults to the active OpenTelemetry span. */
+  /** W3C Trace Context. Defaults to the trace of `causedBy`, or else to the active OpenTelemetry span. */
   traceparent?: string;
   tracestate?: string;
   tenantId?: string;
-  /** The received event whose correlation id and tenant are the defaults, and whose id is the default causation id. */
+  /** The received event whose correlation id, tenant and trace are the defaults, and whose id is the default causation id. */
   causedBy?: ReceivedEvent;
 }
 
@@ -46,7 +46,11 @@ export function withSequence<Payload>(rest: AppendArguments<Payload>): WithSeque
 
 /** The options, with an event type's version, and with the inherited ones in place of `causedBy`. */
 export function resolveOptions(contract: string | EventType, { causedBy, ...given }: Options): Options {
-  const defaults = { ...(isEventType(contract) && { version: contract.version }), ...(causedBy && inheritedOptions(causedBy)) };
+  const defaults = {
+    ...(isEventType(contract) && { version: contract.version }),
+    ...(causedBy && inheritedOptions(causedBy)),
+    ...(causedBy && (given.traceparent ?? null) === null && inheritedTrace(causedBy)),
+  };
   const missing = Object.entries(defaults).filter(([name]) => (given[name as keyof typeof given] ?? null) === null);
   return { ...given, ...Object.fromEntries(missing) };
 }

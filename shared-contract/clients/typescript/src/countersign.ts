@@ -18,16 +18,19 @@ import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, 
 
 export type { Options } from "./arguments.js";
 export { ContractMismatch, ContractsNotFound } from "./contracts.js";
+export { Reject, RetryLater } from "./decisions.js";
 export { EventType, type StandardSchema } from "./event-type.js";
 export type { TransactionOf } from "./guard.js";
 export { HandlerMismatch } from "./handler-check.js";
 export * from "./handler-errors.js";
-export { type Handler, type Handlers, on, type Route, type RouteOptions, type TypedEvent } from "./handlers.js";
+export { type Handler, type Handlers, on, outsideTransaction, type Route, type RouteOptions, type TypedEvent } from "./handlers.js";
+export type { HttpHeaders } from "./http-headers.js";
 export * from "./inbox-errors.js";
 export * from "./inbox.js";
 export * from "./record-metadata.js";
 export { sideWrites } from "./side-writes.js";
 export { type Handle, sqlstate } from "./transactions.js";
+export type { WebhookOptions, WebhookResponse } from "./webhook.js";
 export type { RunOptions } from "./worker.js";
 
 const APPEND: Call = {
@@ -298,7 +301,7 @@ export class Outbox {
       text = written.text;
       const findings = schema.check(text);
       if (findings.length > 0) {
-        return { findings: findings.join("\n"), hint: payloadHint(contract, version, findings, text) };
+        return { findings: findings.join("\n"), hint: payloadHint(contract, version, findings, text, this.#schemas) };
       }
     } catch (error) {
       // A type error names types; a syntax error would quote the text.

@@ -1,11 +1,17 @@
-/** What a worker logs and stores about a thrown value, which may be anything, and may throw whenever it is read. */
+/** What the library logs, stores and responds about a thrown value, which may be anything, and may throw whenever it is read. */
 
-import { inspect, types } from "node:util";
+import { getCallSites, inspect, types } from "node:util";
+import { isOwn } from "./copies.js";
+import { decisionIn, type Reject, type RetryLater } from "./decisions.js";
+import type { ReceivedEvent } from "./inbox.js";
 import { sqlstate } from "./transactions.js";
 
 const MOST_CAUSES = 8;
+const MOST_FRAMES = 5;
 const STORED_CHARACTERS = 512;
 const SEPARATOR = "; caused by ";
+/** The directory of this library's modules. It is unknown in a bundle, which mixes them with the application's. */
+const LIBRARY = attempt(() => /^(.*[\\/])failure\.js$/.exec(getCallSites(1)[0]!.scriptName)?.[1]);
 
 /** The members in which the language, Sequelize and Prisma keep an error's causes. */
 interface Wrapper {
@@ -17,20 +23,33 @@ interface Wrapper {
   meta?: { driverAdapterError?: unknown };
 }
 
-/** Only `text` has messages, which may quote a payload. */
+/** Only `text` has the application's messages, which may quote a payload. */
 export class Failure {
   readonly state: string | undefined;
-  readonly types: string;
+  readonly decision: RetryLater | Reject | undefined;
+  /** The types of the error and its causes, with the messages of this library's own errors. */
+  readonly summary: string;
   readonly text: string;
   readonly frames: string;
 
   constructor(readonly error: unknown) {
     const errors = withCauses(error);
     this.state = errors.map((cause) => attempt(() => sqlstate(cause))).find(Boolean);
-    this.types = errors.map(typeName).join(", caused by ") + (this.state ? ` (SQLSTATE ${this.state})` : "");
+    this.decision = decisionIn(error);
+    this.summary = errors.map(summarize).join(", caused by ") + (this.state ? ` (SQLSTATE ${this.state})` : "");
     this.text = excerpt(errors.map((cause) => attempt(() => describe(cause)) ?? `${typeName(cause)}: (its message cannot be read)`));
     this.frames = attempt(() => frames(error as Error)) ?? "";
   }
+}
+
+/** Names an event in a log. */
+export function subjectOf(event: ReceivedEvent | undefined): string {
+  if (!event) {
+    return "an event";
+  }
+
+  const details = [event.contract, event.attempt && `attempt ${event.attempt}`].filter(Boolean).join(", ");
+  return `event ${JSON.stringify(event.id)}${details && ` (${details})`}`;
 }
 
 /** Returns nothing if `read` throws. */
@@ -60,9 +79,13 @@ function directCauses({ cause, errors, error, suppressed, original, meta }: Wrap
   return [cause, original, meta?.driverAdapterError, error, suppressed, ...members];
 }
 
-function typeName(error: unknown): string {
+export function typeName(error: unknown): string {
   const name = attempt((): unknown => (Object.getPrototypeOf(error) as object).constructor.name);
   return typeof name === "string" && name ? name : typeof error;
+}
+
+function summarize(error: unknown): string {
+  return attempt(() => (isOwn(error) ? `${error.name}: ${error.message}${error.hint ? ` (${error.hint})` : ""}` : undefined)) ?? typeName(error);
 }
 
 function describe(error: unknown): string {
@@ -74,9 +97,10 @@ function describe(error: unknown): string {
   return typeof message === "string" ? `${typeName(error)}: ${message}` : inspect(error, { depth: 1, breakLength: Infinity });
 }
 
-/** A message may contain lines that look like frames. */
+/** The application's first frames. A message may contain lines that look like frames. */
 function frames({ stack = "", message }: Error): string {
-  return stack.replace(message, "").match(/\n {4}at .*/g)?.join("") ?? "";
+  const isApplication = (frame: string): boolean => /:\d+\)?$/.test(frame) && !/[( ]node:/.test(frame) && !(LIBRARY && frame.includes(LIBRARY));
+  return stack.replace(message, "").match(/\n {4}at .*/g)?.filter(isApplication).slice(0, MOST_FRAMES).join("") ?? "";
 }
 
 /** Joins the parts into text that PostgreSQL can store. It shortens the longest ones, so that each keeps a share. */

@@ -1,5 +1,6 @@
 /** Chooses an event's handler by its contract and version, and parses the payload for it. */
 
+import { types } from "node:util";
 import { contractName, type EventType, isEventType, type JsonInput, type NoInfer } from "./event-type.js";
 import { MissingHandler } from "./inbox-errors.js";
 import type { ReceivedEvent } from "./inbox.js";
@@ -13,8 +14,28 @@ export interface TypedEvent<Payload> extends ReceivedEvent {
   payload: Payload;
 }
 
-/** Applies an event in the transaction `tx`. */
-export type Handler<Tx, Event = ReceivedEvent> = (tx: Tx, event: Event) => unknown;
+/** `AbortSignal`. Naming that type would fail in a project without Node's or the DOM's types. */
+export type Signal = typeof globalThis extends { AbortSignal: { prototype: infer Type } } ? Type : { readonly aborted: boolean };
+
+/** Applies an event in the transaction `tx`. A worker aborts `signal` at the subscription's timeout, and at the limit of its stop. */
+export type Handler<Tx, Event = ReceivedEvent> = (tx: Tx, event: Event, signal?: Signal) => unknown;
+
+const OUTSIDE = Symbol.for("countersign.outsideTransaction");
+
+/**
+ * Marks a handler as running outside a transaction, as one that calls another service should. It holds no connection.
+ *
+ * The event is recorded as applied after the handler has returned, so the handler runs at least once. Use the event's
+ * id as an idempotency key.
+ */
+export function outsideTransaction<Event = ReceivedEvent>(handler: (event: Event, signal: Signal) => unknown): Handler<unknown, Event> {
+  if (typeof handler !== "function") {
+    throw new TypeError("outsideTransaction takes a function; pass the handler without calling it");
+  }
+
+  const marked: Handler<unknown, Event> = (_tx, event, signal = new AbortController().signal) => handler(event, signal);
+  return Object.assign(marked, { [OUTSIDE]: true });
+}
 
 /** A handler's exemptions from `Inbox.checkHandlers`. */
 export interface RouteOptions {
@@ -74,16 +95,23 @@ export class HandlerSet<Tx> {
     return Boolean(isFromKafka && contract && !this.#routes.has(contract));
   }
 
+  /** False also if no handler takes the event. */
+  runsOutside({ contract = "", version }: ReceivedEvent): boolean {
+    const versions = this.#routes.get(contract);
+    const route = versions?.get(version) ?? versions?.get(undefined);
+    return route !== undefined && OUTSIDE in route.handler;
+  }
+
   /**
    * The event's handler, with the parsed event as its second argument. Throws `MissingHandler` or `InvalidPayload`.
    *
    * It does not call the handler, because awaiting a returned query builder here could run it a second time.
    */
-  async bind(event: ReceivedEvent): Promise<(tx: Tx) => unknown> {
+  async bind(event: ReceivedEvent, signal: Signal): Promise<(tx: Tx) => unknown> {
     const { events, handler } = this.#find(event);
     const isTombstone = (event.payload ?? null) === null;
     const parsed = typeof events === "string" || isTombstone ? event : { ...event, payload: await readPayload(events, event) };
-    return (tx) => handler(tx, parsed as never);
+    return (tx) => handler(tx, parsed as never, signal);
   }
 
   #add(route: Route<Tx>): void {
@@ -124,12 +152,29 @@ export class HandlerSet<Tx> {
   }
 }
 
-/** Calls the event's handler in the transaction, and finishes the work that it returns. */
-export function dispatch<Tx>(handlers: Handler<Tx> | HandlerSet<Tx>, database: object, tx: Handle, event: ReceivedEvent): Promise<void> {
-  return rejectSideWrites(database, tx, async () => {
-    const bound = handlers instanceof HandlerSet ? await handlers.bind(event) : (tx: Tx) => handlers(tx, event);
-    await runHandler(tx, bound as (tx: Handle) => unknown);
-  });
+/** Whether the event's handler runs outside a transaction. */
+export function runsOutside<Tx>(handlers: Handler<Tx> | HandlerSet<Tx>, event: ReceivedEvent): boolean {
+  return handlers instanceof HandlerSet ? handlers.runsOutside(event) : OUTSIDE in handlers;
+}
+
+/** Whether any of the handlers runs outside a transaction. */
+export function hasOutsideHandler<Tx>(handlers: Handler<Tx> | HandlerSet<Tx>): boolean {
+  return handlers instanceof HandlerSet ? handlers.routes.some(({ handler }) => OUTSIDE in handler) : OUTSIDE in handlers;
+}
+
+/** Calls the event's handler, and finishes the work that it returns. `tx` is undefined for a handler outside a transaction. */
+export async function dispatch<Tx>(
+  handlers: Handler<Tx> | HandlerSet<Tx>, database: object, tx: Handle | undefined, event: ReceivedEvent, signal: Signal,
+): Promise<void> {
+  const bind = async (): Promise<(tx: Tx) => unknown> =>
+    (handlers instanceof HandlerSet ? handlers.bind(event, signal) : (tx) => handlers(tx, event, signal));
+
+  if (tx) {
+    await rejectSideWrites(database, tx, async () => runHandler(tx, await bind() as (tx: Handle) => unknown));
+  } else {
+    const result = await (await bind())(undefined as Tx);
+    await Promise.all([result].flat().filter(types.isPromise)); // as from `recipients.map(send)`
+  }
 }
 
 function isList<Tx>(handlers: Handlers<Tx>): handlers is readonly Route<Tx>[] {

@@ -4,6 +4,8 @@
  * A hint names fields and types, and never a payload's values.
  */
 
+import type { Schema } from "./schema.js";
+
 export const NOT_JSON = "the payload is not JSON; pass an object whose values JSON can represent, or valid JSON text";
 
 export const OTHER_RULE = "each finding names a field and the schema's rule that it breaks;"
@@ -40,7 +42,7 @@ export function setupHint(state: string | undefined, statement: string): string 
 
   const receives = /countersign\.(try_)?receive/.test(statement);
   const claims = /countersign\.(take_requests|check_worker)/.test(statement);
-  const role = receives || claims ? "countersign_consumer" : "countersign_business";
+  const role = receives || claims || statement.includes("countersign.next_test_event") ? "countersign_consumer" : "countersign_business";
   const migrate = `run \`countersign migrate\`${receives ? ", with `--only receipts` if the database only receives events" : ""}`
     + (claims ? "; a worker must connect to the database of `countersign serve`" : "");
 
@@ -89,13 +91,15 @@ export function unknownOptionFinding(name: string, known: readonly string[]): st
   return `${name}: no such option; ${meant ? `did you mean ${meant}?` : `the options are ${known.join(", ")}`}`;
 }
 
-/** Explains the findings of the payload `text`, with a line for each kind of mistake. */
-export function payloadHint(contract: string, version: number, findings: readonly string[], text: string): string | undefined {
+/** Explains the findings of the payload `text`, with a line for each kind of mistake. `schemas` are by their stems. */
+export function payloadHint(
+  contract: string, version: number, findings: readonly string[], text: string, schemas: ReadonlyMap<string, Schema>,
+): string | undefined {
   const violations = findings.map((finding) => {
     const colon = finding.lastIndexOf(": ");
     return { place: finding.slice(0, colon), rule: finding.slice(colon + 2) };
   });
-  const hints = [undeclaredHint(contract, version, violations), typeHint(violations, text), timeHint(violations)];
+  const hints = [undeclaredHint(contract, version, violations, text, schemas), typeHint(violations, text), timeHint(violations)];
   return hints.filter(Boolean).join("\n") || undefined;
 }
 
@@ -110,10 +114,24 @@ export function bodyHint(body: Buffer): string {
   return `${cause}; pass the whole request body as it was received, before anything else reads or encodes it`;
 }
 
-function undeclaredHint(contract: string, version: number, violations: Violation[]): string | undefined {
+function undeclaredHint(contract: string, version: number, violations: Violation[], text: string, schemas: ReadonlyMap<string, Schema>): string | undefined {
   const fields = violations.filter(({ rule }) => /^(additional|unevaluated)Properties$/.test(rule)).map(({ place }) => place);
-  return fields.length === 0 ? undefined
-    : `version ${version} of ${contract} does not declare ${fields.join(", ")}; remove each undeclared field, or append with a version that declares it`;
+  if (fields.length === 0) {
+    return undefined;
+  }
+
+  const cause = `version ${version} of ${contract} does not declare ${fields.join(", ")}`;
+  const newer = [...schemas.keys()].filter((stem) => stem.startsWith(`${contract}.v`)).map((stem) => Number(stem.slice(contract.length + 2)))
+    .filter((other) => other > version).sort((a, b) => a - b);
+  if (newer.length === 0) {
+    return `${cause}; remove each undeclared field, or if the model has gained a field, add version ${Number(version) + 1}`
+      + " with `countersign contracts add`, and append with that version";
+  }
+
+  const accepting = newer.find((other) => schemas.get(`${contract}.v${other}`)?.check(text).length === 0);
+  return accepting
+    ? `${cause}; version ${accepting} accepts the payload, so set that version in the event type or the append`
+    : `${cause}; remove each undeclared field, or append with a version that declares it`;
 }
 
 function typeHint(violations: Violation[], text: string): string | undefined {

@@ -4,7 +4,7 @@ import { recognizeAcrossCopies } from "./copies.js";
 
 /** The event cannot be applied, and retrying will not help. Set it aside for an operator. */
 export class InboxError extends Error {
-  static { recognizeAcrossCopies(this, "InboxError"); }
+  static { recognizeAcrossCopies(this, "InboxError", { hasOwnMessage: false }); }
 }
 
 /** The record or request body is not an event in a known wire format. */

@@ -1,24 +1,33 @@
 /** Deduplicates received events in the consumer's own transaction. */
 
-import { types } from "node:util";
 import { ambientTransactions } from "./ambient.js";
 import { contractsDirectory, readValue, schemaTexts } from "./contracts.js";
+import { decisionIn, Reject } from "./decisions.js";
 import { connectionErrors, runGuarded, type TransactionOf } from "./guard.js";
 import { checkHandlers } from "./handler-check.js";
-import { dispatch, type Handler, type Handlers, HandlerSet } from "./handlers.js";
+import { dispatch, type Handler, type Handlers, HandlerSet, hasOutsideHandler, runsOutside, type Signal } from "./handlers.js";
 import { bodyHint, withHint } from "./hints.js";
+import { deliveryOf, type HttpHeaders } from "./http-headers.js";
 import { IdentityCollision, InboxError, MalformedEvent, TooOld } from "./inbox-errors.js";
 import { memberText, parseExact } from "./json.js";
+import { isRaw, rawBody, type RawBody } from "./raw-body.js";
+import { inConsumerSpan } from "./tracing.js";
 import { type Call, diagnostics, evaluate, type Handle, invoke, toBoolean, type Transaction, transactionOf } from "./transactions.js";
+import { answerWebhook, type WebhookOptions, type WebhookResponse } from "./webhook.js";
 import { type RunOptions, Worker } from "./worker.js";
 
 /**
  * Whether an error from parsing or handling an event means that the event can never be applied, and should be dead-lettered.
  *
- * That is so for an `InboxError`, and when PostgreSQL rejected a statement's data (SQLSTATE class 22 or 23). Retry any other
- * error. That includes a failed login, which can have the same SQLSTATE.
+ * That is so for `Reject` and an `InboxError`, and when PostgreSQL rejected a statement's data (SQLSTATE class 22 or 23). Retry
+ * any other error. That includes `RetryLater` whatever its cause, and a failed login, which can have the same SQLSTATE.
  */
 export function isPermanentFailure(error: unknown): boolean {
+  const decision = decisionIn(error);
+  if (decision) {
+    return decision instanceof Reject;
+  }
+
   const { code = "", severity } = diagnostics(error);
   return error instanceof InboxError || (/^2[23]/.test(code) && severity !== "FATAL" && !connectionErrors.has(error as object));
 }
@@ -46,6 +55,11 @@ export interface ReceivedEvent {
   sequence?: number;
   /** Orders events that share a sequence. */
   eventIndex?: number;
+  /** 1 at first, and one more after each failure. `RetryLater` does not raise it. Undefined if unknown, as for a Kafka record. */
+  attempt?: number;
+  /** The W3C Trace Context of the append. */
+  traceparent?: string;
+  tracestate?: string;
   /** A set of handlers ignores such an event if it has no handler for the contract. */
   isFromKafka?: boolean;
 }
@@ -75,6 +89,11 @@ export class Inbox {
   constructor(consumer: string, { retentionDays = 60 }: { retentionDays?: number } = {}) {
     this.#consumer = consumer;
     this.#retention = `${String(retentionDays)} days`;
+  }
+
+  /** The name under which receipts are stored. */
+  get consumer(): string {
+    return this.#consumer;
   }
 
   /**
@@ -113,6 +132,8 @@ export class Inbox {
    *
    * Promises and queries in the handler's result are awaited before the commit. A write that still needs `execute()` is a `TypeError`.
    * With typeorm-transactional or nestjs-cls, `@Transactional()` services join the transaction.
+   *
+   * A handler that is marked with `outsideTransaction` runs unless the event has a receipt, which is stored afterwards.
    */
   async handle<Database extends object>(
     database: Database, event: ReceivedEvent, handler: Handler<TransactionOf<Database>> | Handlers<TransactionOf<Database>>,
@@ -122,16 +143,41 @@ export class Inbox {
       return false;
     }
 
-    const apply = async (tx: Handle): Promise<boolean> => {
-      const isNew = await this.receive(tx, event);
-      if (isNew) {
-        await dispatch(handlers, database, tx, event);
-      }
-      return isNew;
-    };
-    const key = [this.#consumer, event.tenantId ?? "", event.id];
-    const hasReceipt = async (later: Transaction): Promise<boolean> => toBoolean(await evaluate(later, HAS_RECEIPT, key));
-    return runGuarded(database, apply, { isCommitted: hasReceipt, ambient: await ambientTransactions(database) });
+    const { signal } = new AbortController(); // `handle` sets no time limit
+    if (!runsOutside(handlers, event)) {
+      return this.#record(database, event, (tx) => this.#apply(handlers, database, tx, event, signal));
+    }
+
+    if (!(await this.#isNew(database, event))) {
+      return false;
+    }
+    await this.#apply(handlers, database, undefined, event, signal);
+    await this.#record(database, { ...event, writtenAt: undefined }); // a purge meanwhile must not make it too old
+    return true;
+  }
+
+  /**
+   * Verifies a subscription's webhook request, applies its event as `handle` does, and returns the response to send.
+   *
+   * `secret` is the subscription's, and `body` the raw request body. It logs a failure, and rejects only for a malformed
+   * secret or a parsed body.
+   */
+  handleWebhook<Database extends object>(
+    secret: string, headers: HttpHeaders, body: RawBody | undefined, database: Database,
+    handler: Handler<TransactionOf<Database>> | Handlers<TransactionOf<Database>>, options: WebhookOptions = {},
+  ): Promise<WebhookResponse> {
+    return this.receiveWebhook(secret, headers, body, (event) => this.handle(database, event, handler), options);
+  }
+
+  /**
+   * Like `handleWebhook`, for a framework that begins its own transactions. `apply` must call `receive` or `handle`, and
+   * resolve only after the commit.
+   */
+  receiveWebhook(
+    secret: string, headers: HttpHeaders, body: RawBody | undefined, apply: (event: ReceivedEvent) => PromiseLike<unknown>,
+    options: WebhookOptions = {},
+  ): Promise<WebhookResponse> {
+    return answerWebhook(this.#consumer, secret, headers, body, apply, options);
   }
 
   /**
@@ -139,8 +185,8 @@ export class Inbox {
    *
    * `database` is a pool of pg or a framework's root object, on the database of `countersign serve`. `handler` is as for `handle`.
    *
-   * The promise resolves once `signal` is aborted and each running handler has ended or passed its deadline. The worker
-   * logs database errors and tries again, but rejects if its user lacks the role, or if the database lacks the schema for a minute.
+   * Once `signal` is aborted, the worker waits up to `stopSeconds` for its handlers, cancels the rest, and resolves within four more
+   * seconds. It logs database errors and tries again, but rejects if its user lacks the role, or if the database lacks the schema for a minute.
    * It first checks the schemas as `checkHandlers` does, but accepts a contract that is not yet published.
    */
   async run<Database extends object>(
@@ -151,7 +197,9 @@ export class Inbox {
       contracts: handlers instanceof HandlerSet ? handlers.contracts : ["*"],
       check: async (context) => (handlers instanceof HandlerSet ? checkHandlers(handlers, context) : undefined),
       parse: fromWebhook,
-      apply: (tx, event) => dispatch(handlers, database, tx, event),
+      hasOutsideHandler: hasOutsideHandler(handlers),
+      runsOutside: (event) => runsOutside(handlers, event),
+      apply: (tx, event, signal) => this.#apply(handlers, database, tx, event, signal),
       isPermanentFailure,
     }).run();
   }
@@ -188,23 +236,52 @@ export class Inbox {
           throw new IdentityCollision(`${subject} was already received with different content: check its producer`);
         case "CS021":
           throw new TooOld(
-            `${subject} is older than the inbox's retention and may already have been applied; to apply it anyway, omit writtenAt`);
+            `${subject} is older than the inbox's retention and may already have been applied; to apply it anyway, omit writtenAt,`
+            + " or retry a subscription's held record with `countersign inbox retry`");
         default:
           throw error;
       }
     }
   }
-}
 
-/** Parses the raw body of a webhook request. Verify its signature first. Throws `MalformedEvent`. */
-export function fromWebhook(body: Uint8Array | string): ReceivedEvent {
-  if (!isRaw(body)) {
-    throw new TypeError("expected the raw request body as bytes or a string; turn off JSON parsing for this route");
+  /** Commits the event's receipt together with `apply`, which does not run for a duplicate. */
+  async #record(database: object, event: ReceivedEvent, apply?: (tx: Handle) => Promise<void>): Promise<boolean> {
+    const body = async (tx: Handle): Promise<boolean> => {
+      const isNew = await this.receive(tx, event);
+      if (isNew) {
+        await apply?.(tx);
+      }
+      return isNew;
+    };
+    const key = [this.#consumer, event.tenantId ?? "", event.id];
+    const hasReceipt = async (later: Transaction): Promise<boolean> => toBoolean(await evaluate(later, HAS_RECEIPT, key));
+    return runGuarded(database, body, { isCommitted: hasReceipt, ambient: await ambientTransactions(database) });
   }
 
-  const content = Buffer.from(body);
+  /** Has the result and the errors of `receive`, but stores nothing. Failing the whole transaction would cost a pool its connection. */
+  async #isNew(database: object, event: ReceivedEvent): Promise<boolean> {
+    return runGuarded(database, async (tx) => {
+      await transactionOf(tx).query("SAVEPOINT countersign_trial", []);
+      const isNew = await this.receive(tx, event);
+      await transactionOf(tx).query("ROLLBACK TO countersign_trial", []);
+      return isNew;
+    }, { ambient: await ambientTransactions(database) });
+  }
+
+  #apply<Tx>(handlers: Handler<Tx> | HandlerSet<Tx>, database: object, tx: Handle | undefined, event: ReceivedEvent, signal: Signal): Promise<void> {
+    return inConsumerSpan(this.#consumer, event, () => dispatch(handlers, database, tx, event, signal));
+  }
+}
+
+/**
+ * Parses the raw body of a webhook request. Verify its signature first. Throws `MalformedEvent`.
+ *
+ * The request's `headers` supply the event's attempt, trace context and `writtenAt`.
+ */
+export function fromWebhook(body: RawBody, headers: HttpHeaders = {}): ReceivedEvent {
+  const [content, delivery] = [rawBody(body), deliveryOf(headers)];
   try {
-    return parsing("the request body is not an event envelope", () => fromEnvelope(content));
+    return { ...parsing("the request body is not an event envelope", () => fromEnvelope(content)), ...delivery };
   } catch (error) {
     throw withHint(error, bodyHint(content));
   }
@@ -224,7 +301,8 @@ export function fromKafka(message: KafkaMessage): ReceivedEvent {
   const millis = Number(message.timestamp);
   const event = parsing("the record needs a JSON value and an event id in a known wire format", () =>
     fromRecord(headers, Buffer.from(message.value ?? [])));
-  return { ...event, writtenAt: millis > 0 ? new Date(millis) : undefined, isFromKafka: true };
+  const { traceparent, tracestate } = headers;
+  return { ...event, writtenAt: millis > 0 ? new Date(millis) : undefined, traceparent, tracestate, isFromKafka: true };
 }
 
 type Fields = Record<string, unknown>;
@@ -242,11 +320,6 @@ const MEMBERS = [
   "correlationId", "causationId", "occurredAt", "sequence", "eventIndex",
 ];
 const RFC_3339 = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/i;
-
-/** It avoids `instanceof`, which fails across realms such as Jest's. */
-function isRaw(value: unknown): boolean {
-  return typeof value === "string" || types.isUint8Array(value) || types.isAnyArrayBuffer(value);
-}
 
 function lastValue(header: HeaderValue | HeaderValue[] | null | undefined): string | undefined {
   const value = Array.isArray(header) ? header.at(-1) : header;

@@ -2,27 +2,11 @@
 
 import { createHash } from "node:crypto";
 import type { ReceivedEvent } from "./inbox.js";
-
-/** The part of OpenTelemetry's `SpanContext` that the W3C headers carry. */
-interface SpanContext {
-  traceId: string;
-  spanId: string;
-  traceFlags: number;
-  traceState?: { serialize(): string };
-}
-
-interface OpenTelemetry {
-  context?: { active(): { getValue(key: symbol): { spanContext(): SpanContext } | undefined } };
-}
-
-// All 1.x copies of @opentelemetry/api in a process share their state through these symbols. Unlike an optional import,
-// they also work in a bundle, and where the package manager hides the application's dependencies from this package.
-const API = Symbol.for("opentelemetry.js.api.1");
-const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
+import { activeHeaders, remoteParent } from "./tracing.js";
 
 /** The W3C headers to send. Without a `traceparent`, the active OpenTelemetry span supplies the missing ones. */
 export function traceContext(traceparent: unknown, tracestate: unknown): [string | undefined, string | undefined] {
-  const [parent, state] = traceparent === undefined || traceparent === null ? activeSpan() : [traceparent];
+  const [parent, state] = traceparent === undefined || traceparent === null ? activeHeaders() : [traceparent];
   return [traceHeader(parent), traceHeader(tracestate ?? state)];
 }
 
@@ -37,6 +21,11 @@ export function inheritedOptions(cause: ReceivedEvent): { correlationId: string;
   return cause.tenantId ? { ...ids, tenantId: cause.tenantId } : ids;
 }
 
+/** The trace context of an event that `cause` has caused. It is empty if the active span supplies it. */
+export function inheritedTrace(cause: ReceivedEvent): { traceparent?: string; tracestate?: string } {
+  return remoteParent(cause) ? { traceparent: cause.traceparent, tracestate: cause.tracestate } : {};
+}
+
 /** Does what `countersign.normalize_request_id` does, which a strict outbox does not call. */
 function normalized(given: string): string {
   const id = requestId(given) as string;
@@ -46,15 +35,6 @@ function normalized(given: string): string {
 
   const prefix = id.replaceAll(/[^\w.:-]/gu, "_").slice(0, 64);
   return `${prefix}-${createHash("sha256").update(id).digest("hex").slice(0, 16)}`.replace(/^[._:-]+/, "");
-}
-
-function activeSpan(): [traceparent?: string, tracestate?: string] {
-  try {
-    const span = (globalThis as { [API]?: OpenTelemetry })[API]?.context?.active().getValue(SPAN)?.spanContext();
-    return span ? [`00-${span.traceId}-${span.spanId}-${span.traceFlags.toString(16).padStart(2, "0")}`, span.traceState?.serialize()] : [];
-  } catch {
-    return []; // tracing must not fail the business transaction
-  }
 }
 
 /** Drops a trace header that the driver might not send. The database normalizes the others. */

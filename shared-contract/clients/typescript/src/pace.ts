@@ -82,7 +82,12 @@ export class Pace {
   }
 
   free(request: object): void {
-    this.#isCautious &&= this.#held.get(request)! < this.#resetAt;
+    this.#isCautious &&= (this.#held.get(request) ?? -Infinity) < this.#resetAt;
+    this.forget(request);
+  }
+
+  /** The request needs no connection, or has ended. */
+  forget(request: object): void {
     this.#held.delete(request);
     this.#waiting.delete(request);
   }

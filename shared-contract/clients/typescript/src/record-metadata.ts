@@ -1,7 +1,6 @@
 /** Reads a Kafka record's metadata from the HTTP headers of a webhook request. */
 
-/** The request headers of Node.js, Express or Fastify, or the `Headers` of the Fetch API. */
-export type HttpHeaders = Record<string, string | string[] | undefined> | { forEach(visit: (value: string, name: string) => void): void };
+import { headersByName, type HttpHeaders } from "./http-headers.js";
 
 /** The metadata that a subscription forwards with a record. The webhook's signature does not cover it. */
 export interface RecordMetadata {
@@ -21,19 +20,7 @@ export interface RecordMetadata {
 
 /** Decodes the request's headers. */
 export function metadataFromWebhook(request: HttpHeaders): RecordMetadata {
-  const named = new Map<string, string>();
-  const add = (values: unknown, name: string): void => {
-    const [value] = [values].flat();
-    if (typeof value === "string") {
-      named.set(name.toLowerCase(), value);
-    }
-  };
-
-  if (typeof request.forEach === "function") {
-    request.forEach(add);
-  } else {
-    Object.entries(request).forEach(([name, values]) => add(values, name));
-  }
+  const named = headersByName(request);
 
   // Proxies drop names with dots or underscores, so those also arrive escaped.
   for (const [name, value] of named) {

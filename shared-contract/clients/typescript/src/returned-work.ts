@@ -3,6 +3,7 @@
 import { types } from "node:util";
 import { handlerPromises, ReturnedBuilder } from "./async-return.js";
 import { Builders, isBuilder, isObject } from "./builders.js";
+import { own } from "./copies.js";
 import { evaluate, type Handle, has, toBoolean, transactionOf } from "./transactions.js";
 
 const NOT_RUN = "the handler returned a query or a function instead of running it, so nothing was committed:"
@@ -43,7 +44,7 @@ export async function runHandler(handle: Handle, handler: (tx: Handle) => unknow
     const transaction = transactionOf(handle);
     await transaction.flush?.();
     if (!toBoolean(await evaluate(transaction, HAS_WRITTEN, []))) {
-      throw new TypeError(NOT_RUN);
+      throw own(new TypeError(NOT_RUN));
     }
   }
 }
@@ -110,7 +111,7 @@ class ReturnedWork {
     } else if ((state === "unknown" && !isAwaitable) || this.#builders.isSelect(builder)) {
       this.needsWrite = true;
     } else {
-      throw new TypeError(state === "unknown" ? MAY_HAVE_RUN : NOT_RUN);
+      throw own(new TypeError(state === "unknown" ? MAY_HAVE_RUN : NOT_RUN));
     }
   }
 

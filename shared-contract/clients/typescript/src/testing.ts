@@ -1,15 +1,23 @@
-/** Support for an application's tests: an outbox that needs no database, test databases and signed webhooks. */
+/** Support for an application's tests: an outbox that needs no database, test databases, workflows and signed webhooks. */
 
-import { createHmac, randomUUID } from "node:crypto";
+import { randomUUID } from "node:crypto";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { type AppendArguments, resolveOptions, type Sequence, withSequence } from "./arguments.js";
-import { contractsDirectory, contractText } from "./contracts.js";
+import { contractsDirectory, contractText, readValue } from "./contracts.js";
 import { type NewEvent, type NewEvents, type NewTypedEvent, type Options, Outbox } from "./countersign.js";
 import { contractName, type EventType, type NoInfer } from "./event-type.js";
+import type { TransactionOf } from "./guard.js";
+import { type Handler, type Handlers, HandlerSet } from "./handlers.js";
+import { fromWebhook, type Inbox, type ReceivedEvent } from "./inbox.js";
 import { parseExact } from "./json.js";
 import { writePayload } from "./payload-writer.js";
+import type { Content } from "./request.js";
+import { sign, signingKeys } from "./signature.js";
 import { evaluate, type Handle, REFUSE, transactionOf } from "./transactions.js";
+
+const NEXT_EVENT = `coalesce((SELECT json_build_array(headers, encode(body, 'base64'))::text
+  FROM countersign.next_test_event($1::text, string_to_array($2::text, ','), $3::text::boolean)), '')`;
 
 /** An accepted append. `payload` is the parsed JSON that consumers would receive. */
 export interface RecordedEvent {
@@ -132,6 +140,45 @@ function readContracts(directory: string): Record<string, string> {
   return Object.fromEntries(names.map((name) => [name, contractText(join(directory, name))]));
 }
 
+/** `runHandlers` has reached its limit. */
+export class TooManyEvents extends Error {
+  override readonly name = "TooManyEvents";
+
+  constructor(limit: number) {
+    super(`events remain after the limit of ${limit}; check for handlers that append to each other for ever, or raise the option limit`);
+  }
+}
+
+/**
+ * Applies the outbox's events of the handlers' contracts in order, including those that the handlers append, and returns them.
+ *
+ * It needs no `serve`, but a database from `prepareDatabase`. `database` and `handler` are as for `Inbox.handle`. With
+ * `scheduled`, it goes on to the events that are not due yet. It rejects with a handler's error, or with `TooManyEvents`.
+ */
+export async function runHandlers<Database extends object>(
+  database: Database, inbox: Inbox, handler: Handler<TransactionOf<Database>> | Handlers<TransactionOf<Database>>,
+  { scheduled = false, limit = 1000 }: { scheduled?: boolean; limit?: number } = {},
+): Promise<ReceivedEvent[]> {
+  const contracts = typeof handler === "function" ? "*" : new HandlerSet(handler).contracts.join();
+  const applied: ReceivedEvent[] = [];
+
+  for (let count = 0; ; count++) {
+    const next = await readValue(database, NEXT_EVENT, [inbox.consumer, contracts, String(scheduled)]);
+    if (!next) {
+      return applied;
+    }
+    if (count >= limit) {
+      throw new TooManyEvents(limit);
+    }
+
+    const [headers, body] = JSON.parse(next) as Content;
+    const event = fromWebhook(Buffer.from(body, "base64"), JSON.parse(headers) as Record<string, string>);
+    if (await inbox.handle(database, event, handler)) {
+      applied.push(event);
+    }
+  }
+}
+
 /**
  * The request with which a subscription would post the event, in the form that `fetch` takes. The payload is not validated.
  *
@@ -140,11 +187,7 @@ function readContracts(directory: string): Record<string, string> {
 export function signedWebhook<Payload>(
   secret: string, event: NewEvent | NewTypedEvent<Payload>,
 ): { method: "POST"; headers: Record<string, string>; body: string } {
-  const key = Buffer.from(/^(?:whsec_)?([A-Za-z0-9+/]*=*)$/.exec(secret)?.[1] ?? "", "base64");
-  if (key.length < 24 || key.length > 64) {
-    throw new RangeError("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_");
-  }
-
+  const keys = signingKeys(secret);
   const { text, losses: [loss] } = writePayload(event.payload);
   if (loss) {
     throw new TypeError(`a value of the payload ${loss.problem}`);
@@ -161,9 +204,9 @@ export function signedWebhook<Payload>(
 
   const body = `${head.slice(0, -1)},"payload":${text}}`;
   const timestamp = String(Math.floor(Date.now() / 1000));
-  const signature = createHmac("sha256", key).update(`${eventId}.${timestamp}.${body}`).digest("base64");
+  const signature = keys.map((key) => sign(key, eventId, timestamp, body)).join(" ");
   const headers = {
-    "content-type": "application/json", "webhook-id": eventId, "webhook-timestamp": timestamp, "webhook-signature": `v1,${signature}`,
+    "content-type": "application/json", "webhook-id": eventId, "webhook-timestamp": timestamp, "webhook-signature": signature,
     ...(traceparent ? { traceparent } : {}), ...(tracestate ? { tracestate } : {}),
   };
   return { method: "POST", headers, body };

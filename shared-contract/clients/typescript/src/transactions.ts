@@ -1,6 +1,7 @@
 /** Runs a statement in the caller's transaction. Handles are recognized by shape, so no framework is imported. */
 
 import { randomUUID } from "node:crypto";
+import { own } from "./copies.js";
 import { type DrizzleInternals, requireOpen } from "./drizzle.js";
 import { setupHint, withHint } from "./hints.js";
 
@@ -139,7 +140,7 @@ export function transactionOf(handle: Handle): Transaction {
     // A savepoint does not learn that its transaction has ended.
     for (let level: SequelizeInternals | undefined = transaction; level; level = level.parent) {
       if (level.finished) {
-        throw new Error("this Sequelize transaction has ended; await append and receive before its commit or rollback");
+        throw own(new Error("this Sequelize transaction has ended; await append and receive before its commit or rollback"));
       }
     }
     return throughDriver(requirePg(transaction.connection));
@@ -160,7 +161,7 @@ export function transactionOf(handle: Handle): Transaction {
     // A busy client's status is out of date: the statement in flight may be a COMMIT or a ROLLBACK.
     const status = client.readyForQuery === false ? undefined : client.getTransactionStatus?.();
     if (status === "I") {
-      throw new Error(NO_TRANSACTION);
+      throw own(new Error(NO_TRANSACTION));
     }
 
     const query = async (text: string, values: unknown[]): Promise<unknown> => {
@@ -175,7 +176,7 @@ export function transactionOf(handle: Handle): Transaction {
     };
     return { query, probe: !status };
   }
-  throw new TypeError(UNRECOGNIZED);
+  throw own(new TypeError(UNRECOGNIZED));
 }
 
 /** Prisma 8 takes SQL only as a tagged template, which cannot bind null. `text` must use each parameter once, in order. */
@@ -192,7 +193,7 @@ function throughDriver(connection: unknown): Transaction {
 
 function requirePg(connection: unknown): unknown {
   if (!has(connection, "setTypeParser")) {
-    throw new TypeError("the outbox needs PostgreSQL; in tests on another database, use RecordingOutbox from countersign/testing");
+    throw own(new TypeError("the outbox needs PostgreSQL; in tests on another database, use RecordingOutbox from countersign/testing"));
   }
   return connection;
 }
@@ -203,7 +204,7 @@ function typeOrm(handle: object): Transaction {
   const runner = has(handle, "createTable") ? (handle as Runner) : (queryRunner ?? manager?.queryRunner);
   rejectPool(!runner, "the argument of dataSource.transaction(async (manager) => …)");
   if (!runner?.isTransactionActive || runner.isReleased) {
-    throw new Error("this TypeORM handle has no open transaction; await append and receive inside dataSource.transaction");
+    throw own(new Error("this TypeORM handle has no open transaction; await append and receive inside dataSource.transaction"));
   }
   return throughDriver(requirePg(runner.databaseConnection));
 }
@@ -262,17 +263,17 @@ export async function evaluate(transaction: Transaction, expression: string, val
     throw sqlstate(error) === "25P01" ? new Error(NO_TRANSACTION, { cause: error }) : explainSetup(error, expression);
   });
   if (!answers.at(-1)) {
-    throw new TypeError(UNRECOGNIZED);
+    throw own(new TypeError(UNRECOGNIZED));
   }
 
   const [row] = answers.at(-1) as object[];
   if (!row) {
-    throw new Error(NO_TRANSACTION);
+    throw own(new Error(NO_TRANSACTION));
   }
 
   const [value] = Object.values(row) as unknown[]; // the driver may have renamed the column
   if (typeof value !== "string") {
-    throw new TypeError(UNEXPECTED);
+    throw own(new TypeError(UNEXPECTED));
   }
   return value;
 }
@@ -280,7 +281,7 @@ export async function evaluate(transaction: Transaction, expression: string, val
 /** Parses a boolean that was cast to text. */
 export function toBoolean(text: string): boolean {
   if (text !== "true" && text !== "false") {
-    throw new TypeError(UNEXPECTED);
+    throw own(new TypeError(UNEXPECTED));
   }
   return text === "true";
 }
@@ -344,6 +345,6 @@ export function has(handle: unknown, method: string): boolean {
 
 function rejectPool(isPool: boolean, remedy: string): void {
   if (isPool) {
-    throw new TypeError(`this handle is a pool and would commit separately from your transaction; pass ${remedy}`);
+    throw own(new TypeError(`this handle is a pool and would commit separately from your transaction; pass ${remedy}`));
   }
 }

@@ -1,5 +1,6 @@
 /** A worker's use of its pool. Its own statements run at READ COMMITTED, and have a deadline. */
 
+import { setTimeout as sleep } from "node:timers/promises";
 import { type Begin, runAlone, runGuarded } from "./guard.js";
 import { Loan, LOAN_MARK } from "./loan.js";
 import type { Pace } from "./pace.js";
@@ -12,6 +13,8 @@ const [SHORT_CALL_MILLIS, SUSPICION_MILLIS] = [2000, 30_000];
 const LAST_MILLIS = 200;
 /** The time that a failed or abandoned transaction has to end by itself. */
 const GRACE_MILLIS = 5000;
+/** The same for a transaction that a stopping worker has cancelled. */
+const CANCELLED_GRACE_MILLIS = 1000;
 
 /** A statement or a handler has passed its deadline. */
 export class Overdue extends Error {
@@ -26,6 +29,9 @@ interface CallOptions {
 }
 
 export class WorkerDatabase {
+  /** Each ends the wait for one statement in flight. */
+  readonly #calls = new Set<() => void>();
+  #isClosed = false;
   #setsIsolation = false;
   #suspiciousUntil = -Infinity;
 
@@ -57,22 +63,40 @@ export class WorkerDatabase {
     return this.evaluate(expression, values, { isPoll, connected });
   }
 
-  /** Runs `body` in a request's transaction. It stops waiting for that when `overdue` rejects. */
-  async transact(token: string, overdue: Promise<never>, body: (tx: Handle) => Promise<boolean>): Promise<void> {
+  /**
+   * Runs `body` in a request's transaction. It stops waiting for that when `abandoned` rejects. If the request
+   * `isCancelled`, the transaction has ended, or its connection is closed, by the time this method rejects.
+   */
+  async transact(token: string, abandoned: Promise<never>, body: (tx: Handle) => Promise<boolean>, isCancelled: () => boolean): Promise<void> {
     // The token is a UUID from the database. Without parameters, the steps can share a message with the guard.
     const step = (name: string): string => `SELECT countersign.${name}_request('${token}')::text AS id`;
     const options = { ambient: this.ambient, steps: { first: step("start"), last: step("finish") } };
 
     const loan = new Loan(this.pace);
+    const transaction = loan.run(() => runGuarded(this.database, body, options));
     try {
-      await Promise.race([loan.run(() => runGuarded(this.database, body, options)), overdue]);
+      await Promise.race([transaction, abandoned]);
     } catch (error) {
+      if (isCancelled()) {
+        await Promise.race([transaction.catch(() => undefined), sleep(CANCELLED_GRACE_MILLIS, undefined, { ref: false })]);
+        loan.discard();
+      }
       this.#discardLater(loan);
       throw error;
     }
   }
 
+  /** Makes the statements in flight, and all later ones, throw `Overdue`. */
+  close(): void {
+    this.#isClosed = true;
+    this.#calls.forEach((expire) => expire());
+  }
+
   async #within(millis: number, work: (isOverdue: () => boolean) => Promise<string>): Promise<string> {
+    if (this.#isClosed) {
+      throw new Overdue("the worker has stopped");
+    }
+
     const loan = new Loan(this.pace);
     const { promise: overdue, reject } = Promise.withResolvers<never>();
     let isOverdue = false;
@@ -86,6 +110,7 @@ export class WorkerDatabase {
       reject(new Overdue(`${isSilent ? "the database did not answer" : "no connection was available"} in time`));
     };
     let timer = setTimeout(() => (timer = setTimeout(expire, LAST_MILLIS)), millis - LAST_MILLIS);
+    this.#calls.add(expire);
 
     try {
       return await Promise.race([loan.run(() => work(() => isOverdue)), overdue]);
@@ -94,6 +119,7 @@ export class WorkerDatabase {
       throw error;
     } finally {
       clearTimeout(timer);
+      this.#calls.delete(expire);
     }
   }
 

@@ -1,8 +1,10 @@
 /** A worker's loop: it claims a subscription's requests, starts each, and reports their failures. */
 
+import { randomUUID } from "node:crypto";
 import type { EventEmitter } from "node:events";
 import { ambientTransactions, defaultTransactionalDataSource } from "./ambient.js";
-import { attempt, Failure } from "./failure.js";
+import { Reject, RetryLater } from "./decisions.js";
+import { attempt, Failure, subjectOf } from "./failure.js";
 import { nextTurn } from "./fence.js";
 import type { CheckOptions } from "./handler-check.js";
 import { AlreadyInTransaction } from "./handler-errors.js";
@@ -10,7 +12,7 @@ import { setupHint } from "./hints.js";
 import { Pace } from "./pace.js";
 import { type Applier, type Claim, Request, WITHDRAWN } from "./request.js";
 import { has } from "./transactions.js";
-import { WorkerDatabase } from "./worker-database.js";
+import { Overdue, WorkerDatabase } from "./worker-database.js";
 
 /** The options of `Inbox.run`. */
 export interface RunOptions {
@@ -18,6 +20,8 @@ export interface RunOptions {
   concurrency?: number;
   /** An `AbortSignal` that stops the worker. Naming that type would fail in a project without Node's or the DOM's types. */
   signal?: { readonly aborted: boolean };
+  /** How long a stopping worker waits for its handlers before it cancels them. The default is 25. */
+  stopSeconds?: number;
   /** Gets the worker's messages, which never quote a payload. Without `error`, `warn` gets them all. The default is `console`. */
   logger?: { warn(message: string): unknown; error?(message: string): unknown };
 }
@@ -29,8 +33,10 @@ interface Consumer extends Applier {
   isPermanentFailure(error: unknown): boolean;
 }
 
-const CLAIM = `(SELECT coalesce(json_agg(json_build_array(token, seconds, encode(body, 'base64'))), '[]')
-  FROM countersign.take_requests($1::text, string_to_array($2::text, ','), $3::text::integer))`;
+const CLAIM = `(SELECT coalesce(json_agg(json_build_array(token, seconds, headers, encode(body, 'base64'))), '[]')
+  FROM countersign.take_requests($1::text, string_to_array($2::text, ','), $3::text::integer, $4::text::uuid[], $5::text::uuid))`;
+const POSTPONE = "countersign.postpone_request($1::text::uuid, $2::text::float8)";
+const REJECT = "countersign.reject_request($1::text::uuid, $2::text)";
 const REPORT = "countersign.report_failure($1::text::uuid, $2::text::boolean, $3::text, $4::text)";
 const RELEASE = "countersign.release_request($1::text::uuid)";
 const CHECK = "countersign.check_worker($1::text, string_to_array($2::text, ','))";
@@ -40,9 +46,17 @@ const [SHORTEST_SLEEP_MILLIS, LONGEST_SLEEP_MILLIS, LONGEST_BACKOFF_MILLIS, IDLE
 /** A new schema's contracts are published a moment after it appears. */
 const [SCHEMA_WAIT_MILLIS, PUBLICATION_WAIT_MILLIS] = [60_000, 10_000];
 const [FIRST_CHECK_MILLIS, CHECK_INTERVAL_MILLIS] = [3000, 60_000];
+const RENEWAL_INTERVAL_MILLIS = 2000;
+/** The time after the limit of a stop in which the cancelled handlers end, and their claims are given back. */
+const CANCELLATION_MILLIS = 4000;
 
 export class Worker {
-  readonly #slots = new Set<Promise<void>>();
+  readonly #slots = new Map<Request, Promise<void>>();
+  readonly #renewals = new Set<Promise<unknown>>();
+  /** Lets `serve` keep this worker's claims alive while its transactions have all its connections. */
+  readonly #id: string | undefined;
+  readonly #concurrency: number;
+  readonly #stopMillis: number;
   readonly #names: string[];
   readonly #pace: Pace;
   #database!: WorkerDatabase;
@@ -51,6 +65,8 @@ export class Worker {
   #activeAt = performance.now();
   #checkAt = performance.now() + FIRST_CHECK_MILLIS;
   #retryAt = 0;
+  #renewAt = 0;
+  #cancelAt = Infinity;
   #publishedBy = 0;
   #schemaDeadline: number | undefined;
   #failures = 0;
@@ -61,11 +77,17 @@ export class Worker {
     private readonly subscription: string, private readonly root: object, private readonly options: RunOptions,
     private readonly consumer: Consumer,
   ) {
-    const { concurrency = 8 } = options;
+    const { concurrency = 8, stopSeconds = 25 } = options;
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new RangeError("concurrency must be a whole number of at least 1");
     }
+    if (typeof stopSeconds !== "number" || !(stopSeconds >= 0)) {
+      throw new RangeError("stopSeconds must be a number of at least 0");
+    }
 
+    this.#id = consumer.hasOutsideHandler ? randomUUID() : undefined;
+    this.#concurrency = concurrency;
+    this.#stopMillis = stopSeconds * 1000;
     this.#names = [subscription, consumer.contracts.join()];
     this.#pace = new Pace(concurrency);
   }
@@ -83,7 +105,7 @@ export class Worker {
     const onError = (error: unknown): void => this.#log(`lost an idle connection: ${String(error)}`);
     const onConnect = (client: EventEmitter): unknown => client.on("error", () => undefined); // the next query reports it
     pool?.on("error", onError).on("connect", onConnect);
-    const ticker = setInterval(() => this.#pace.tick(), LONGEST_SLEEP_MILLIS);
+    const ticker = setInterval(() => this.#tick(), LONGEST_SLEEP_MILLIS);
 
     try {
       await this.#prepare();
@@ -91,10 +113,50 @@ export class Worker {
         await this.#poll();
       }
     } finally {
-      await Promise.all(this.#slots);
+      this.#beginStop();
+      await Promise.all(this.#slots.values());
+      await Promise.all(this.#renewals);
       clearInterval(ticker);
       pool?.off("error", onError).off("connect", onConnect);
     }
+  }
+
+  /** Does what must not wait for the loop, which may itself be waiting for the database. */
+  #tick(): void {
+    this.#pace.tick();
+    if (this.options.signal?.aborted) {
+      this.#beginStop();
+    }
+
+    const now = performance.now();
+    if (now >= this.#renewAt) {
+      this.#renewAt = now + RENEWAL_INTERVAL_MILLIS;
+      this.#renew();
+    }
+    if (now >= this.#cancelAt) {
+      this.#slots.forEach((_, request) => request.cancel());
+    }
+    if (now >= this.#cancelAt + CANCELLATION_MILLIS) {
+      this.#database.close();
+    }
+  }
+
+  #beginStop(): void {
+    this.#cancelAt = Math.min(this.#cancelAt, performance.now() + this.#stopMillis);
+  }
+
+  /** Renews the claims of the handlers outside a transaction. It does not wait for the previous renewal, whose connection may be silent. */
+  #renew(): void {
+    const tokens = [...this.#slots.keys()].filter(({ isOutside }) => isOutside).map(({ token }) => token);
+    if (tokens.length === 0) {
+      return;
+    }
+
+    const renewal = this.#database.evaluate(CLAIM, [...this.#names, 0, `{${tokens.join()}}`, this.#id])
+      // An overdue renewal is harmless if the worker's own transactions have all the connections.
+      .catch((error: unknown) => error instanceof Overdue || this.#log(`cannot renew claims, and will try again: ${new Failure(error).text}`))
+      .finally(() => this.#renewals.delete(renewal));
+    this.#renewals.add(renewal);
   }
 
   /** Checks the handlers at once, which refuses a wrong schema even without a database, and again when that is ready. */
@@ -134,8 +196,8 @@ export class Worker {
 
   async #claim(): Promise<void> {
     let claimedAt = 0;
-    const most = this.#pace.room();
-    const answer = most > 0 && await this.#ask(CLAIM, [...this.#names, most], () => (claimedAt = performance.now()));
+    const most = Math.min(this.#pace.room(), this.#concurrency - this.#slots.size);
+    const answer = most > 0 && await this.#ask(CLAIM, [...this.#names, most, "{}", this.#id], () => (claimedAt = performance.now()));
 
     if (answer === "[]") {
       this.#failures = 0;
@@ -200,16 +262,17 @@ export class Worker {
     this.#activeAt = performance.now();
 
     const slot = request.run(this.#database).then((failure) => this.#end(request, failure)).finally(() => {
-      this.#slots.delete(slot);
+      this.#slots.delete(request);
       this.#pace.free(request);
       this.#activeAt = performance.now();
       this.#wake();
     });
-    this.#slots.add(slot);
+    this.#slots.set(request, slot);
   }
 
-  /** Logs no message of a handler's error, which may quote the payload. */
-  async #end({ token, subject, hasStarted, isOverdue }: Request, failure: Failure | undefined): Promise<void> {
+  /** Logs no message of the application's errors, which may quote the payload. */
+  async #end(request: Request, failure: Failure | undefined): Promise<void> {
+    const { token, hasStarted, isOverdue, isCancelled } = request;
     if (hasStarted) {
       this.#failures = 0;
     }
@@ -217,7 +280,20 @@ export class Worker {
       return;
     }
 
-    if (failure.state === WITHDRAWN) {
+    const subject = subjectOf(request.event);
+    if (request.hasReturned) {
+      this.#log(`${subject} may run again, because its success could not be recorded: ${failure.text}`);
+    } else if (failure.decision instanceof RetryLater) {
+      await this.#report(subject, POSTPONE, [token, failure.decision.seconds]);
+    } else if (failure.decision instanceof Reject) {
+      this.#log(`${subject} was rejected with ${failure.summary}${failure.frames}`);
+      await this.#report(subject, REJECT, [token, failure.text]);
+    } else if (isCancelled && isOverdue) {
+      this.#log(`${subject} is still running after its cancellation, and will be retried once its claim has expired; pass the handler's signal to its calls`);
+    } else if (isCancelled) {
+      this.#log(`giving back ${subject}, because its handler did not end within the limit of the stop`);
+      await this.#report(subject, RELEASE, [token]);
+    } else if (failure.state === WITHDRAWN) {
       this.#log(`${subject} was rolled back, because its request expired or was withdrawn`);
     } else if (!hasStarted) {
       this.#log(`giving back an event whose handler could not start: ${failure.text}`);
@@ -225,9 +301,9 @@ export class Worker {
       this.#backOff();
       await this.#report(subject, RELEASE, [token]);
     } else if (isOverdue) { // `serve` counts the timeout
-      this.#log(`${subject} exceeded the subscription's timeout; ending its transaction`);
+      this.#log(`${subject} exceeded the subscription's timeout; ${request.isOutside ? "aborting its signal" : "ending its transaction"}`);
     } else {
-      this.#log(`${subject} failed with ${failure.types}${failure.frames}`);
+      this.#log(`${subject} failed with ${failure.summary}${failure.frames}`);
       const isPermanent = attempt(() => this.consumer.isPermanentFailure(failure.error)) ?? false;
       await this.#report(subject, REPORT, [token, String(isPermanent), failure.text, failure.state]);
     }
@@ -237,7 +313,7 @@ export class Worker {
     try {
       await this.#database.evaluate(expression, values);
     } catch (error) {
-      this.#log(`${subject} will be retried once its claim has expired, because recording its failure threw ${new Failure(error).types}`);
+      this.#log(`${subject} will be retried once its claim has expired, because recording its outcome threw ${new Failure(error).summary}`);
     }
   }
 

@@ -14,7 +14,6 @@ import express from "express";
 import kafkajs, { type KafkaMessage } from "kafkajs";
 import type pg from "pg";
 import postgres from "postgres";
-import { Webhook, WebhookVerificationError } from "standardwebhooks";
 import { z } from "zod";
 import {
   EventType, fromKafka, fromWebhook, type Handler, HandlerMismatch, type Handlers, Inbox, isPermanentFailure, MalformedEvent, on, Outbox, sqlstate,
@@ -34,15 +33,8 @@ async function receiver(pool: pg.Pool, handlers: Handlers<pg.PoolClient>): Promi
   const [app, inbox] = [express(), new Inbox("billing")];
   await inbox.checkHandlers(pool, handlers);
   app.post("/events", express.raw({ type: "*/*", limit: "2mb" }), async (request, response) => {
-    try {
-      const body = request.body as Buffer;
-      new Webhook(SECRET).verify(body, request.headers as Record<string, string>);
-      await inbox.handle(pool, fromWebhook(body), handlers);
-      response.sendStatus(204);
-    } catch (error) {
-      console.warn(`cannot apply ${request.get("webhook-id")}: ${sqlstate(error) ?? String(error)}`);
-      response.sendStatus(error instanceof WebhookVerificationError ? 401 : isPermanentFailure(error) ? 422 : 500);
-    }
+    const { status, text } = await inbox.handleWebhook(SECRET, request.headers, request.body as Buffer, pool, handlers);
+    response.status(status).type("text").send(text);
   });
   return app;
 }
@@ -247,7 +239,7 @@ test("the Express recipe applies 32 concurrent events and the largest event once
   const requests = Array.from({ length: 32 }, (_, index) => signed(`order-${index}`, index === 0 ? 1_048_588 : 0));
   // As a subscription does, it retries a 500, which is the answer if a connection takes too long.
   await Promise.all(requests.map((request) => waitUntil(async () => (await post(request)) !== 500)));
-  assert.deepEqual([await post(requests[0]!), await post(signed("order-1")), await post({ ...signed("a"), body: "{}" })], [204, 422, 401]);
+  assert.deepEqual([await post(requests[0]!), await post(signed("order-1")), await post({ ...signed("a"), body: "{}" })], [200, 422, 401]);
   assert.deepEqual(await column("SELECT count(*) FROM bills UNION ALL SELECT count(*) FROM countersign.inbox_receipt"), ["32", "32"]);
 });
 

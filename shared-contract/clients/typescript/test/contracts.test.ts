@@ -1,13 +1,24 @@
 /** Finding the contracts, checking them at startup, and explaining an undeclared field. */
 
 import assert from "node:assert/strict";
-import { cpSync } from "node:fs";
+import { cpSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Outbox } from "../src/countersign.js";
 import { RecordingOutbox } from "../src/testing.js";
 import { CONTRACTS, shopDatabase, temporaryDirectory } from "./database.js";
 import { FRAMEWORKS } from "./frameworks.js";
+
+test("the hint names the version for a new field", async (t) => {
+  const directory = temporaryDirectory(t);
+  for (const [version, properties] of [{}, {}, { coupon: {} }].entries()) {
+    writeFileSync(join(directory, `a.b.v${version + 1}.schema.json`), JSON.stringify({ properties, additionalProperties: false }));
+  }
+
+  const outbox = new RecordingOutbox(directory);
+  await assert.rejects(outbox.append(null, "a.b", "a", { coupon: 1 }), { hint: /; version 3 accepts the payload/ });
+  await assert.rejects(outbox.append(null, "a.b", "a", { note: 1 }, { version: 3 }), { hint: /gained a field, add version 4 with/ });
+});
 
 test("finds the contracts in one subdirectory", async (t) => {
   const root = temporaryDirectory(t);

@@ -35,7 +35,7 @@ test("every error of another copy is an instance of the same classes", async (t)
   const theirs = errorClasses(await loadCopy(t));
 
   for (const type of theirs) {
-    const error = new type([], []);
+    const error = new type(Object.assign([], { seconds: 1 }), []);
     const expected = theirs.map((other) => Object.prototype.isPrototypeOf.call(other.prototype, error));
     assert.deepEqual(ours.map((other) => error instanceof other), expected, type.name);
   }

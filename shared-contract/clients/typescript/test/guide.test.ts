@@ -9,7 +9,7 @@ import pg from "pg";
 import postgres from "postgres";
 import { z } from "zod";
 import { EventType, fromWebhook, type Handlers, Inbox, on, Outbox } from "../src/countersign.js";
-import { prepareDatabase, RecordingOutbox, signedWebhook } from "../src/testing.js";
+import { prepareDatabase, RecordingOutbox, runHandlers, signedWebhook } from "../src/testing.js";
 import { CLIENT, ROOT, shopDatabase, temporaryDirectory } from "./database.js";
 
 function enterNewProject(t: TestContext): void {
@@ -56,8 +56,17 @@ test("the examples work after init", async (t) => {
   const pool = new pg.Pool({ connectionString: url });
   const { body } = signedWebhook("A".repeat(32), { contract: OrderPlaced, aggregateId: "order-1", payload: placed });
   await column("CREATE TABLE bills (id text, total numeric)");
-  await new Inbox("billing").handle(pool, fromWebhook(body), handlers).finally(() => pool.end());
-  assert.deepEqual(await column("SELECT total FROM bills"), ["19.90"]);
+  try {
+    await new Inbox("billing").handle(pool, fromWebhook(body), handlers);
+    assert.deepEqual(await column("SELECT total FROM bills"), ["19.90"]);
+
+    await sql.begin((tx) => prepareDatabase(tx, "messaging/contracts"));
+    await sql.begin((tx) => outbox.append(tx, OrderPlaced, "order-1", placed));
+    const applied = await runHandlers(pool, new Inbox("billing"), handlers);
+    assert.deepEqual(applied.map((event) => event.aggregateId), ["order-1"]);
+  } finally {
+    await pool.end();
+  }
 
   const recording = new RecordingOutbox("messaging/contracts");
   await recording.append(null, "shop.order.placed", "order-1", placed);
@@ -70,9 +79,9 @@ test("each snippet in the guide is short and comes from a test", () => {
   const tests = unindented(files.filter((file) => file.endsWith(".ts")).map((file) => readFileSync(file, "utf8")).join("\n"));
   // The first block only imports.
   const [, ...snippets] = readFileSync(join(ROOT, "docs/guides/nodejs.md"), "utf8").match(/(?<=```typescript\n)[^]*?(?=\n```)/g)!;
-  assert.equal(snippets.length, 16);
+  assert.equal(snippets.length, 18);
   for (const snippet of snippets) {
-    const limit = /processRecord\(|app\.post/.test(snippet) ? 30 : 10; // the consumer recipes are longer
+    const limit = snippet.includes("processRecord(") ? 30 : 10; // the Kafka recipe is longer
     assert.ok(snippet.split("\n").length <= limit && tests.includes(unindented(snippet)), snippet);
   }
 });

@@ -33,7 +33,7 @@ async function freePort(): Promise<string> {
 }
 
 async function withServer(cwd: string, url: string, use: (origin: string, errors: () => string) => Promise<void>): Promise<void> {
-  const env = { ...ENVIRONMENT, DATABASE_URL: url, HOSTNAME: "127.0.0.1", PORT: await freePort() };
+  const env = { ...ENVIRONMENT, DATABASE_URL: url, WEBHOOK_SECRET: SECRET, HOSTNAME: "127.0.0.1", PORT: await freePort() };
   const server = spawn(process.execPath, ["server.js"], { cwd, env, stdio: ["ignore", "ignore", "pipe"] });
   const exited = once(server, "exit");
   let errors = "";
@@ -70,8 +70,8 @@ for (const bundler of ["turbopack", "webpack"]) {
       assert.equal(await post("/orders", { body: "{}" }), 400);
       assert.deepEqual(await column("SELECT payload_version FROM countersign.outbox_event"), [2]);
 
-      assert.equal(await post("/events", webhook(1)), 204);
-      assert.equal(await post("/events", webhook(1)), 204);
+      assert.equal(await post("/events", webhook(1)), 200);
+      assert.equal(await post("/events", webhook(1)), 200);
       assert.equal(await post("/events", webhook(2)), 422);
       assert.deepEqual(await column("SELECT id FROM orders UNION ALL SELECT event_id FROM countersign.inbox_receipt"), ["effect", "e-1"]);
     }));

@@ -1,22 +1,33 @@
 /** The worker that app-bootstrap/tests/workers/README.md describes. Its argument is the kind of connection. */
 
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { createRequire } from "node:module";
+import { buffer } from "node:stream/consumers";
 import { setTimeout } from "node:timers/promises";
 import pg from "pg";
 import type postgres from "postgres";
-import { type Handle, Inbox, type ReceivedEvent } from "../src/countersign.js";
+import { type Handle, type Handlers, Inbox, Outbox, outsideTransaction, type ReceivedEvent, Reject, RetryLater } from "../src/countersign.js";
+import { runGuarded } from "../src/guard.js";
+import { runHandlers } from "../src/testing.js";
 import { transactionOf } from "../src/transactions.js";
 
 interface Payload {
   sql?: string;
   sleep?: number;
   block?: number;
+  cause?: string;
+  later?: number;
+  until?: number;
+  fail_attempts?: number;
   fail?: string;
 }
 
 class InnerCause extends Error {}
 
 const { DATABASE_URL: url = "", SUBSCRIPTION = "", CONTRACT = "", CONCURRENCY, POOL, IGNORE_PAYLOADS } = process.env;
+const { OUTSIDE_CONTRACT, STOP_SECONDS, CONTRACTS, OTEL, MODE, PORT, SECRET = "", SCHEDULED } = process.env;
+const outbox = new Outbox(CONTRACTS ?? import.meta.dirname);
 const max = Number(POOL);
 const pgPool = (): pg.Pool => new pg.Pool({ connectionString: url, max });
 const postgresJs3 = (): postgres.Sql => (createRequire(import.meta.url)("postgres-3") as typeof postgres)(url, { max });
@@ -61,32 +72,93 @@ const FAILURES: Record<string, () => unknown> = {
     revoke();
     return proxy;
   },
+  reject: () => new Reject("bounced secret"),
   exit: () => undefined,
   odd: () => Object.assign(Object.create(null) as object, { status: 503 }),
 };
 
-async function handle(tx: Handle, event: ReceivedEvent): Promise<void> {
-  const transaction = transactionOf(tx);
-  await transaction.query(`INSERT INTO effect (aggregate, sequence) VALUES ('${event.aggregateId}', ${event.sequence})`, []);
-  console.log(`started ${event.aggregateId}`);
+/** `tx` is undefined outside a transaction. */
+async function handle(tx: Handle | undefined, event: ReceivedEvent, signal?: AbortSignal): Promise<void> {
+  const { aggregateId, sequence, attempt, traceparent } = event;
+  const transaction = tx && transactionOf(tx);
+  await transaction?.query(`INSERT INTO effect (aggregate, sequence) VALUES ('${aggregateId}', ${sequence})`, []);
+  console.log(`started ${aggregateId}`);
+  console.log(`event ${aggregateId} attempt=${attempt ?? ""} trace=${traceparent ?? ""}`);
 
-  const { sql, sleep, block, fail } = (IGNORE_PAYLOADS ? {} : event.payload) as Payload;
+  const payload = (IGNORE_PAYLOADS ? {} : event.payload) as Payload;
+  const { sql, sleep, block, cause, later = 0, until = 0, fail } = payload;
   if (sql) {
-    await transaction.query(sql, []);
+    await transaction?.query(sql, []);
   }
   if (sleep) {
-    await setTimeout(sleep * 1000);
+    await setTimeout(sleep * 1000, undefined, { signal }).catch((error: unknown) => {
+      console.log(`cancelled ${aggregateId}`);
+      throw error;
+    });
   }
   if (block) {
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, block * 1000);
   }
-  if (fail) {
+  if (cause) {
+    await append(tx, CONTRACT, cause, event);
+  }
+
+  if (Date.now() / 1000 < until) {
+    throw new RetryLater({ seconds: later });
+  }
+  if (attempt && attempt <= (payload.fail_attempts ?? 0)) {
+    throw new Error("an early attempt");
+  }
+  if (fail === "ours") {
+    await append(tx, "no.such.contract", "a", event);
+  } else if (fail) {
     throw FAILURES[fail]!();
   }
+  console.log(`finished ${aggregateId}`);
+}
+
+async function append(tx: Handle | undefined, contract: string, aggregateId: string, causedBy: ReceivedEvent): Promise<void> {
+  const body = async (open: Handle): Promise<boolean> => Boolean(await outbox.append(open, contract, aggregateId, {}, { causedBy }));
+  await (tx ? body(tx) : runGuarded(database, body));
+}
+
+async function printSpans(): Promise<void> {
+  const [{ SpanKind }, { NodeTracerProvider }] = [await import("@opentelemetry/api"), await import("@opentelemetry/sdk-trace-node")];
+  new NodeTracerProvider({
+    spanProcessors: [{
+      onStart: () => undefined,
+      onEnd(span) {
+        const [{ traceId, spanId }, { attributes }] = [span.spanContext(), span];
+        const values = [traceId, spanId, span.parentSpanContext?.spanId, attributes["messaging.message.id"], attributes["error.type"]] as string[];
+        console.log(`span ${[span.name, SpanKind[span.kind].toLowerCase(), ...values].join("|")}`);
+      },
+      forceFlush: () => Promise.resolve(),
+      shutdown: () => Promise.resolve(),
+    }],
+  }).register();
 }
 
 const stop = new AbortController();
 process.once("SIGTERM", () => stop.abort());
-const database = await DATABASES[process.argv[2]!]!() as Handle;
-await new Inbox(SUBSCRIPTION).run(database, { [CONTRACT]: handle }, { concurrency: Number(CONCURRENCY), signal: stop.signal });
+await (OTEL && printSpans());
+
+const [database, inbox] = [await DATABASES[process.argv[2]!]!() as Handle, new Inbox(SUBSCRIPTION)];
+const handlers: Handlers<Handle> = {
+  ...(CONTRACT && { [CONTRACT]: handle }),
+  ...(OUTSIDE_CONTRACT && { [OUTSIDE_CONTRACT]: outsideTransaction((event, signal) => handle(undefined, event, signal)) }),
+};
+
+if (MODE === "webhook") {
+  createServer((request, response) => void buffer(request).then(async (body) => {
+    const { status, text } = await inbox.handleWebhook(SECRET, request.headers, body, database, handlers);
+    response.writeHead(status, { "content-type": "text/plain" }).end(text);
+  })).listen(Number(PORT), "127.0.0.1", () => console.log("listening"));
+  await once(stop.signal, "abort");
+} else if (MODE === "test") {
+  const applied = await runHandlers(database, inbox, handlers, { scheduled: Boolean(SCHEDULED) });
+  applied.forEach(({ aggregateId }) => console.log(`applied ${aggregateId}`));
+} else {
+  const stopSeconds = STOP_SECONDS ? Number(STOP_SECONDS) : undefined;
+  await inbox.run(database, handlers, { concurrency: Number(CONCURRENCY), stopSeconds, signal: stop.signal });
+}
 process.exit(); // closing a pool would wait for its silent connections

@@ -68,10 +68,24 @@ test("a worker outlives a failing pool, and gives back what it cannot start", as
   assert.deepEqual(await database.column("DELETE FROM countersign.inbox_consumption RETURNING event_id"), ["e"]);
 });
 
+test("a worker stops four seconds after its limit, even if the pool lends no connection", async (t) => {
+  const [pool, stop, now] = [new pg.Pool(), new AbortController(), performance.now.bind(performance)];
+  const connect = t.mock.method(pool, "connect", () => new Promise(() => undefined));
+  const result = inbox.run(pool, () => undefined, { signal: stop.signal, logger: { warn: () => undefined } });
+  await waitUntil(() => connect.mock.callCount() > 0);
+
+  // The worker's clock runs a hundred times faster, and its statement's own timer does not.
+  const stoppedAt = now();
+  t.mock.method(performance, "now", () => stoppedAt + 100 * (now() - stoppedAt));
+  stop.abort();
+  await result;
+  assert.ok(now() - stoppedAt > 290 && now() - stoppedAt < 8000);
+});
+
 test("a failure has a bounded chain of causes, each with a share of the text", () => {
   const refused = new AggregateError([{ code: "40001", message: "conflict" }, { status: 503 }], "y".repeat(9000));
-  const { text, types, state } = new Failure(new TypeError("x".repeat(9000), { cause: refused }));
-  assert.deepEqual([text.length, types, state],
+  const { text, summary, state } = new Failure(new TypeError("x".repeat(9000), { cause: refused }));
+  assert.deepEqual([text.length, summary, state],
     [512, "TypeError, caused by AggregateError, caused by Object, caused by Object (SQLSTATE 40001)", "40001"]);
   assert.match(text, /y; caused by Object: conflict; caused by \{ status: 503 \}$/);
 
@@ -85,4 +99,5 @@ test("a worker rejects wrong arguments", async () => {
   await assert.rejects(inbox.run(new pg.Client(database.url), handlers, { signal: AbortSignal.abort() }), /needs a pool/);
   await assert.rejects(inbox.run({}, handlers, { signal }), /expected a pool/);
   await assert.rejects(inbox.run(new pg.Pool(), handlers, { concurrency: 0, signal }), RangeError);
+  await assert.rejects(inbox.run(new pg.Pool(), handlers, { stopSeconds: NaN, signal }), RangeError);
 });

@@ -5,7 +5,7 @@ import { describe, test, type TestContext } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import pg from "pg";
 import { z } from "zod";
-import { EventType, type Handle, type Handler, type Handlers, Inbox, on } from "../src/countersign.js";
+import { EventType, type Handle, type Handler, type Handlers, Inbox, on, outsideTransaction, Reject, RetryLater, type RunOptions } from "../src/countersign.js";
 import { signedWebhook } from "../src/testing.js";
 import { transactionOf } from "../src/transactions.js";
 import { type Database, waitUntil } from "./database.js";
@@ -17,6 +17,9 @@ export const Placed = new EventType("shop.order.placed", z.object({ sql: z.strin
 const ORDERS = "SELECT id FROM orders ORDER BY id";
 const INBOX_ROWS = "SELECT event_id FROM countersign.inbox_consumption ORDER BY event_id";
 const FAILURES = "SELECT is_permanent || ' ' || excerpt FROM countersign.inbox_request WHERE is_permanent IS NOT NULL ORDER BY event_id";
+/** Each failed request's event, with its delay or with its kind and text. */
+export const OUTCOMES = `SELECT event_id || ' ' || coalesce(postponed_for::text, CASE WHEN is_final THEN 'rejected ' ELSE 'failed ' END || excerpt)
+  FROM countersign.inbox_request JOIN countersign.inbox_claim USING (token) WHERE is_permanent IS NOT NULL ORDER BY event_id`;
 const CUT_BLOCKED = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
 
 type Connection = Pick<Framework, "pool" | "close"> & Partial<Pick<Framework, "transaction">>;
@@ -27,7 +30,8 @@ export function offerRequest(
   const body = `$body$${signedWebhook("A".repeat(32), { contract, version, eventId, aggregateId: "a", payload }).body}$body$`;
   return column(`INSERT INTO countersign.inbox_request
       (consumer_id, effect_generation, tenant_scope, event_id, contract_id, envelope_sha256, headers, body, time_limit, expires_at)
-    VALUES ('billing', 0, 'system', '${eventId}', '${contract}', sha256(''), '{}', convert_to(${body}, 'UTF8'), '${seconds} s', now() + '1 h')`);
+    VALUES ('billing', 0, 'system', '${eventId}', '${contract}', sha256(''), '{"countersign-attempt": "2"}',
+      convert_to(${body}, 'UTF8'), '${seconds} s', now() + '1 h')`);
 }
 
 export function testWorker(name: string, { url, column }: Database, connect: (url: string) => Connection): void {
@@ -38,7 +42,7 @@ export function testWorker(name: string, { url, column }: Database, connect: (ur
     assert.deepEqual([await column(ORDERS), await column(INBOX_ROWS)], [ids, ids]);
   }
 
-  async function start(t: TestContext, concurrency = 4, single?: Handler<Handle>) {
+  async function start(t: TestContext, concurrency = 4, single?: Handler<Handle>, more: RunOptions = {}) {
     const framework = connect(url);
     await framework.transaction?.(() => Promise.resolve()); // TypeORM connects first
     const [started, ended, warnings, stop] = [[] as string[], [] as string[], [] as string[], new AbortController()];
@@ -59,7 +63,7 @@ export function testWorker(name: string, { url, column }: Database, connect: (ur
         throw new Error(payload.error);
       }
     })];
-    const options = { concurrency, signal: stop.signal, logger: { warn: (message: string) => warnings.push(message) } };
+    const options = { concurrency, signal: stop.signal, logger: { warn: (message: string) => warnings.push(message) }, ...more };
     const result = new Inbox("billing").run(framework.pool as Handle, single ?? handlers, options);
 
     t.after(async () => {
@@ -110,8 +114,30 @@ export function testWorker(name: string, { url, column }: Database, connect: (ur
       await waitUntil(async () => (await column(FAILURES)).length + (await column(INBOX_ROWS)).length === cases.length);
       assert.deepEqual([await column(ORDERS), await column(INBOX_ROWS)], [[], []]);
       (await column(FAILURES)).forEach((failure, number) => assert.match(String(failure), cases[number]![2]));
-      assert.match(log(), /event "e-0" failed with Error/);
-      assert.doesNotMatch(log(), /hunter2|recording its failure/);
+      assert.match(log(), /billing: event "e-0" \(shop.order.placed, attempt 2\) failed with Error\n/);
+      assert.match(log(), /"e-3" .* failed with MissingHandler: no handler for version 2/);
+      assert.doesNotMatch(log(), /hunter2|recording its outcome/);
+    });
+
+    test("rolls back a handler that postpones or rejects its event", async (t) => {
+      await offer("later");
+      await offer("never");
+      const { log } = await start(t, 1, async (tx, { id }) => {
+        await transactionOf(tx).query(`INSERT INTO orders VALUES ('${id}', 1)`, []);
+        throw new Error("wrapped", { cause: id === "later" ? new RetryLater({ seconds: 90 }) : new Reject("hunter2") });
+      });
+
+      await waitUntil(async () => (await column(OUTCOMES)).length === 2);
+      assert.deepEqual([await column(OUTCOMES), await column(ORDERS)], [["later 00:01:30", "never rejected Error: wrapped; caused by Reject: hunter2"], []]);
+      assert.doesNotMatch(log(), /hunter2|later/);
+    });
+
+    test("records an event after its handler outside a transaction", async (t) => {
+      const attempts: unknown[] = [];
+      await offer("e");
+      await start(t, 1, outsideTransaction(({ attempt }) => attempts.push(attempt)));
+      await waitUntil(async () => (await column(INBOX_ROWS)).length > 0);
+      assert.deepEqual(attempts, [2]);
     });
 
     test("reads a body that is too large for the claim", async (t) => {
@@ -169,6 +195,26 @@ export function testWorker(name: string, { url, column }: Database, connect: (ur
       await result;
       assert.deepEqual(await column(INBOX_ROWS), ["slow"]);
     });
+
+    for (const [activity, statement] of [["waits", "SELECT 1 AS id"], ["queries", "SELECT pg_sleep(60)::text AS id"]] as const) {
+      test(`cancels a handler that ${activity} at the limit of its stop, and gives its claim back`, async (t) => {
+        const { promise: started, resolve } = Promise.withResolvers<AbortSignal | undefined>();
+        await offer("slow");
+        const { stop, result } = await start(t, 1, async (tx, _, signal) => {
+          await transactionOf(tx).query("INSERT INTO orders VALUES ('slow', 1)", []);
+          resolve(signal);
+          await transactionOf(tx).query(statement, []);
+          await new Promise(() => undefined);
+        }, { stopSeconds: 0.1 });
+
+        const signal = await started;
+        stop.abort();
+        await result;
+        assert.equal(signal?.aborted, true);
+        assert.deepEqual(await column("SELECT is_claimed FROM countersign.inbox_request"), [false]);
+        await column("SET lock_timeout = '20s'; INSERT INTO orders VALUES ('slow', 2); RESET lock_timeout"); // the handler's row is gone
+      });
+    }
 
     test("recovers from a lost connection", async (t) => {
       await offer("cut", { sql: "SELECT pg_terminate_backend(pg_backend_pid())" });

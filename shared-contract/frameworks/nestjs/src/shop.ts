@@ -1,11 +1,10 @@
 /** The parts of the application that do not depend on its transaction library. */
 
-import { Controller, HttpCode, HttpException, Param, Post, type Provider, type RawBodyRequest, Req, type Type } from "@nestjs/common";
+import { Controller, HttpCode, Param, Post, type Provider, type RawBodyRequest, Req, Res, type Type } from "@nestjs/common";
 import { NestFactory } from "@nestjs/core";
 import type { NestExpressApplication } from "@nestjs/platform-express";
-import { fromWebhook, Inbox, isPermanentFailure, Outbox, type ReceivedEvent, sqlstate } from "countersign";
-import type { Request } from "express";
-import { Webhook, WebhookVerificationError } from "standardwebhooks";
+import { Inbox, Outbox, type ReceivedEvent } from "countersign";
+import type { Request, Response } from "express";
 import { Column, type DataSourceOptions, Entity, PrimaryColumn, PrimaryGeneratedColumn } from "typeorm";
 
 const SECRET = process.env["WEBHOOK_SECRET"]!;
@@ -57,7 +56,7 @@ export const MESSAGING: Provider[] = [
 
 @Controller()
 export class ShopController {
-  constructor(private readonly shop: Shop) {}
+  constructor(private readonly shop: Shop, private readonly inbox: Inbox) {}
 
   @Post("orders/:id")
   @HttpCode(204)
@@ -66,17 +65,9 @@ export class ShopController {
   }
 
   @Post("events")
-  @HttpCode(204)
-  async receive(@Req() request: RawBodyRequest<Request>): Promise<void> {
-    try {
-      const body = request.rawBody!;
-      new Webhook(SECRET).verify(body, request.headers as Record<string, string>);
-      await this.shop.apply(fromWebhook(body));
-    } catch (error) {
-      console.warn(`cannot apply ${request.get("webhook-id")}: ${sqlstate(error) ?? String(error)}`);
-      const status = error instanceof WebhookVerificationError ? 401 : isPermanentFailure(error) ? 422 : 500;
-      throw new HttpException("the event was not applied", status);
-    }
+  async receive(@Req() request: RawBodyRequest<Request>, @Res() response: Response): Promise<void> {
+    const { status, text } = await this.inbox.receiveWebhook(SECRET, request.headers, request.rawBody, (event) => this.shop.apply(event));
+    response.status(status).type("text").send(text);
   }
 }
 

@@ -49,6 +49,8 @@ export async function shopDatabase(): Promise<Database> {
   await database.column(`
     SELECT countersign.publish_destination('shop-events', 'shop-events', 1, 1000000);
     SELECT countersign.publish_contract('shop.order.placed', 2, 'shop-events', 'order', true, '7 days', 'internal', $json$${schema}$json$);
+    -- No serve renews the offer of a request that a worker has given back.
+    ALTER TABLE countersign.inbox_request ALTER expires_at SET DEFAULT now() + interval '1 hour';
     CREATE TABLE orders (id text PRIMARY KEY, total integer NOT NULL)`);
   return database;
 }

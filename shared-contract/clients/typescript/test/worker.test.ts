@@ -17,18 +17,20 @@ testWorker("a pool of pg with one connection", database, (connectionString) => {
   return { pool, close: () => pool.end() };
 });
 
-test("a worker survives the loss of an idle connection", async () => {
+test("a worker survives the loss of an idle connection", async (t) => {
   const pool = new pg.Pool({ connectionString: database.url, application_name: "idle" });
   const [stop, warnings] = [new AbortController(), [] as string[]];
   const result = inbox.run(pool, handlers, { signal: stop.signal, logger: { warn: (message) => warnings.push(message) } });
+  t.after(() => {
+    pool.on("error", () => undefined);
+    stop.abort();
+    return result.finally(() => pool.end());
+  });
 
   await waitUntil(async () => {
     await database.column("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'idle'");
     return warnings.some((message) => message.includes("lost an idle connection"));
   });
-  pool.on("error", () => undefined);
-  stop.abort();
-  await result.finally(() => pool.end());
 });
 
 test("a worker rejects with the remedy for a missing role, and for a schema that is missing for a minute", async (t) => {
@@ -63,7 +65,8 @@ test("a worker outlives a failing pool, and gives back what it cannot start", as
   });
 
   await offerRequest(database, "e", {}, { seconds: 4 });
-  await inbox.run(pool, () => stop.abort(), { concurrency: 1, signal: stop.signal, logger: { warn: () => undefined } }).finally(() => pool.end());
+  const signal = AbortSignal.any([stop.signal, AbortSignal.timeout(60_000)]);
+  await inbox.run(pool, () => stop.abort(), { concurrency: 1, signal, logger: { warn: () => undefined } }).finally(() => pool.end());
   assert.ok(tokens.size >= 3);
   assert.deepEqual(await database.column("DELETE FROM countersign.inbox_consumption RETURNING event_id"), ["e"]);
 });

@@ -6,7 +6,7 @@ use super::process::{ProcessClock, ProcessTimer};
 use super::webhook::Receiver;
 use crate::config::{Profile, Subscription, WebhookSettings};
 use application_core::inbox::consume::Observer;
-use application_core::inbox::ports::Consumer;
+use application_core::inbox::ports::{AttemptInfo, Consumer, FailedAttempt, Received, Webhook};
 use application_core::inbox::workers::WorkerDelivery;
 use library_consumer::member::Member;
 use outbound_persistence_postgres::PostgresInbox;
@@ -41,11 +41,13 @@ impl Members {
         let max_stored = PostgresInbox::MOST_STORED;
         let inbox = match receiver {
             Receiver::Webhook(webhook) => {
+                let webhook = Arc::new(TimedWebhook { webhook, observer: observer.clone() });
                 inboxes.webhook_inbox(consumer.clone(), webhook, max_stored)
             }
             Receiver::Workers(workers) => {
                 let (clock, timer) = (Arc::new(ProcessClock::start()), Arc::new(ProcessTimer));
-                let workers = WorkerDelivery::new(workers, timeout, clock, timer);
+                let workers = WorkerDelivery::new(workers, timeout, clock, timer)
+                    .observed_by(observer.clone());
                 inboxes.worker_inbox(consumer.clone(), workers, max_stored)
             }
         };
@@ -62,5 +64,21 @@ impl Members {
         member.reads_foreign_topic = subscription.is_external;
         member.start = subscription.start.clone();
         member
+    }
+}
+
+/// Reports how long each request has taken.
+struct TimedWebhook {
+    webhook: Arc<dyn Webhook>,
+    observer: Arc<dyn Observer>,
+}
+
+#[async_trait::async_trait]
+impl Webhook for TimedWebhook {
+    async fn send(&self, event: &Received, info: AttemptInfo) -> Result<(), FailedAttempt> {
+        let started = tokio::time::Instant::now();
+        let result = self.webhook.send(event, info).await;
+        self.observer.handler_ran(started.elapsed());
+        result
     }
 }

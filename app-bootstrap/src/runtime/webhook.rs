@@ -3,7 +3,7 @@
 
 use crate::config::{Delivery, Profile, Secret, Subscription, keys};
 use anyhow::Context as _;
-use application_core::inbox::ports::{Received, Webhook, WorkerRequest, Workers};
+use application_core::inbox::ports::{AttemptInfo, Received, Webhook, WorkerRequest, Workers};
 use application_core::relay::ports::PublishedContract;
 use outbound_kafka_connect::ConnectClient;
 use outbound_webhook_http::{HttpWebhook, worker_request};
@@ -35,8 +35,8 @@ impl Workers for WorkersOf {
         &self.0.contracts
     }
 
-    fn request(&self, event: &Received) -> WorkerRequest {
-        worker_request(event, &self.0.destination, &self.0.forwarded_headers)
+    fn request(&self, event: &Received, info: AttemptInfo) -> WorkerRequest {
+        worker_request(event, info, &self.0.destination, &self.0.forwarded_headers)
     }
 
     fn applied(&self, _: &Received) {}

@@ -106,6 +106,20 @@ pub(crate) fn checkout(commit: &str, test: &str) -> PathBuf {
     tree
 }
 
+/// Builds the release with its own dependencies, unless a binary is given.
+pub(crate) fn released_binary() -> PathBuf {
+    if let Some(binary) = std::env::var_os("COUNTERSIGN_TEST_RELEASED_BINARY") {
+        return binary.into();
+    }
+
+    let _building =
+        testkit::lock(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("released-binary.lock"));
+    let tree = checkout(&last_release(), "binary");
+    let target = tree.with_file_name("target");
+    run(cargo(&tree).args(["build", "--locked", "--target-dir"]).arg(&target));
+    target.join("debug/countersign")
+}
+
 /// The working tree's files that match a Git pathspec, relative to the workspace.
 pub(crate) fn current_files(pathspec: &str) -> Vec<String> {
     let listed =

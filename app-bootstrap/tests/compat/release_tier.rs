@@ -3,9 +3,9 @@
 
 use crate::app::{TestApp, eventually};
 use crate::postgres::{column, execute, wait_for_sql_value};
-use crate::release::{cargo, checkout, last_release, run};
+use crate::release::{released_binary, run};
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command};
 
 /// One test per language, which runs the release's client suite with a function of `clients`.
@@ -124,16 +124,4 @@ fn released(binary: &Path, app: &TestApp) -> Command {
     let mut command = Command::new(binary);
     command.current_dir(app.path()).env("DATABASE_URL", &app.url);
     command
-}
-
-/// Builds the release with its own dependencies, unless a binary is given.
-fn released_binary() -> PathBuf {
-    if let Some(binary) = std::env::var_os("COUNTERSIGN_TEST_RELEASED_BINARY") {
-        return binary.into();
-    }
-
-    let tree = checkout(&last_release(), "binary");
-    let target = tree.with_file_name("target");
-    run(cargo(&tree).args(["build", "--locked", "--target-dir"]).arg(&target));
-    target.join("debug/countersign")
 }

@@ -2,12 +2,20 @@
 #![cfg(feature = "qualification")]
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod decisions;
 mod errors;
+mod observing;
+mod outside;
 mod program;
+mod receiving;
 mod recovery;
+#[expect(dead_code, reason = "only the last release's binary is needed here")]
+#[path = "../compat/release.rs"]
+mod release;
 mod setup;
 mod shop;
 mod sizing;
+mod stopping;
 
 /// One test for each row, which runs it with the kinds of connection that `$kinds` selects.
 macro_rules! rows {
@@ -34,6 +42,13 @@ macro_rules! common_rows {
             recovery::ends_a_frozen_transaction_despite_the_roles_own_limit,
             recovery::a_busy_worker_is_not_missing,
             sizing::causes_no_serialization_failure,
+            outside::two_hundred_handlers_wait_without_a_connection,
+            decisions::postpones_only_its_aggregate_across_a_restart,
+            decisions::reports_an_event_that_is_postponed_beyond_the_schedule,
+            decisions::holds_rejected_events_after_one_run,
+            decisions::pages_for_widespread_rejections,
+            observing::numbers_the_attempts,
+            observing::exports_the_handlers_times_and_the_open_requests,
         );
     };
 }
@@ -51,6 +66,18 @@ macro_rules! library_rows {
             setup::ends_at_once_without_its_role,
             sizing::works_with_a_small_pool,
             sizing::claims_no_more_than_blocking_handlers_can_finish,
+            outside::keeps_a_claim_while_transactions_have_the_whole_pool,
+            outside::runs_again_after_a_kill,
+            stopping::gives_a_transactions_claim_back_at_the_limit,
+            stopping::gives_an_outside_claim_back_once_its_handler_has_ended,
+            stopping::cancels_a_handler_at_its_deadline,
+            observing::continues_the_events_trace,
+            observing::logs_what_failed,
+        );
+        rows!($language, first_kind:
+            receiving::answers_a_subscriptions_webhooks,
+            receiving::refuses_a_record_that_is_older_than_its_receipts,
+            receiving::runs_a_tests_events_without_serve,
         );
     };
 }
@@ -61,9 +88,19 @@ macro_rules! libraries {
             rows!(stringify!($language), first_kind: errors::survives_and_reports_every_kind_of_error);
         })+
 
+        mod sql {
+            rows!("sql", first_kind: decisions::holds_rejected_events_after_one_run);
+        }
+
         mod release_tier {
             mod sql {
                 common_rows!("sql");
+            }
+            /// These build the last release.
+            mod last_release {
+                $(mod $language {
+                    rows!(stringify!($language), first_kind: decisions::an_older_serve_sees_ordinary_failures);
+                })+
             }
             $(mod $language {
                 common_rows!(stringify!($language));

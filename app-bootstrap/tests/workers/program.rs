@@ -7,6 +7,10 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 use testkit::wait::{eventually, within};
 
+/// The settings for a worker whose only handler runs outside a transaction.
+pub(crate) const OUTSIDE: [(&str, &str); 2] =
+    [("CONTRACT", ""), ("OUTSIDE_CONTRACT", crate::shop::CONTRACT)];
+
 /// The worker of one language, with one kind of connection.
 #[derive(Debug)]
 pub(crate) struct Program {
@@ -52,6 +56,11 @@ impl Program {
         kinds.lines().map(|kind| Self { language, kind: kind.to_owned() }).collect()
     }
 
+    /// Whether the library can end a handler's wait. Python cannot interrupt a thread.
+    pub(crate) fn can_cancel(&self) -> bool {
+        self.language != "python" || self.kind.contains("async")
+    }
+
     /// Starts a worker for the subscription `billing`. `variables` replace the default settings.
     pub(crate) fn start(&self, url: &str, variables: &[(&str, &str)]) -> Worker {
         let defaults = [
@@ -78,6 +87,18 @@ fn launcher(language: &str) -> PathBuf {
 impl Worker {
     pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.log.path()).unwrap()).into_owned()
+    }
+
+    /// How often the log has this text.
+    pub(crate) fn count(&self, text: &str) -> usize {
+        self.log().matches(text).count()
+    }
+
+    /// The attempt number that each run of an aggregate's handler has seen.
+    pub(crate) fn attempts_of(&self, aggregate: &str) -> Vec<String> {
+        let (log, prefix) = (self.log(), format!("event {aggregate} attempt="));
+        let numbers = log.lines().filter_map(|line| line.split_once(&prefix)?.1.split(' ').next());
+        numbers.map(str::to_owned).collect()
     }
 
     pub(crate) async fn logged(&self, text: &str) {

@@ -2,11 +2,12 @@
 
 use serde_json::Value;
 use std::fs;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use testkit::postgres;
 use testkit::server::Server;
 use testkit::service::app::{Serving, TestApp};
-use testkit::service::billing::{await_row_count, query_column, run_audited};
+use testkit::service::billing::{query_column, run_audited};
 use testkit::wait::{eventually, within};
 
 /// Its payloads are objects of strings and numbers.
@@ -45,22 +46,37 @@ impl Shop {
         );
         app.edit("[destinations.shop-events]", &subscription);
 
-        let contract = app.path().join(format!("messaging/contracts/{CONTRACT}.v1"));
+        postgres::execute(&app.url, EFFECTS).await;
+        let shop = Self { serving: None, app };
+        shop.write_contract(CONTRACT);
+        shop
+    }
+
+    /// The directory of the contracts.
+    pub(crate) fn contracts(&self) -> PathBuf {
+        self.app.path().join("messaging/contracts")
+    }
+
+    pub(crate) fn write_contract(&self, name: &str) {
+        let contract = self.contracts().join(format!("{name}.v1"));
         let schema = r#"{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object",
                          "additionalProperties": {"type": ["string", "number"]}}"#;
         fs::write(contract.with_added_extension("schema.json"), schema).unwrap();
         let terms = "destination = 'shop-events'\naggregate = 'order'";
         fs::write(contract.with_added_extension("toml"), terms).unwrap();
-
-        postgres::execute(&app.url, EFFECTS).await;
-        Self { serving: None, app }
     }
 
     pub(crate) async fn opened(mut self) -> Self {
         self.app.prepare();
         self.serving = Some(self.app.serve_fast());
-        await_row_count(&self.app, "inbox_partition", 1).await;
+        let has_started = "SELECT consumer_id FROM countersign.inbox_partition";
+        eventually("the subscription runs", async || self.column(has_started).await.pop()).await;
         self
+    }
+
+    pub(crate) async fn restart(&mut self) {
+        assert_eq!(self.serving.take().unwrap().stop().await, Some(0));
+        self.serving = Some(self.app.serve_fast());
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -105,6 +121,11 @@ impl Shop {
 
     pub(crate) async fn effects(&self) -> usize {
         self.column("SELECT aggregate FROM effect").await.len()
+    }
+
+    /// The database's time in Unix seconds.
+    pub(crate) async fn now(&self) -> u64 {
+        self.column("SELECT extract(epoch FROM now())::bigint::text").await[0].parse().unwrap()
     }
 
     /// Waits until an aggregate's event has failed, and returns what an operator reads about that.

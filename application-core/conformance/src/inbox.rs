@@ -17,7 +17,7 @@ use crate::time::Time;
 use application_core::inbox::ports::Decisions;
 use application_core::inbox::ports::FailedAttempt;
 use application_core::inbox::ports::{
-    ApplyError, Consumer, HoldOutcome, Inbox, Later, Received, Record,
+    ApplyError, AttemptInfo, Consumer, HoldOutcome, Inbox, Later, Received, Record,
 };
 use application_core::operator::ports::{HeldRecord, Hold, Refusal, ResumeRequest};
 use application_core::store::StoreError;
@@ -66,8 +66,10 @@ struct Stored {
     arrival: usize,
     /// When the record was first stored.
     since: DatabaseInstant,
-    /// Its attempts and backoff, if it failed under a retry schedule.
+    /// Its attempts, if it failed under a retry schedule.
     failures: Option<retries::Failures>,
+    /// The end of its backoff or postponement.
+    retry_at: Option<DatabaseInstant>,
 }
 
 impl Stored {
@@ -194,6 +196,7 @@ impl FakeInbox {
             released: false,
             version: 0,
             failures: None,
+            retry_at: None,
             arrival,
             since: self.tables.now(),
         });
@@ -344,7 +347,11 @@ impl Inbox for FakeInbox {
         Ok(u64::try_from(purged).expect("a count"))
     }
 
-    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+    async fn attempt(
+        &self,
+        event: &Arc<Received>,
+        _: AttemptInfo,
+    ) -> Result<Answer, FailedAttempt> {
         Ok(self.apply(std::slice::from_ref(event)).await?[0])
     }
 
@@ -415,9 +422,7 @@ impl FakeInboxes {
         let failure = held.failure.clone().ok_or(Refusal::NotHeld)?;
         held.released = true;
         held.version += 1;
-        if let Some(failures) = &mut held.failures {
-            failures.restart(self.now());
-        }
+        held.restart();
 
         let record = held.record.clone();
         if skips {

@@ -37,6 +37,11 @@ pub struct SubscriptionHealth {
     #[serde(default)]
     keys_held: u64,
     longest_retry_seconds: u64,
+    /// The records that handlers have postponed for longer than the whole retry schedule.
+    #[serde(default)]
+    postponed_too_long: u64,
+    #[serde(default)]
+    rejections: Rejections,
     /// The recently stored records of the failing keys.
     recent_failing: u64,
     /// The recently applied records, counted only until it exceeds three times `recent_failing`.
@@ -48,6 +53,15 @@ pub struct SubscriptionHealth {
     #[serde(default)]
     pub(super) unread: Vec<UnreadRange>,
     incidents: Vec<Incident>,
+}
+
+/// The events of the last 15 minutes.
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+struct Rejections {
+    /// Those that were dead-lettered because their handlers gave them up.
+    rejected: u64,
+    /// Those that were applied, counted only until they exceed three times as many.
+    applied: u64,
 }
 
 /// The offsets of a partition that a subscription has not finished.
@@ -117,6 +131,15 @@ impl SubscriptionHealth {
             return None;
         }
 
+        let Rejections { rejected, applied } = self.rejections;
+        if rejected >= MANY_KEYS && rejected * APPLIED_PER_STUCK_RECORD >= applied {
+            let text = format!(
+                "handlers have rejected {rejected} events in 15 minutes, while {applied} were applied. \
+                 They are in the dead-letter topic, so fix the cause and then replay it"
+            );
+            return Some((code::SUBSCRIPTION_FAILING, text));
+        }
+
         let is_widespread = self.recent_failing > 0
             && self.recent_failing * APPLIED_PER_STUCK_RECORD >= self.recent_applied;
         let (code, fact) = if self.keys_failing_15m >= MANY_KEYS && is_widespread {
@@ -130,6 +153,12 @@ impl SubscriptionHealth {
             (code::DELIVERY_RETRIED, format!("{keys} keys have been failing for over 5 minutes"))
         } else if self.longest_retry_seconds >= LONG_RETRY_SECONDS {
             (code::DELIVERY_RETRIED, "a record has been retried for over an hour".to_owned())
+        } else if self.postponed_too_long > 0 {
+            let fact = format!(
+                "records that handlers have postponed for longer than the whole retry schedule: {}",
+                self.postponed_too_long
+            );
+            (code::DELIVERY_RETRIED, fact)
         } else {
             return None;
         };

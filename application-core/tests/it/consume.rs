@@ -8,7 +8,9 @@ use application_core::inbox::consume::DeadLetters;
 use application_core::inbox::consume::{Consume, Observation, Observer, Reading, Source};
 use application_core::inbox::ports::Decisions;
 use application_core::inbox::ports::FailedAttempt;
-use application_core::inbox::ports::{ApplyError, HoldOutcome, Inbox, Received, Record};
+use application_core::inbox::ports::{
+    ApplyError, AttemptInfo, HoldOutcome, Inbox, Received, Record,
+};
 use application_core::store::StoreError;
 use async_trait::async_trait;
 use conformance::suite::inbox::event;
@@ -30,7 +32,7 @@ mock! {
         async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError>;
         async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError>;
         async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError>;
-        async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt>;
+        async fn attempt(&self, event: &Arc<Received>, info: AttemptInfo) -> Result<Answer, FailedAttempt>;
         async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError>;
         async fn decisions(&self, topic: &str, partition: i32) -> Result<Decisions, StoreError>;
         async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError>;

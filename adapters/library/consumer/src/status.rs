@@ -8,8 +8,8 @@ use crate::log::{Log, report};
 use crate::sync::lock;
 use crate::topic_status::TopicStatus;
 use application_core::inbox::consume::{Observation, Observer};
-use application_core::inbox::ports::Record;
 use application_core::inbox::ports::{OPEN_TRANSACTION, Stall, StallKind};
+use application_core::inbox::ports::{Record, Response};
 use domain_core::identity::EventId;
 use domain_core::inbox::{Answer, Trouble};
 use domain_core::severity::code;
@@ -414,7 +414,7 @@ impl Observer for ConsumerStatus {
         self.report_retry(record.partition, event_id(record), failure);
     }
 
-    fn attempt_failed(&self) {
+    fn attempt_failed(&self, _: Option<&Response>) {
         lock(&self.deliveries).add(Instant::now(), 0, 1);
     }
 

@@ -1,7 +1,7 @@
 -- Sets up an application's test database, so that its tests can append and receive without the binary.
 --
 -- Entry points, and their callers:
--- - `prepare_test_database`: the test helpers of the client libraries.
+-- - `prepare_test_database` and `next_test_event`: the test helpers of the client libraries.
 --
 -- Terms:
 -- - A contract is a versioned event type with a schema, and belongs to a destination.
@@ -97,4 +97,38 @@ BEGIN
         published := published + 1;
     END LOOP;
     RETURN published;
+END $$;
+
+-- Returns the oldest event of these contracts, or with '*' of any, for which a consumer has no receipt, as a worker
+-- would get it. When none is left, it moves scheduled events into the outbox in their order: the due ones, or with
+-- `scheduled` all. Returns no row at the end.
+CREATE OR REPLACE FUNCTION next_test_event(consumer text, contracts text[], scheduled boolean)
+    RETURNS TABLE (headers text, body bytea) LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+DECLARE
+    next_id text;
+BEGIN
+    IF obj_description('inbox_receipt'::regclass, 'pg_class') IS DISTINCT FROM 'test database' THEN
+        RAISE EXCEPTION 'database % is not marked as a test database, so no handler was run; check the URL, and '
+                        'prepare the database with the test helper of your library first', current_database()
+            USING ERRCODE = 'CS001';
+    END IF;
+
+    LOOP
+        RETURN QUERY
+        SELECT json_strip_nulls(json_build_object('webhook-id', e.event_id, 'countersign-attempt', '1',
+                                                  'traceparent', e.traceparent, 'tracestate', e.tracestate))::text,
+               e.envelope_bytes
+          FROM outbox_event e
+         WHERE filter_accepts(contracts, e.contract_id)
+           AND NOT EXISTS (SELECT FROM inbox_receipt r WHERE (r.consumer_id, r.event_id) = (consumer, e.event_id))
+         ORDER BY e.position LIMIT 1;
+        EXIT WHEN FOUND;
+
+        SELECT event_id INTO next_id FROM outbox_scheduled
+         WHERE isfinite(attempt_at) AND (scheduled OR due_at <= clock_timestamp())
+         ORDER BY due_at, number LIMIT 1 FOR UPDATE;
+        EXIT WHEN NOT FOUND;
+        PERFORM move_scheduled(ARRAY[next_id]);
+    END LOOP;
 END $$;

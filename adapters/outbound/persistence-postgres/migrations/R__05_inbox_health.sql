@@ -3,7 +3,7 @@
 -- Entry points, and their callers:
 -- - `subscription_health`: the status, and the relay's subscription check.
 -- - `inbox_failed_record`: the lists of the operator API.
--- - `note_incident` and `save_initial_ends`: a member.
+-- - `note_incident`, `note_rejection` and `save_initial_ends`: a member.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
@@ -12,6 +12,7 @@
 --     after an operator has `released` it for a retry. `held_by_operator` means that an operator stopped its retries.
 --   - `is_retrying`: it is not held, and has a next attempt at `retry_at`.
 --   - `is_scheduled`: it is in backoff, because it is retrying, or was released and has failed again.
+--   - `is_postponed`: it is scheduled because its handler asked for that, which is no failure.
 --   - Any other record is blocked behind an earlier one with the same key (`scope`).
 -- - `effect_generation` is 0 for normal delivery, and higher for a replay that applies events again.
 -- - The receiver is the endpoint or handler that gets the records. A worker is a service's process that runs the
@@ -24,9 +25,11 @@
 -- Alerts, which `application_core::health::SubscriptionHealth` derives from `subscription_health`:
 -- - SUBSCRIPTION_PAUSED: an operator has paused the subscription. This replaces the next two.
 -- - SUBSCRIPTION_FAILING: at least 10 keys have been failing for 15 minutes (`keys_failing_15m`), and the failure is
---   widespread: `recent_failing` is above 0 and at least a third of `recent_applied`.
+--   widespread: `recent_failing` is above 0 and at least a third of `recent_applied`. Or handlers have rejected
+--   at least 10 events into the dead-letter topic in 15 minutes, and a third as many as were applied (`rejections`).
 -- - DELIVERY_RETRIED, otherwise: at least 10 failing keys are in backoff and have been failing for 5 minutes
---   (`keys_failing_5m`), or one record has been retried for an hour (`longest_retry_seconds`).
+--   (`keys_failing_5m`), or one record has been retried for an hour (`longest_retry_seconds`), or is postponed for
+--   longer than the whole retry schedule (`postponed_too_long`).
 -- - Each current incident, under its own code: DEAD_LETTER, INBOX_KEEPS_ALL, NOTHING_MATCHED, PAUSE_NEARS_RETENTION,
 --   SLOW_KEY and WORKER_MISSING. See `is_current_incident` for how long they last.
 -- SUBSCRIPTION_FAILING and DELIVERY_RETRIED need a member that has reported in the last minute. Any stall suppresses
@@ -34,8 +37,8 @@
 SET LOCAL search_path = countersign, pg_temp;
 
 -- Lists the held and retrying records, without payloads and response bodies. `came` is the order of arrival.
--- A held record's `cause` is its `trouble`. A retrying record's `cause` is its last HTTP status, such as HTTP_503, or
--- HANDLER_FAILED if it has none. A worker's failure is stored with the status 0, which counts as none.
+-- A held record's `cause` is its `trouble`. A retrying record's `cause` is POSTPONED, its last HTTP status, such as
+-- HTTP_503, or HANDLER_FAILED if it has none. A worker's failure is stored with the status 0, which counts as none.
 -- A record without a contract (event type) header has the contract of its event, if that is in this outbox. Each
 -- branch of the union can use a partial index.
 CREATE OR REPLACE VIEW inbox_failed_record AS
@@ -45,8 +48,9 @@ SELECT listed_as_held AS is_held, cause, consumer_id, effect_generation, topic, 
          AS contract_id
   FROM (SELECT true AS listed_as_held, trouble AS cause, * FROM inbox_stored_record WHERE is_held
          UNION ALL
-        SELECT false, coalesce('HTTP_' || nullif(last_status, '0'), 'HANDLER_FAILED'), * FROM inbox_stored_record
-         WHERE is_retrying) AS h;
+        SELECT false, CASE WHEN is_postponed THEN 'POSTPONED'
+                           ELSE coalesce('HTTP_' || nullif(last_status, '0'), 'HANDLER_FAILED') END, *
+          FROM inbox_stored_record WHERE is_retrying) AS h;
 
 -- Returns whether an incident is still shown. A dead letter is shown for an hour, and NOTHING_MATCHED until a member
 -- ends it. Members repeat the others while they last, so those end soon after their process: SLOW_KEY after 90 seconds,
@@ -72,18 +76,40 @@ BEGIN
            occurrences = CASE WHEN is_current_incident(i.code, i.noted_at) THEN i.occurrences + 1 ELSE 1 END;
 END $$;
 
+-- Counts an event that was dead-lettered because its handler rejected it, and deletes the counts that have expired.
+CREATE OR REPLACE FUNCTION note_rejection(consumer text) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    DELETE FROM inbox_rejection WHERE consumer_id = consumer AND minute < statement_timestamp() - interval '1 hour';
+    INSERT INTO inbox_rejection AS r (consumer_id, minute) VALUES (consumer, date_trunc('minute', statement_timestamp()))
+        ON CONFLICT (consumer_id, minute) DO UPDATE SET records = r.records + 1;
+$$;
+
+-- Returns how many events were `rejected` into the dead-letter topic in the last 15 minutes, and how many were
+-- `applied`. The alert only asks whether that is more than three times as many, so counting stops there.
+CREATE OR REPLACE FUNCTION recent_rejections(consumer text) RETURNS json LANGUAGE sql STABLE
+AS $$
+    SELECT json_build_object('rejected', rejected, 'applied', (
+               SELECT count(*) FROM (SELECT FROM inbox_consumption
+                                      WHERE consumer_id = consumer COLLATE "C" AND applied_at > since
+                                      ORDER BY applied_at LIMIT 3 * rejected + 1) AS counted))
+      FROM (SELECT statement_timestamp() - interval '15 minutes') AS recent (since),
+           LATERAL (SELECT coalesce(sum(records), 0)::bigint FROM inbox_rejection
+                     WHERE consumer_id = consumer AND minute BETWEEN since AND statement_timestamp()) AS total (rejected)
+$$;
+
 -- Returns the held and retrying records. Blocked records can be far more numerous, and are not read. A record
 -- `blames_receiver` if it is in backoff, or its handler's failures put it on hold, unless the last response was 429
--- (Too Many Requests).
+-- (Too Many Requests). A postponed record is not in backoff.
 CREATE OR REPLACE FUNCTION failed_records()
     RETURNS TABLE (consumer_id text, is_replayed boolean, topic text, key bytea, stored_at timestamptz,
                    is_held boolean, is_in_backoff boolean, first_failed timestamptz, blames_receiver boolean)
     LANGUAGE sql STABLE
 AS $$
     SELECT consumer_id, effect_generation > 0 AS is_replayed, topic, scope AS key, stored_at, is_held,
-           is_scheduled AS is_in_backoff,
+           is_scheduled AND NOT is_postponed AS is_in_backoff,
            coalesce(first_failed_at, CASE WHEN is_held THEN stored_at END) AS first_failed,
-           last_status IS DISTINCT FROM '429'
+           last_status IS DISTINCT FROM '429' AND NOT is_postponed
                AND (is_scheduled OR (trouble = 'HANDLER_FAILED' AND NOT held_by_operator)) AS blames_receiver
       FROM (SELECT * FROM inbox_stored_record WHERE is_held
              UNION ALL
@@ -212,6 +238,9 @@ AS $$
                min(first_failed) AS first_failed,
                max(arrived_at) AS last_arrived
           FROM alerting_records() GROUP BY consumer_id
+    ), postponed AS MATERIALIZED (
+        SELECT consumer_id, count(*) AS too_long FROM inbox_stored_record
+         WHERE is_retrying AND is_postponed_too_long GROUP BY consumer_id
     ), subscription (name) AS (
         SELECT consumer_id FROM inbox_subscription UNION SELECT consumer_id FROM held
     )
@@ -222,6 +251,7 @@ AS $$
                'keys_failing_15m', coalesce(alerting.keys_15m, 0),
                'keys_held', coalesce(alerting.keys_held, 0),
                'longest_retry_seconds', greatest(extract(epoch FROM alerting.longest_retry), 0)::bigint,
+               'postponed_too_long', coalesce(postponed.too_long, 0),
                -- Of any held record, or any retrying one of normal delivery.
                'oldest_failure_seconds', abs(
                    extract(epoch FROM statement_timestamp() - least(alerting.first_failed, held.first_failed)))::bigint,
@@ -230,12 +260,14 @@ AS $$
                'stalls', reported.kinds,
                'recent_failing', traffic.failing,
                'recent_applied', traffic.applied,
+               'rejections', recent_rejections(name),
                'unread', unread_ranges(name),
                'incidents', current_incidents(name)
            ) ORDER BY name), '[]')
       FROM subscription
       LEFT JOIN held ON held.consumer_id = name
       LEFT JOIN alerting ON alerting.consumer_id = name
+      LEFT JOIN postponed ON postponed.consumer_id = name
      -- The alert needs ten failing keys, so the records of fewer are not counted.
      CROSS JOIN LATERAL recent_traffic(name, alerting.last_arrived, alerting.topics,
                                        CASE WHEN alerting.keys_15m >= 10 THEN alerting.keys END) AS traffic

@@ -12,7 +12,7 @@
 --   expires after two seconds unless `serve` renews it. After the claim, it expires at the handler's deadline.
 -- - A claim (`inbox_claim`) is alive while its handler's transaction is open, and for a while after its last sign of
 --   life. It then lapses. One that was neither seen in a transaction nor made by a worker that renews its claims lasts
---   until the deadline.
+--   until the deadline. A worker's open transactions also keep its other claims alive, if it has given its id.
 -- - An inbox row, in `inbox_consumption`, says that a subscription has applied or skipped an event. It has hashes of
 --   the event's content (`envelope_sha256`) and of its key and type (`twin_hash`), which tell a duplicate from another
 --   event with the same id.
@@ -132,6 +132,11 @@ RETURN CASE WHEN request.is_permanent THEN 'REJECTED'
 -- The signature of 0.2.0, on which its `request_outcome` depended.
 DROP FUNCTION IF EXISTS has_worker(text, text, interval);
 
+-- Returns whether a request's handler has a transaction open. `start_request` holds this lock. A killed process frees
+-- it, and a blocked event loop does not.
+CREATE OR REPLACE FUNCTION is_in_transaction(request uuid) RETURNS boolean LANGUAGE sql
+RETURN NOT pg_try_advisory_xact_lock('inbox_request'::regclass::oid::integer, uuid_hash(request));
+
 -- Looks for a claim's transaction, and returns whether the claim has lapsed. A worker with a live claim counts as
 -- running, even if it is too busy to ask for requests. It waits for no lock.
 CREATE OR REPLACE FUNCTION check_claim(consumer text, request uuid) RETURNS boolean LANGUAGE plpgsql
@@ -145,10 +150,17 @@ BEGIN
         RETURN false;
     END IF;
 
-    -- `start_request` holds this lock. A killed process frees it, and a blocked event loop does not.
-    IF NOT pg_try_advisory_xact_lock('inbox_request'::regclass::oid::integer, uuid_hash(request)) THEN
+    IF is_in_transaction(request) THEN
         claim.alive_until := moment + claim_lifetime();
-    ELSIF claim.alive_until < moment THEN
+    ELSIF claim.worker IS NOT NULL AND claim.alive_until < moment + claim_lifetime() / 2 THEN
+        -- The renewal is late, and may be waiting for a connection that another of the worker's handlers has.
+        IF EXISTS (SELECT FROM (SELECT token FROM inbox_claim WHERE worker = claim.worker OFFSET 0) AS sibling
+                    WHERE is_in_transaction(token)) THEN
+            claim.alive_until := moment + claim_lifetime();
+        END IF;
+    END IF;
+
+    IF claim.alive_until < moment THEN
         RETURN true;
     END IF;
 
@@ -165,10 +177,14 @@ END $$;
 -- The `outcome` is that of `request_outcome`, with the handler's error as `detail`, or GONE. GONE proves nothing, because
 -- only the inbox row shows that the event was applied. If there is one, `detail` has its two hashes, joined and in hex.
 -- A claim that has lapsed is TIMED_OUT, with the `detail` LAPSED.
+--
+-- A postponed request is FAILED, and has `postponed_seconds`. One from `reject_request` is REJECTED, and `is_final`.
+-- `handler_seconds` is the time from the claim to the result, if there were both.
 CREATE OR REPLACE FUNCTION collect_requests(
-    consumer text, generation bigint, tokens uuid[], events jsonb, OUT request uuid, OUT outcome text, OUT detail text
+    consumer text, generation bigint, tokens uuid[], events jsonb, OUT request uuid, OUT outcome text, OUT detail text,
+    OUT postponed_seconds float8, OUT is_final boolean, OUT handler_seconds float8
 ) RETURNS SETOF record LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
-    SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
+    SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off
 AS $$
 DECLARE
     moment     timestamptz := clock_timestamp();
@@ -177,6 +193,7 @@ DECLARE
     has_lapsed boolean;
     event      jsonb;
     locked     inbox_request;
+    ended_at   timestamptz;
     ended      uuid[];
 BEGIN
     -- Visit the requests that are gone, have failed, or have expired, the offers that are in their last second, and
@@ -195,7 +212,8 @@ BEGIN
     LOOP
         IF is_gone THEN
             outcome := 'GONE';
-            SELECT encode(envelope_sha256 || coalesce(twin_hash, ''), 'hex') INTO detail FROM inbox_consumption
+            SELECT encode(envelope_sha256 || coalesce(twin_hash, ''), 'hex'), applied_at INTO detail, ended_at
+              FROM inbox_consumption
              WHERE (consumer_id, effect_generation, tenant_scope, event_id)
                  = (consumer, generation, event ->> 'tenant', event ->> 'id');
         ELSE
@@ -210,6 +228,7 @@ BEGIN
 
             outcome := request_outcome(locked, moment);
             detail := locked.excerpt;
+            ended_at := CASE WHEN outcome IS NOT NULL THEN moment END;
             IF outcome IS NULL AND has_lapsed THEN
                 outcome := 'TIMED_OUT';
                 detail := 'LAPSED';
@@ -221,6 +240,8 @@ BEGIN
             DELETE FROM inbox_request WHERE token = request;
         END IF;
 
+        SELECT extract(epoch FROM c.postponed_for), c.is_final, extract(epoch FROM ended_at - c.claimed_at)
+          INTO postponed_seconds, is_final, handler_seconds FROM inbox_claim c WHERE c.token = request;
         ended := ended || request;
         RETURN NEXT;
     END LOOP;

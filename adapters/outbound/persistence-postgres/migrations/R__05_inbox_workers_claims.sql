@@ -4,6 +4,7 @@
 -- Entry points, and their callers:
 -- - `claim_requests` and `fail_request`: a worker in plain SQL.
 -- - `take_requests`, `read_request`, `release_request`, `report_failure` and `check_worker`: the client libraries.
+-- - `complete_request`, `postpone_request` and `reject_request`: both.
 -- - `start_request` and `finish_request`: both, in the handler's transaction.
 --
 -- All but the last two should run in a transaction of their own, at READ COMMITTED. At SERIALIZABLE, their writes would
@@ -13,8 +14,9 @@ SET LOCAL search_path = countersign, pg_temp;
 
 -- Claims up to `most` of a subscription's oldest offers for a worker that has handlers for `contracts`, or with '*' for
 -- all. Returns their tokens. A claim that `is_renewed` lapses unless its worker renews it or starts its transaction.
-CREATE OR REPLACE FUNCTION claim_offers(subscription text, contracts text[], most integer, is_renewed boolean)
-    RETURNS uuid[] LANGUAGE plpgsql
+CREATE OR REPLACE FUNCTION claim_offers(
+    subscription text, contracts text[], most integer, is_renewed boolean, worker uuid
+) RETURNS uuid[] LANGUAGE plpgsql
 AS $$
 DECLARE
     moment  timestamptz := clock_timestamp();
@@ -43,10 +45,13 @@ BEGIN
                 ORDER BY offered_at LIMIT most FOR UPDATE SKIP LOCKED))
         RETURNING token, time_limit
     ), noted AS (
-        INSERT INTO inbox_claim (token, alive_until, contracts)
-        SELECT token, CASE WHEN is_renewed THEN moment + claim_lifetime() END, claim_offers.contracts FROM claimed
+        INSERT INTO inbox_claim (token, claimed_at, alive_until, contracts, worker)
+        SELECT token, moment, CASE WHEN is_renewed THEN moment + claim_lifetime() END, claim_offers.contracts,
+               claim_offers.worker
+          FROM claimed
             ON CONFLICT (token) DO UPDATE
-           SET checked_at = excluded.checked_at, alive_until = excluded.alive_until, contracts = excluded.contracts
+           SET claimed_at = moment, checked_at = excluded.checked_at, alive_until = excluded.alive_until,
+               contracts = excluded.contracts, worker = excluded.worker
     )
     SELECT array_agg(token), least(min(time_limit), '10 seconds') INTO tokens, allowed FROM claimed;
 
@@ -66,7 +71,7 @@ CREATE OR REPLACE FUNCTION claim_requests(subscription text, contracts text[], m
     SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
-    tokens uuid[] := claim_offers(subscription, contracts, most, is_renewed => false);
+    tokens uuid[] := claim_offers(subscription, contracts, most, is_renewed => false, worker => NULL);
 BEGIN
     IF tokens IS NOT NULL THEN
         RETURN QUERY
@@ -77,15 +82,17 @@ END $$;
 
 -- Like `claim_requests`, for a worker that renews its claims: `waiting` has those that are not in a transaction yet. The
 -- result fits into a socket's buffer, so that the claim commits even if the worker never reads it. A request that would
--- not fit has null `headers` and `body`, which `read_request` returns.
-CREATE OR REPLACE FUNCTION take_requests(subscription text, contracts text[], most integer, waiting uuid[] DEFAULT '{}')
-    RETURNS TABLE (token uuid, seconds float8, headers text, body bytea)
+-- not fit has null `headers` and `body`, which `read_request` returns. `worker` is a random id of a worker that has
+-- handlers outside a transaction, for `check_claim`.
+CREATE OR REPLACE FUNCTION take_requests(
+    subscription text, contracts text[], most integer, waiting uuid[] DEFAULT '{}', worker uuid DEFAULT NULL
+) RETURNS TABLE (token uuid, seconds float8, headers text, body bytea)
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
     SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan
 AS $$
 DECLARE
     result_bytes CONSTANT integer := 32768;
-    tokens       uuid[] := claim_offers(subscription, contracts, most, is_renewed => true);
+    tokens       uuid[] := claim_offers(subscription, contracts, most, is_renewed => true, worker => worker);
     renewed      timestamptz := clock_timestamp() + claim_lifetime();
 BEGIN
     -- A claim is renewed at most once a second.
@@ -144,19 +151,12 @@ BEGIN
     END IF;
 END $$;
 
--- Must be the last statement of the handler's transaction, so that a handler that hangs holds none of these locks. It
--- fails if `serve` has given up on the request, or if the event has meanwhile been applied, skipped or erased.
-CREATE OR REPLACE FUNCTION finish_request(request uuid) RETURNS void
+-- Records an event as applied. It fails if `serve` has given up on the request, or if the event has meanwhile been
+-- applied, skipped or erased. A worker calls it after a handler that ran outside a transaction.
+CREATE OR REPLACE FUNCTION complete_request(request uuid) RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
 BEGIN
-    -- After a rollback, this would record an event that has no effects.
-    IF current_setting('countersign.request', true) IS DISTINCT FROM request::text THEN
-        RAISE EXCEPTION 'finish_request must run in the transaction that called start_request'
-            USING ERRCODE = 'invalid_transaction_state',
-                  HINT = 'Turn autocommit off, and do not commit or roll back in the handler.';
-    END IF;
-
     WITH done AS (
         DELETE FROM inbox_request WHERE token = request AND is_claimed AND is_permanent IS NULL
         RETURNING consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256, twin_hash
@@ -168,12 +168,52 @@ BEGIN
     END IF;
 END $$;
 
+-- Completes a request. It must be the last statement of the handler's transaction, so that a handler that hangs holds
+-- none of these locks.
+CREATE OR REPLACE FUNCTION finish_request(request uuid) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    -- After a rollback, this would record an event that has no effects.
+    IF current_setting('countersign.request', true) IS DISTINCT FROM request::text THEN
+        RAISE EXCEPTION 'finish_request must run in the transaction that called start_request'
+            USING ERRCODE = 'invalid_transaction_state',
+                  HINT = 'Turn autocommit off, and do not commit or roll back in the handler.';
+    END IF;
+
+    PERFORM complete_request(request);
+END $$;
+
 -- Records a handler's failure, after its transaction has been rolled back. It does nothing if that committed after all.
 CREATE OR REPLACE FUNCTION fail_request(request uuid, permanent boolean, error text) RETURNS void
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
 AS $$
     UPDATE inbox_request SET is_permanent = permanent IS TRUE, excerpt = left(error, 512)
      WHERE token = request AND is_claimed AND is_permanent IS NULL
+$$;
+
+-- Asks for the event again after at least a second and at most 30 days, at no cost to it. The handler's transaction must
+-- have been rolled back.
+CREATE OR REPLACE FUNCTION postpone_request(request uuid, seconds float8) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
+AS $$
+    WITH ended AS (
+        UPDATE inbox_request SET is_permanent = false, excerpt = 'the handler asked to be retried later'
+         WHERE token = request AND is_claimed AND is_permanent IS NULL RETURNING token
+    )
+    UPDATE inbox_claim SET postponed_for = least(greatest(seconds, 1), 30 * 86400) * interval '1 second'
+     WHERE token = (TABLE ended)
+$$;
+
+-- Gives an event up without another attempt. The handler's transaction must have been rolled back.
+CREATE OR REPLACE FUNCTION reject_request(request uuid, reason text) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
+AS $$
+    WITH ended AS (
+        UPDATE inbox_request SET is_permanent = true, excerpt = left(reason, 512)
+         WHERE token = request AND is_claimed AND is_permanent IS NULL RETURNING token
+    )
+    UPDATE inbox_claim SET is_final = true WHERE token = (TABLE ended)
 $$;
 
 -- Offers a claimed request again, at no cost to its event. The handler must not be running. The request gets a new

@@ -18,7 +18,8 @@ use application_core::inbox::ports::Decisions;
 use application_core::inbox::ports::FailedAttempt;
 use application_core::inbox::ports::call_handler;
 use application_core::inbox::ports::{
-    ApplyError, Consumer, Handler, Headers, HoldOutcome, Inbox, Later, Received, Record,
+    ApplyError, AttemptInfo, Consumer, Handler, Headers, HoldOutcome, Inbox, Later, Received,
+    Record,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
@@ -387,7 +388,11 @@ impl Inbox for SqliteInbox {
         Ok(purged)
     }
 
-    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+    async fn attempt(
+        &self,
+        event: &Arc<Received>,
+        _: AttemptInfo,
+    ) -> Result<Answer, FailedAttempt> {
         Ok(self.apply(std::slice::from_ref(event)).await?[0])
     }
 

@@ -18,7 +18,9 @@ pub use tls::HandshakeError;
 pub use workers::worker_request;
 
 use application_core::Cause;
-use application_core::inbox::ports::{ApplyError, FailedAttempt, Later, Received, Webhook};
+use application_core::inbox::ports::{
+    ApplyError, AttemptInfo, FailedAttempt, Later, Received, Webhook,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::inbox::schedule::FailureKind;
@@ -163,14 +165,14 @@ impl HttpWebhook {
     /// # Errors
     /// [`Later`] if the receiver is unreachable or busy, and otherwise its rejection.
     pub async fn deliver(&self, event: &Received) -> Result<(), Cause> {
-        self.send(event).await.map_err(|attempt| match attempt.error {
+        self.send(event, AttemptInfo::first(event)).await.map_err(|attempt| match attempt.error {
             ApplyError::Later(later) => Cause::from(later),
             ApplyError::Failed(failure) => failure.reason.into(),
             other => other.into(),
         })
     }
 
-    fn request(&self, event: &Received) -> Request<Vec<u8>> {
+    fn request(&self, event: &Received, info: AttemptInfo) -> Request<Vec<u8>> {
         let id = event.event_id.as_str();
         let time = now().as_secs();
         let record = &event.record;
@@ -183,6 +185,7 @@ impl HttpWebhook {
             .expect("the URL is valid");
         request.headers_mut().clone_from(&self.headers);
         metadata::add(request.headers_mut(), event, &self.forwarded);
+        metadata::add_attempt(request.headers_mut(), info);
         let signatures = Vec::from_iter(self.keys.iter().map(|key| sign(key, id, time, &body)));
 
         for (name, value) in [
@@ -205,9 +208,9 @@ impl HttpWebhook {
 
 #[async_trait::async_trait]
 impl Webhook for HttpWebhook {
-    async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
+    async fn send(&self, event: &Received, info: AttemptInfo) -> Result<(), FailedAttempt> {
         let (reason, response) =
-            match self.client.send_within(self.request(event), self.timeout).await {
+            match self.client.send_within(self.request(event, info), self.timeout).await {
                 Ok(mut answer) => {
                     let status = answer.status();
                     let failure = if status.is_success() {
@@ -300,8 +303,9 @@ mod tests {
     fn signs_with_each_line_of_the_secret() {
         let newer = STANDARD.encode([7; 32]);
         let is_signed_by_both = |secret: &str| {
-            let request =
-                HttpWebhook::new("http://billing/", &secret.into())?.request(&event("e-1", "k", 1));
+            let event = event("e-1", "k", 1);
+            let request = HttpWebhook::new("http://billing/", &secret.into())?
+                .request(&event, AttemptInfo::first(&event));
             let header = |name| request.headers()[name].to_str().expect("ASCII").to_owned();
             let time = header("webhook-timestamp").parse().expect("seconds");
             let expected = [SECRET, &newer]

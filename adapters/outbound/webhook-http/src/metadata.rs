@@ -2,7 +2,7 @@
 //!
 //! Invariant: metadata never fails a delivery. A header that does not fit is omitted and counted.
 
-use application_core::inbox::ports::Received;
+use application_core::inbox::ports::{AttemptInfo, Received};
 use application_core::wire::metadata::ATTRIBUTE_PREFIX;
 use library_http::header::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
@@ -59,6 +59,14 @@ pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String
         if count > 0 {
             headers.insert(name, count.into());
         }
+    }
+}
+
+/// Adds the attempt's number, and the record's time in Unix milliseconds.
+pub(crate) fn add_attempt(headers: &mut HeaderMap, info: AttemptInfo) {
+    headers.insert("countersign-attempt", info.number.into());
+    if let Some(time) = info.record_time {
+        headers.insert("countersign-record-time", time.into());
     }
 }
 

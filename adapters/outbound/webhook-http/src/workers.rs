@@ -3,15 +3,21 @@
 //! client libraries parse both alike.
 
 use crate::metadata;
-use application_core::inbox::ports::{Received, WorkerRequest};
+use application_core::inbox::ports::{AttemptInfo, Received, WorkerRequest};
 use library_http::header::HeaderMap;
 use serde_json::{Map, Value};
 
 /// The request for one event, with its headers as a JSON object. `destination` goes into the body
 /// of a record that names no destination itself. `forwarded` names the record headers to pass on.
-pub fn worker_request(event: &Received, destination: &str, forwarded: &[String]) -> WorkerRequest {
+pub fn worker_request(
+    event: &Received,
+    info: AttemptInfo,
+    destination: &str,
+    forwarded: &[String],
+) -> WorkerRequest {
     let mut metadata = HeaderMap::new();
     metadata::add(&mut metadata, event, forwarded);
+    metadata::add_attempt(&mut metadata, info);
 
     let id_and_trace = [
         ("webhook-id", Some(event.event_id.as_str())),

@@ -8,7 +8,9 @@ use crate::config::{Profile, Subscription};
 use crate::runtime::subscriptions::{AwaitsContracts, Consumers, Opened};
 use crate::runtime::webhook::{Receiver, receiver, unpublished};
 use application_core::inbox::consume::{Observation, Observer};
-use application_core::inbox::ports::{FailedAttempt, Received, Webhook, WorkerRequest, Workers};
+use application_core::inbox::ports::{
+    AttemptInfo, FailedAttempt, Received, Response, Webhook, WorkerRequest, Workers,
+};
 use application_core::inbox::replay::Stop;
 use inbound_cli::print_stderr;
 use outbound_persistence_postgres::PostgresStore;
@@ -116,6 +118,13 @@ impl Observer for Printer {
         };
         print(&self.name, &message);
     }
+
+    /// Unlike `serve`, it prints a message that may quote the payload, as it does the events.
+    fn attempt_failed(&self, response: Option<&Response>) {
+        if let Some(response) = response.filter(|response| !response.excerpt.is_empty()) {
+            print(&self.name, &format!("the handler failed: {}", response.excerpt));
+        }
+    }
 }
 
 impl Printer {
@@ -134,8 +143,8 @@ struct Printed<R: ?Sized> {
 
 #[async_trait::async_trait]
 impl Webhook for Printed<dyn Webhook> {
-    async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
-        self.inner.send(event).await?;
+    async fn send(&self, event: &Received, info: AttemptInfo) -> Result<(), FailedAttempt> {
+        self.inner.send(event, info).await?;
         self.printer.delivered(event);
         Ok(())
     }
@@ -146,8 +155,8 @@ impl Workers for Printed<dyn Workers> {
         self.inner.contracts()
     }
 
-    fn request(&self, event: &Received) -> WorkerRequest {
-        self.inner.request(event)
+    fn request(&self, event: &Received, info: AttemptInfo) -> WorkerRequest {
+        self.inner.request(event, info)
     }
 
     fn applied(&self, event: &Received) {

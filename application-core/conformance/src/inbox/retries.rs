@@ -8,7 +8,7 @@ use super::{FakeInbox, Stored};
 use application_core::inbox::ports::Outstanding;
 use application_core::inbox::ports::{DueRecord, HoldOutcome, Record, Response, RetryStore};
 use application_core::store::StoreError;
-use domain_core::inbox::schedule::Retry;
+use domain_core::inbox::schedule::{FailureKind, Retry};
 use domain_core::inbox::{Trouble, TroubleClass};
 use domain_core::instant::DatabaseInstant;
 use std::collections::BTreeSet;
@@ -20,14 +20,15 @@ pub(super) struct Failures {
     attempts: u32,
     first_failed_at: DatabaseInstant,
     last_failed_at: DatabaseInstant,
-    retry_at: DatabaseInstant,
+    /// Whether the handler has given the record up.
+    is_final: bool,
 }
 
-impl Failures {
+impl Stored {
     /// Makes the record due, with a new schedule.
-    pub(super) fn restart(&mut self, now: DatabaseInstant) {
-        self.attempts = 0;
-        self.retry_at = now;
+    pub(super) fn restart(&mut self) {
+        self.retry_at = None;
+        self.failures.iter_mut().for_each(|failures| failures.attempts = 0);
     }
 }
 
@@ -42,7 +43,7 @@ impl RetryStore for FakeInbox {
         &self,
         record: &Record,
         failure: &Trouble,
-        _: Option<&Response>,
+        response: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
         let (mut tables, now) = (self.tables.connect()?, self.tables.now());
@@ -55,8 +56,24 @@ impl RetryStore for FakeInbox {
                 attempts: retry.map_or(0, |retry| retry.attempts),
                 first_failed_at: stored.failures.map_or(now, |failures| failures.first_failed_at),
                 last_failed_at: now,
-                retry_at: retry.map_or(now, |retry| now.plus(retry.delay)),
+                is_final: response.is_some_and(|response| response.kind == FailureKind::Final),
             });
+            stored.retry_at = retry.map(|retry| now.plus(retry.delay));
+        }
+        Ok(outcome)
+    }
+
+    async fn postpone(
+        &self,
+        record: &Record,
+        delay: Duration,
+        _: Duration,
+    ) -> Result<HoldOutcome, StoreError> {
+        let (mut tables, now) = (self.tables.connect()?, self.tables.now());
+        let outcome = self.store(&mut tables, record, None);
+        let key = (self.consumer.clone(), record.partition, record.offset);
+        if let Some(stored) = tables.stored.get_mut(&key) {
+            stored.retry_at = Some(now.plus(delay));
         }
         Ok(outcome)
     }
@@ -77,7 +94,7 @@ impl RetryStore for FakeInbox {
 
         let mut blocked_keys: BTreeSet<_> = except.iter().cloned().collect();
         records.retain(|stored| {
-            let in_backoff = stored.failures.is_some_and(|failures| now < failures.retry_at);
+            let in_backoff = stored.retry_at.is_some_and(|at| now < at);
             if in_backoff || stored.is_held() || stored.record.partition != partition {
                 blocked_keys.insert(stored.record.scope());
             }
@@ -92,6 +109,7 @@ impl RetryStore for FakeInbox {
                 now.epoch_micros().abs_diff(failures.first_failed_at.epoch_micros())
             })),
             released: stored.released,
+            record_time: stored.record.timestamp.filter(|_| !stored.released),
         };
         Ok(records.into_iter().take(limit).map(to_due_record).collect())
     }
@@ -110,8 +128,9 @@ impl RetryStore for FakeInbox {
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
         let now = self.tables.now();
         for ((consumer, ..), stored) in &mut self.tables.connect()?.stored {
-            let recent =
-                stored.failures.is_some_and(|failures| now <= failures.last_failed_at.plus(outage));
+            let recent = stored.failures.is_some_and(|failures| {
+                !failures.is_final && now <= failures.last_failed_at.plus(outage)
+            });
             if *consumer == self.consumer && recent && !stored.released {
                 let ended_hold =
                     stored.failure.take_if(|failure| failure.class == TroubleClass::HandlerFailed);
@@ -124,6 +143,10 @@ impl RetryStore for FakeInbox {
     }
 
     // The remaining methods are stubs with fixed answers.
+
+    async fn count_rejection(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     async fn outstanding(&self, _topic: &str, _partition: i32) -> Result<Outstanding, StoreError> {
         Ok(Outstanding::Unanswered)

@@ -7,8 +7,10 @@
 //! all records are in partition 0 of `TOPIC`.
 
 use super::inbox::event;
-use application_core::inbox::ports::{ApplyError, HoldOutcome, Inbox, Received, RetryStore};
-use domain_core::inbox::schedule::Retry;
+use application_core::inbox::ports::{
+    ApplyError, AttemptInfo, HoldOutcome, Inbox, Received, Record, Response, RetryStore,
+};
+use domain_core::inbox::schedule::{FailureKind, Retry};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +47,9 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
         let due = inbox.due(TOPIC, partition, keys, limit).await.expect("an answer");
         due.iter().map(|due| Due { offset: due.record.offset, attempts: due.attempts }).collect()
     };
-    let attempt = async |event| inbox.attempt(event).await.expect("an answer");
+    let try_attempt =
+        async |event: &Arc<Received>| inbox.attempt(event, AttemptInfo::first(event)).await;
+    let attempt = async |event| try_attempt(event).await.expect("an answer");
 
     // `a1` is in backoff with `a2` queued behind it, and `b1` is held.
     assert_eq!(store_failure(&a1, retry_in(HOUR)).await, HoldOutcome::Stored);
@@ -55,7 +59,7 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
 
     // Three records are stored, so no further one fits. An event of another key still succeeds.
     assert_eq!(store_failure(&c1, retry_in(HOUR)).await, HoldOutcome::Full);
-    assert!(matches!(inbox.attempt(&a3).await.expect_err("full").error, ApplyError::Full));
+    assert!(matches!(try_attempt(&a3).await.expect_err("full").error, ApplyError::Full));
     assert_eq!(attempt(&c1).await, Answer::Applied);
 
     // Once the backoff of `a1` has ended, its key's records are due, and are applied in order.
@@ -72,7 +76,7 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
     // A known id with other content is not a duplicate.
     let (other_key, next_offset) = ("other", 6);
     let same_id = Arc::new(event("a1", other_key, next_offset));
-    let collision = inbox.attempt(&same_id).await.expect_err("a collision");
+    let collision = try_attempt(&same_id).await.expect_err("a collision");
     assert!(
         matches!(collision.error, ApplyError::Failed(failure) if failure.class == TroubleClass::IdentityCollision)
     );
@@ -84,4 +88,21 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
     // A discarded record is no longer due.
     inbox.discard(&b1.record).await.expect("an answer");
     assert_eq!(due_except(&[]).await, []);
+
+    // An outage does not end the hold of a record that its handler has given up.
+    let given_up =
+        Response { status: Response::WORKER, kind: FailureKind::Final, excerpt: String::new() };
+    inbox.store_failure(&b1.record, &failure, Some(&given_up), no_retry).await.expect("an answer");
+    inbox.reopen(TOPIC, HOUR).await.expect("an answer");
+    assert_eq!(due_except(&[]).await, []);
+
+    // A postponed record waits, is due without a failure, and still has its time.
+    let record = Record { timestamp: Some(1_000), ..event("d1", "d", 7).record };
+    let postpone = async |delay| inbox.postpone(&record, delay, HOUR).await.expect("an answer");
+    assert_eq!(postpone(HOUR).await, HoldOutcome::Stored);
+    assert_eq!(due_except(&[]).await, []);
+    assert_eq!(postpone(Duration::ZERO).await, HoldOutcome::Stored);
+    let due = inbox.due(TOPIC, 0, &[], 10).await.expect("an answer");
+    let due = Vec::from_iter(due.iter().map(|due| (due.attempts, due.record_time)));
+    assert_eq!(due, [(None, record.timestamp)]);
 }

@@ -208,7 +208,7 @@ impl Consume {
             let first = match first {
                 Reading::Event(first) => Arc::clone(first),
                 Reading::Unreadable(record, failure) => {
-                    self.observer.attempt_failed();
+                    self.observer.attempt_failed(None);
                     self.give_up(record, failure, dead_letters, source).await?;
                     backlog.advance(1, offset_sink);
                     continue;
@@ -272,7 +272,7 @@ impl Consume {
     /// Reports a failed attempt. The dead-letter topic is told as well, so that it can state when
     /// the record first failed if it is sent there later.
     fn note_failed_attempt(&self, record: &Record, dead_letters: Option<&dyn DeadLetters>) {
-        self.observer.attempt_failed();
+        self.observer.attempt_failed(None);
         if let Some(topic) = dead_letters {
             topic.failing(record);
         }
@@ -351,7 +351,7 @@ impl Consume {
             Err(ApplyError::Store(error @ StoreError::Refused { .. })) => Err(error),
             Err(ApplyError::Store(_)) => Ok(false),
             Err(_) => {
-                self.observer.attempt_failed();
+                self.observer.attempt_failed(None);
                 backlog.probe_failed(&event);
                 Ok(false)
             }

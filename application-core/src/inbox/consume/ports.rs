@@ -2,7 +2,7 @@
 //! topic and an observer.
 
 use crate::BrokerError;
-use crate::inbox::ports::{Received, Record};
+use crate::inbox::ports::{Received, Record, Response};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,9 +101,17 @@ pub trait Observer: Send + Sync {
     fn rebalanced(&self) {}
 
     /// An attempt to deliver a record has failed, whether it is then retried, held or
-    /// dead-lettered.
+    /// dead-lettered. The response is that of an external receiver.
     #[doc(hidden)]
-    fn attempt_failed(&self) {}
+    fn attempt_failed(&self, _response: Option<&Response>) {}
+
+    /// The number of attempts in flight has changed by so many.
+    #[doc(hidden)]
+    fn requests_opened(&self, _change: i32) {}
+
+    /// A worker's handler or a webhook's request has ended after so long.
+    #[doc(hidden)]
+    fn handler_ran(&self, _time: Duration) {}
 
     /// Reports [`Observation::Retried`] together with its record.
     #[doc(hidden)]
@@ -124,9 +132,19 @@ impl<A: Observer + ?Sized, B: Observer + ?Sized> Observer for (Arc<A>, Arc<B>) {
         self.1.rebalanced();
     }
 
-    fn attempt_failed(&self) {
-        self.0.attempt_failed();
-        self.1.attempt_failed();
+    fn attempt_failed(&self, response: Option<&Response>) {
+        self.0.attempt_failed(response);
+        self.1.attempt_failed(response);
+    }
+
+    fn requests_opened(&self, change: i32) {
+        self.0.requests_opened(change);
+        self.1.requests_opened(change);
+    }
+
+    fn handler_ran(&self, time: Duration) {
+        self.0.handler_ran(time);
+        self.1.handler_ran(time);
     }
 
     fn retried(&self, record: &Record, failure: &Trouble) {

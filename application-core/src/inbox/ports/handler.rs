@@ -87,6 +87,24 @@ impl Error for Later {
     }
 }
 
+/// What a receiver is told about one attempt, besides its event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AttemptInfo {
+    /// One more than the failures that count against the event.
+    pub number: u32,
+    /// The record's timestamp in milliseconds since the Unix epoch, by which the receiver's inbox
+    /// refuses an event that is older than its receipts. `None` after an operator's retry of a held
+    /// record.
+    pub record_time: Option<i64>,
+}
+
+impl AttemptInfo {
+    /// The first attempt of a fetched event.
+    pub fn first(event: &Received) -> Self {
+        Self { number: 1, record_time: event.record.timestamp }
+    }
+}
+
 /// A receiver of events whose effects are outside the inbox's transaction.
 #[async_trait::async_trait]
 pub trait Webhook: Send + Sync {
@@ -95,7 +113,7 @@ pub trait Webhook: Send + Sync {
     /// # Errors
     /// [`ApplyError::Failed`] if the event was rejected, otherwise [`ApplyError::Later`].
     /// It MAY have been processed.
-    async fn send(&self, event: &Received) -> Result<(), FailedAttempt>;
+    async fn send(&self, event: &Received, info: AttemptInfo) -> Result<(), FailedAttempt>;
 }
 
 /// Why a batch was not applied.

@@ -36,7 +36,8 @@ pub use groups::{
     CopyRefusal, DefaultGroup, GroupCheck, GroupEntry, GroupRole, GroupStore, RankedMember,
 };
 pub use handler::{
-    ApplyError, Consumer, FailedAttempt, Handler, Later, Response, Webhook, call_handler,
+    ApplyError, AttemptInfo, Consumer, FailedAttempt, Handler, Later, Response, Webhook,
+    call_handler,
 };
 pub use log::{
     DeliveredEvent, EventLog, LOG_LEASE, LeaseOutcome, LogLosses, LogPage, LogPosition, ReadLimit,
@@ -56,4 +57,6 @@ pub use subscription_stores::SubscriptionStores;
 pub use topic_state::{MemberReport, PartitionReport, PartitionState, TopicState};
 pub use topics::PeerContracts;
 pub use topics::{AttachOutcome, ContractFilter, TopicStore};
-pub use workers::{Offer, OpenRequest, RequestEnd, RequestStore, WorkerRequest, Workers};
+pub use workers::{
+    EndedRequest, Offer, OpenRequest, RequestEnd, RequestStore, WorkerRequest, Workers,
+};

@@ -32,6 +32,8 @@ pub struct DueRecord {
     pub failing_for: Duration,
     /// Whether an operator released it from a hold.
     pub released: bool,
+    /// The timestamp that the record had when it was fetched, unless it is `released`.
+    pub record_time: Option<i64>,
 }
 
 /// Whether a partition has stored records that will be sent again without an operator: retrying or
@@ -63,6 +65,19 @@ pub trait RetryStore: Send + Sync {
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError>;
 
+    /// Stores a record that its handler wants again after `delay`. That is no failure, and is
+    /// reported only once the record is postponed beyond `patience` after the first time.
+    async fn postpone(
+        &self,
+        record: &Record,
+        delay: Duration,
+        patience: Duration,
+    ) -> Result<HoldOutcome, StoreError>;
+
+    /// Counts an event that was dead-lettered because its handler gave it up. The circuit breaker
+    /// ignores those, so the store reports them if they are widespread.
+    async fn count_rejection(&self) -> Result<(), StoreError>;
+
     /// Returns up to `limit` records, in order per key, for the keys whose first record is due.
     /// Skips the ordering keys in `except`.
     async fn due(
@@ -78,7 +93,7 @@ pub trait RetryStore: Send + Sync {
 
     /// Called when the circuit breaker opens, with how long the receiver has been failing.
     /// Schedules new retries for the records that its failures put on hold during that time,
-    /// because they were not at fault.
+    /// because they were not at fault. A record that its handler gave up stays held.
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError>;
 
     /// Whether the partition has records that will be sent again, so that a failing receiver still

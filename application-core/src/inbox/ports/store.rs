@@ -5,7 +5,7 @@
 //! stored behind it.
 
 use super::decisions::Decisions;
-use super::handler::{ApplyError, FailedAttempt};
+use super::handler::{ApplyError, AttemptInfo, FailedAttempt};
 use super::record::{Received, Record};
 use super::retry::HoldOutcome;
 use crate::store::StoreError;
@@ -29,7 +29,11 @@ pub trait Inbox: Send + Sync {
     ///
     /// # Errors
     /// As [`apply`](Self::apply).
-    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt>;
+    async fn attempt(
+        &self,
+        event: &Arc<Received>,
+        info: AttemptInfo,
+    ) -> Result<Answer, FailedAttempt>;
 
     /// Stores a failed record and blocks its key until an operator retries or skips it. If the
     /// record is already stored, its failure is replaced.

@@ -6,11 +6,12 @@
 //! Invariant: only a worker records an event as applied, in its handler's transaction. A request
 //! that is gone proves nothing without that record.
 
-use super::handler::ApplyError;
+use super::handler::{ApplyError, AttemptInfo};
 use super::record::Received;
 use crate::store::StoreError;
 use domain_core::inbox::Answer;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A subscription's workers.
 pub trait Workers: Send + Sync {
@@ -18,7 +19,7 @@ pub trait Workers: Send + Sync {
     fn contracts(&self) -> &[String];
 
     /// The event as a worker gets it.
-    fn request(&self, event: &Received) -> WorkerRequest;
+    fn request(&self, event: &Received, info: AttemptInfo) -> WorkerRequest;
 
     /// Reports that a worker has applied an event.
     fn applied(&self, event: &Received);
@@ -48,7 +49,7 @@ pub trait RequestStore: Send + Sync {
     async fn collect(
         &self,
         requests: &[(Arc<Received>, OpenRequest)],
-    ) -> Result<Vec<Option<RequestEnd>>, StoreError>;
+    ) -> Result<Vec<Option<EndedRequest>>, StoreError>;
 
     /// Whether a worker has claimed the request.
     async fn is_claimed(&self, request: &OpenRequest) -> Result<bool, StoreError>;
@@ -76,6 +77,14 @@ pub enum Offer {
     Again,
 }
 
+/// A request that is no longer open.
+pub struct EndedRequest {
+    /// How it has ended.
+    pub end: RequestEnd,
+    /// The time from its claim to its result, if it had both.
+    pub handler_time: Option<Duration>,
+}
+
 /// How a request has ended.
 #[derive(Clone, PartialEq, Eq)]
 pub enum RequestEnd {
@@ -90,6 +99,11 @@ pub enum RequestEnd {
         /// The handler's error. It may quote the payload, so it MUST NOT be logged.
         error: String,
     },
+    /// The handler has given the event up. Its reason may quote the payload, so it MUST NOT be
+    /// logged.
+    Rejected(String),
+    /// The handler has asked for the event again after so long.
+    Postponed(Duration),
     /// The handler has exceeded its time limit.
     TimedOut,
     /// The worker has shown no sign of life, and is taken to be dead.

@@ -4,7 +4,8 @@
 
 use super::suspects::Suspects;
 use crate::inbox::ports::{
-    ApplyError, FailedAttempt, Later, Offer, OpenRequest, Received, RequestEnd, Response,
+    ApplyError, AttemptInfo, EndedRequest, FailedAttempt, Later, Offer, OpenRequest, Received,
+    RequestEnd, Response,
 };
 use crate::store::StoreError;
 use domain_core::inbox::schedule::FailureKind;
@@ -37,6 +38,7 @@ pub(super) struct Attempts {
 
 pub(super) struct Attempt {
     event: Arc<Received>,
+    info: AttemptInfo,
     pub(super) stage: Stage,
     pub(super) is_suspect: bool,
     waker: Option<Waker>,
@@ -66,10 +68,11 @@ impl Attempts {
     }
 
     /// Adds an attempt, and returns its number.
-    pub(super) fn enter(&mut self, event: &Arc<Received>) -> u64 {
+    pub(super) fn enter(&mut self, event: &Arc<Received>, info: AttemptInfo) -> u64 {
         let patience = self.suspects.patience_of(&event.event_id);
         let attempt = Attempt {
             event: Arc::clone(event),
+            info,
             stage: patience.map_or(Stage::Unoffered, Stage::Waiting),
             is_suspect: patience.is_some(),
             waker: None,
@@ -117,7 +120,7 @@ impl Attempts {
     }
 
     /// The numbers of the attempts that need a request, and their events.
-    pub(super) fn start_offering(&mut self) -> (Vec<u64>, Vec<Arc<Received>>) {
+    pub(super) fn start_offering(&mut self) -> (Vec<u64>, Vec<(Arc<Received>, AttemptInfo)>) {
         (self.has_just_collected, self.has_new) = (false, false);
         let needs_request =
             |attempt: &Attempt| matches!(attempt.stage, Stage::Unoffered | Stage::Gone);
@@ -130,7 +133,10 @@ impl Attempts {
             let is_first = ids.insert((&attempt.event.tenant_id, &attempt.event.event_id));
             is_first && needs_request(attempt)
         });
-        unoffered.take(LARGEST_OFFER).map(|(number, one)| (*number, one.event.clone())).unzip()
+        unoffered
+            .take(LARGEST_OFFER)
+            .map(|(number, one)| (*number, (one.event.clone(), one.info)))
+            .unzip()
     }
 
     pub(super) fn record_offers(
@@ -169,13 +175,14 @@ impl Attempts {
     pub(super) fn collected(
         &mut self,
         numbers: &[u64],
-        ends: Result<Vec<Option<RequestEnd>>, StoreError>,
+        ends: Result<Vec<Option<EndedRequest>>, StoreError>,
         now: MonotonicInstant,
     ) {
         let ends = self.or_fail(numbers, ends);
 
         for (&number, end) in numbers.iter().zip(ends) {
-            let (Some(attempt), Some(end)) = (self.open.get_mut(&number), end) else {
+            let (Some(attempt), Some(EndedRequest { end, .. })) = (self.open.get_mut(&number), end)
+            else {
                 continue;
             };
             self.changed_at = now;
@@ -190,6 +197,12 @@ impl Attempts {
                 }
                 RequestEnd::Applied => Ok(Answer::Applied),
                 RequestEnd::Failed { is_permanent, error } => Err(failed(is_permanent, error)),
+                RequestEnd::Rejected(reason) => Err(rejected(FailureKind::Final, reason)),
+                RequestEnd::Postponed(delay) => Err(with_response(
+                    later("the worker's handler asked to be retried later"),
+                    FailureKind::Postponed(delay),
+                    String::new(),
+                )),
                 RequestEnd::TimedOut => Err(later(
                     "the worker did not finish within `timeout`; it may have crashed or hung",
                 )
@@ -232,12 +245,16 @@ fn with_response(error: ApplyError, kind: FailureKind, excerpt: String) -> Faile
 
 fn failed(is_permanent: bool, excerpt: String) -> FailedAttempt {
     if is_permanent {
-        let reason = "the worker's handler rejected the event";
-        let rejection = Trouble::new(TroubleClass::HandlerFailed, reason);
-        with_response(ApplyError::Failed(rejection), FailureKind::Rejected, excerpt)
+        rejected(FailureKind::Rejected, excerpt)
     } else {
         with_response(later("the worker's handler failed"), FailureKind::Transient, excerpt)
     }
+}
+
+fn rejected(kind: FailureKind, excerpt: String) -> FailedAttempt {
+    let reason = "the worker's handler rejected the event";
+    let rejection = Trouble::new(TroubleClass::HandlerFailed, reason);
+    with_response(ApplyError::Failed(rejection), kind, excerpt)
 }
 
 fn no_worker(event: &Received) -> FailedAttempt {

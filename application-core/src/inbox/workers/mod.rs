@@ -9,7 +9,8 @@
 mod attempts;
 mod suspects;
 
-use super::ports::{FailedAttempt, Received, RequestStore, Workers};
+use super::consume::Observer;
+use super::ports::{AttemptInfo, FailedAttempt, Received, RequestStore, Workers};
 use crate::clock::{Clock, Timer};
 use crate::signal::{Signal, lock};
 use attempts::{Attempts, Outcome};
@@ -30,6 +31,7 @@ pub struct WorkerDelivery {
     timeout: Duration,
     clock: Arc<dyn Clock>,
     timer: Arc<dyn Timer>,
+    observer: Option<Arc<dyn Observer>>,
     attempts: Mutex<Attempts>,
     /// Raised for each new attempt.
     arrived: Signal,
@@ -57,13 +59,29 @@ impl WorkerDelivery {
         timer: Arc<dyn Timer>,
     ) -> Self {
         let attempts = Mutex::new(Attempts::new(timeout, clock.now()));
-        Self { workers, timeout, clock, timer, attempts, arrived: Signal::default() }
+        Self {
+            workers,
+            timeout,
+            clock,
+            timer,
+            observer: None,
+            attempts,
+            arrived: Signal::default(),
+        }
+    }
+
+    /// Reports how long each handler has run.
+    #[must_use]
+    pub fn observed_by(self, observer: Arc<dyn Observer>) -> Self {
+        Self { observer: Some(observer), ..self }
     }
 
     /// The delivery of another consumer to the same workers, such as a replay's.
     #[must_use]
     pub fn for_other_consumer(&self) -> Self {
-        Self::new(self.workers.clone(), self.timeout, self.clock.clone(), self.timer.clone())
+        let other =
+            Self::new(self.workers.clone(), self.timeout, self.clock.clone(), self.timer.clone());
+        Self { observer: self.observer.clone(), ..other }
     }
 
     /// The contracts that the workers must handle. `*` stands for all.
@@ -79,8 +97,9 @@ impl WorkerDelivery {
         &self,
         store: &dyn RequestStore,
         event: &Arc<Received>,
+        info: AttemptInfo,
     ) -> Result<Answer, FailedAttempt> {
-        let ticket = Ticket { delivery: self, number: self.attempts().enter(event) };
+        let ticket = Ticket { delivery: self, number: self.attempts().enter(event, info) };
         self.arrived.raise();
 
         let outcome = loop {
@@ -113,6 +132,10 @@ impl WorkerDelivery {
         let (numbers, requests) = self.attempts().offered();
         if !requests.is_empty() {
             let ends = store.collect(&requests).await;
+            if let (Some(observer), Ok(ends)) = (&self.observer, &ends) {
+                let times = ends.iter().flatten().filter_map(|ended| ended.handler_time);
+                times.for_each(|time| observer.handler_ran(time));
+            }
             self.attempts().collected(&numbers, ends, self.clock.now());
         }
 
@@ -135,8 +158,8 @@ impl WorkerDelivery {
             return;
         }
 
-        let with_request = |event: Arc<Received>| {
-            let request = self.workers.request(&event);
+        let with_request = |(event, info): (Arc<Received>, _)| {
+            let request = self.workers.request(&event, info);
             (event, request)
         };
         let requests = Vec::from_iter(events.into_iter().map(with_request));

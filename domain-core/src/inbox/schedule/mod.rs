@@ -453,6 +453,11 @@ impl<T> Scheduler<T> {
         }
     }
 
+    /// The time that all retries of an event take together.
+    pub fn retry_period(&self) -> Duration {
+        self.policy.retry_schedule.iter().sum()
+    }
+
     /// When the longest pause that the receiver has asked for ends.
     pub fn paused_until(&self) -> Duration {
         self.paused_until

@@ -50,6 +50,10 @@ pub enum FailureKind {
     /// Nobody was there to receive the event, so it is [deferred](super::Scheduler::defer) instead
     /// of counted as failed.
     Unattended,
+    /// The handler has given this event up. It gets no retry, and the circuit breaker ignores it.
+    Final,
+    /// The handler has asked for this event again after so long, which is no failure.
+    Postponed(Duration),
 }
 
 /// The next attempt of a failed event.

@@ -26,7 +26,7 @@ pub use builder::ReceivedBuilder;
 
 use crate::{ConfigurationError, Consumer, Parts, Received};
 use application_core::inbox::consume::Reading;
-use application_core::inbox::ports::{ApplyError, Inbox as _};
+use application_core::inbox::ports::{ApplyError, AttemptInfo, Inbox as _};
 use domain_core::inbox::Answer;
 
 /// A consumer's handlers and its real inbox, without Kafka.
@@ -66,7 +66,12 @@ impl TestInbox {
             Reading::NotSubscribed(_) => return Ok(Delivery::Skipped),
             Reading::Unreadable(_, failure) => return Err(ApplyError::Failed(failure)),
         };
-        let answer = self.0.inbox.attempt(&event).await.map_err(|failed| failed.error)?;
+        let answer = self
+            .0
+            .inbox
+            .attempt(&event, AttemptInfo::first(&event))
+            .await
+            .map_err(|failed| failed.error)?;
         Ok(match answer {
             Answer::Applied => Delivery::Applied,
             Answer::Duplicate => Delivery::Duplicate,

@@ -4,7 +4,9 @@
 //! loses both together. Only the process that delivered them can notice, by comparing this list.
 
 use crate::sync::lock;
-use application_core::inbox::ports::{DeliveredEvent, FailedAttempt, Received, Webhook};
+use application_core::inbox::ports::{
+    AttemptInfo, DeliveredEvent, FailedAttempt, Received, Webhook,
+};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
@@ -45,8 +47,8 @@ struct Watched {
 
 #[async_trait::async_trait]
 impl Webhook for Watched {
-    async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
-        self.webhook.send(event).await?;
+    async fn send(&self, event: &Received, info: AttemptInfo) -> Result<(), FailedAttempt> {
+        self.webhook.send(event, info).await?;
         self.delivered.remember(event);
         Ok(())
     }

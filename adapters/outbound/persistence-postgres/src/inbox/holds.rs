@@ -50,6 +50,7 @@ pub(super) fn store<'q>(
         .bind(owner.epoch)
         // This tells apart two records of another producer that have the same id and value.
         .bind(record.twin_hash())
+        .bind(record.timestamp)
 }
 
 /// Holds a failed record, and commits.

@@ -33,7 +33,7 @@ pub(crate) use replays::discard_cancelled_holds;
 
 use crate::history::search::record_dead_letter;
 use application_core::inbox::ports::{
-    ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
+    ApplyError, AttemptInfo, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble};
@@ -47,18 +47,25 @@ impl Inbox for PostgresInbox {
         match (&self.delivery, events.first()) {
             (Delivery::Handler(handler), _) => apply::apply(self, handler, events).await,
             // A request cannot be rolled back, so a batch ends after its first event.
-            (_, Some(first)) => Ok(vec![self.attempt(first).await.map_err(|failed| failed.error)?]),
+            (_, Some(first)) => {
+                let attempt = self.attempt(first, AttemptInfo::first(first)).await;
+                Ok(vec![attempt.map_err(|failed| failed.error)?])
+            }
             (_, None) => Ok(Vec::new()),
         }
     }
 
-    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+    async fn attempt(
+        &self,
+        event: &Arc<Received>,
+        info: AttemptInfo,
+    ) -> Result<Answer, FailedAttempt> {
         match &self.delivery {
             Delivery::Handler(handler) => {
                 Ok(apply::apply(self, handler, std::slice::from_ref(event)).await?[0])
             }
-            Delivery::Webhook(webhook) => webhook.attempt(self, event).await,
-            Delivery::Workers(workers) => workers.attempt(self, event).await,
+            Delivery::Webhook(webhook) => webhook.attempt(self, event, info).await,
+            Delivery::Workers(workers) => workers.attempt(self, event, info).await,
         }
     }
 

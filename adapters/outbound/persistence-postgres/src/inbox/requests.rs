@@ -8,11 +8,12 @@ use crate::errors::Fault;
 use crate::literal::{json, text};
 use crate::store::Tx;
 use application_core::inbox::ports::{
-    ApplyError, Offer, OpenRequest, Received, RequestEnd, RequestStore, WorkerRequest,
+    ApplyError, EndedRequest, Offer, OpenRequest, Received, RequestEnd, RequestStore, WorkerRequest,
 };
 use application_core::store::StoreError;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The token that `offer_requests` returns for an event that has no worker.
 const NO_WORKER: &str = "00000000-0000-0000-0000-000000000000";
@@ -24,8 +25,11 @@ struct Collected {
     request: String,
     outcome: String,
     detail: Option<String>,
+    postponed_seconds: Option<f64>,
+    is_final: Option<bool>,
+    handler_seconds: Option<f64>,
 }
-from_row!(Collected: request, outcome, detail);
+from_row!(Collected: request, outcome, detail, postponed_seconds, is_final, handler_seconds);
 
 #[async_trait::async_trait]
 impl RequestStore for PostgresInbox {
@@ -37,14 +41,15 @@ impl RequestStore for PostgresInbox {
     async fn collect(
         &self,
         requests: &[(Arc<Received>, OpenRequest)],
-    ) -> Result<Vec<Option<RequestEnd>>, StoreError> {
+    ) -> Result<Vec<Option<EndedRequest>>, StoreError> {
         // The tokens are UUIDs from the database, so they need no escaping.
         let tokens = Vec::from_iter(requests.iter().map(|(_, request)| request.token.as_str()));
         let events = requests.iter().map(|(event, _)| {
             serde_json::json!({ "tenant": event.tenant_scope(), "id": event.event_id.as_str() })
         });
         let collect = format!(
-            "SELECT request::text, outcome, detail FROM countersign.collect_requests({}, {}, '{{{}}}', {})",
+            "SELECT request::text, outcome, detail, postponed_seconds, is_final, handler_seconds \
+             FROM countersign.collect_requests({}, {}, '{{{}}}', {})",
             text(self.consumer.id.as_str()),
             self.consumer.effect_generation,
             tokens.join(","),
@@ -55,7 +60,10 @@ impl RequestStore for PostgresInbox {
         let mut ended: HashMap<_, _> =
             rows.into_iter().map(|row| (row.request.clone(), row)).collect();
         let ends = requests.iter().map(|(event, request)| {
-            ended.remove(&request.token).map(|row| row.into_end(event, request))
+            ended.remove(&request.token).map(|row| EndedRequest {
+                handler_time: duration(row.handler_seconds),
+                end: row.into_end(event, request),
+            })
         });
         Ok(ends.collect())
     }
@@ -70,6 +78,10 @@ impl Collected {
     fn into_end(self, event: &Received, request: &OpenRequest) -> RequestEnd {
         let detail = self.detail.unwrap_or_default();
         match self.outcome.as_str() {
+            "REJECTED" if self.is_final == Some(true) => RequestEnd::Rejected(detail),
+            "FAILED" if let Some(delay) = duration(self.postponed_seconds) => {
+                RequestEnd::Postponed(delay)
+            }
             "REJECTED" => RequestEnd::Failed { is_permanent: true, error: detail },
             "FAILED" => RequestEnd::Failed { is_permanent: false, error: detail },
             "TIMED_OUT" if detail == "LAPSED" => RequestEnd::Lapsed,
@@ -80,6 +92,11 @@ impl Collected {
             _ => RequestEnd::Gone,
         }
     }
+}
+
+/// `None` also for a negative time, as after the database's clock was set back.
+fn duration(seconds: Option<f64>) -> Option<Duration> {
+    Duration::try_from_secs_f64(seconds?).ok()
 }
 
 /// The hashes of an event's content, and of its key and type, as `collect_requests` returns them.

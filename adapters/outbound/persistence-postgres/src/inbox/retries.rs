@@ -9,7 +9,7 @@ use application_core::inbox::ports::{
 };
 use application_core::store::StoreError;
 use domain_core::inbox::Trouble;
-use domain_core::inbox::schedule::Retry;
+use domain_core::inbox::schedule::{FailureKind, Retry};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,27 @@ impl PostgresInbox {
     /// A statement whose first five parameters identify a stored record.
     pub(super) fn record_query(&self, sql: &'static str, record: &Record) -> Statement<'static> {
         self.query(sql).bind(&*record.topic).bind(record.partition).bind(record.offset)
+    }
+
+    /// Stores a record, which is held if it has a `failure`, and then runs `update` on it.
+    async fn store_record(
+        &self,
+        record: &Record,
+        failure: Option<&Trouble>,
+        update: impl Fn() -> Statement<'static> + Sync,
+    ) -> Result<HoldOutcome, StoreError> {
+        self.store
+            .run(async |mut tx| {
+                let stored = tx.execute(holds::store(self.owner(), record, failure)).await?;
+                if stored > 0 {
+                    tx.execute(update()).await?;
+                }
+
+                tx.commit().await?;
+                self.retry_scheduled(&record.topic, record.partition);
+                Ok(if stored == 0 { HoldOutcome::Full } else { HoldOutcome::Stored })
+            })
+            .await
     }
 }
 
@@ -38,28 +59,37 @@ impl RetryStore for PostgresInbox {
         response: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let hold = retry.is_none().then_some(failure);
-                let stored = tx.execute(holds::store(self.owner(), record, hold)).await?;
+        let note = || {
+            self.record_query(include_str!("sql/note_failure.sql"), record)
+                // After a hold, an operator's retry starts a new schedule.
+                .bind(retry.map_or(0, |retry| retry.attempts.cast_signed()))
+                .bind(retry.map(|retry| retry.delay.as_secs_f64()))
+                .bind(response.map(|response| i32::from(response.status)))
+                .bind(&failure.reason)
+                .bind(response.map(|response| response.excerpt.clone()))
+                .bind(response.is_some_and(|response| response.kind == FailureKind::Final))
+        };
+        self.store_record(record, retry.is_none().then_some(failure), note).await
+    }
 
-                let note = self
-                    .record_query(include_str!("sql/note_failure.sql"), record)
-                    // After a hold, an operator's retry starts a new schedule.
-                    .bind(retry.map_or(0, |retry| retry.attempts.cast_signed()))
-                    .bind(retry.map(|retry| retry.delay.as_secs_f64()))
-                    .bind(response.map(|response| i32::from(response.status)))
-                    .bind(&failure.reason)
-                    .bind(response.map(|response| response.excerpt.clone()));
-                if stored > 0 {
-                    tx.execute(note).await?;
-                }
+    async fn postpone(
+        &self,
+        record: &Record,
+        delay: Duration,
+        patience: Duration,
+    ) -> Result<HoldOutcome, StoreError> {
+        let schedule = || {
+            self.record_query(include_str!("sql/postpone.sql"), record)
+                .bind(delay.as_secs_f64())
+                .bind(patience.as_secs_f64())
+        };
+        self.store_record(record, None, schedule).await
+    }
 
-                tx.commit().await?;
-                self.retry_scheduled(&record.topic, record.partition);
-                Ok(if stored == 0 { HoldOutcome::Full } else { HoldOutcome::Stored })
-            })
-            .await
+    async fn count_rejection(&self) -> Result<(), StoreError> {
+        // The failures of a replay that applies events again raise no alert.
+        let count = || self.query("SELECT countersign.note_rejection($1) WHERE $2 = 0");
+        self.store.run_query(count).await.map(drop)
     }
 
     /// Up to `limit` records of the ordering keys whose first record is due, without the keys in
@@ -87,6 +117,7 @@ impl RetryStore for PostgresInbox {
                     attempts: row.get::<Option<i32>>("attempts")?.map(i32::unsigned_abs),
                     failing_for: Duration::from_secs_f64(row.get("failing_for")?),
                     released: row.get("released")?,
+                    record_time: row.get("record_time")?,
                 })
             })
         });

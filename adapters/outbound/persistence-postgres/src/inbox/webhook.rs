@@ -11,7 +11,7 @@ use super::{erased, forgotten, holds};
 use crate::columns::from_row;
 use crate::errors::Fault;
 use crate::store::{Statement, Tx};
-use application_core::inbox::ports::{ApplyError, FailedAttempt, Received, Webhook};
+use application_core::inbox::ports::{ApplyError, AttemptInfo, FailedAttempt, Received, Webhook};
 use application_core::store::StoreError;
 use domain_core::identity::{EventId, TenantId};
 use domain_core::inbox::{Answer, Trouble};
@@ -118,6 +118,7 @@ impl WebhookDelivery {
         &self,
         inbox: &PostgresInbox,
         event: &Arc<Received>,
+        info: AttemptInfo,
     ) -> Result<Answer, FailedAttempt> {
         let _reservation = self.reserve(event).await;
         let identity = Identity {
@@ -132,7 +133,7 @@ impl WebhookDelivery {
         let epoch = epoch_of_acceptance.clone().unwrap_or_else(|| inbox.epoch());
         if epoch_of_acceptance.is_none() {
             match self.submit(inbox, event, Step::Screen, &epoch).await? {
-                Screening::Deliverable { .. } => self.webhook.send(event).await?,
+                Screening::Deliverable { .. } => self.webhook.send(event, info).await?,
                 Screening::Answered(answer) => return Ok(answer),
                 Screening::Full => return Err(ApplyError::Full.into()),
                 Screening::Rejected(failure) => return Err(ApplyError::Failed(failure).into()),

@@ -7,7 +7,7 @@
 
 use crate::test_db::{Login, TestDatabase};
 use application_core::inbox::ports::{
-    ApplyError, Consumer, FailedAttempt, Handler, Inbox, Received, Webhook,
+    ApplyError, AttemptInfo, Consumer, FailedAttempt, Handler, Inbox, Received, Webhook,
 };
 use application_core::operator::ports::{OperatorStore, OperatorView};
 use application_core::store::StoreError;
@@ -113,7 +113,7 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
 
     #[async_trait::async_trait]
     impl Webhook for AcceptingEndpoint {
-        async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
+        async fn send(&self, _: &Received, _: AttemptInfo) -> Result<(), FailedAttempt> {
             Ok(self.0.store_id().await.map(drop)?)
         }
     }
@@ -142,7 +142,7 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
 
     #[async_trait::async_trait]
     impl Webhook for BarrierEndpoint {
-        async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
+        async fn send(&self, _: &Received, _: AttemptInfo) -> Result<(), FailedAttempt> {
             self.0.wait().await;
             Ok(())
         }
@@ -160,7 +160,8 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
         // The key is part of the content, so one id with two keys is a collision.
         let deliver = async |id, key| {
             let process = store.webhook_inbox(consumer("a"), webhook.clone(), 3);
-            match process.attempt(&Arc::new(event(id, key, 0))).await {
+            let event = Arc::new(event(id, key, 0));
+            match process.attempt(&event, AttemptInfo::first(&event)).await {
                 Ok(_) => None,
                 Err(FailedAttempt { error: ApplyError::Failed(cause), .. }) => Some(cause.class),
                 Err(failure) => panic!("{:?}", failure.error),

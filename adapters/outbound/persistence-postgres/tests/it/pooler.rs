@@ -8,7 +8,9 @@
 use crate::connection::apply;
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, TestDatabase, run};
-use application_core::inbox::ports::{FailedAttempt, Handler, Inbox as _, Received, Webhook};
+use application_core::inbox::ports::{
+    AttemptInfo, FailedAttempt, Handler, Inbox as _, Received, Webhook,
+};
 use application_core::jobs::ports::MaintenanceStore as _;
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::Answer;
@@ -216,7 +218,7 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
 
     #[async_trait::async_trait]
     impl Webhook for BarrierEndpoint {
-        async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
+        async fn send(&self, _: &Received, _: AttemptInfo) -> Result<(), FailedAttempt> {
             tokio::time::timeout(Duration::from_mins(1), self.0.wait())
                 .await
                 .expect("100 requests at once");
@@ -241,7 +243,10 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
                 let (inbox, id) = (inbox.clone(), format!("e-{offset}"));
                 async move {
                     inbox
-                        .attempt(&Arc::new(event(&id, &id, offset)))
+                        .attempt(
+                            &Arc::new(event(&id, &id, offset)),
+                            AttemptInfo { number: 1, record_time: None },
+                        )
                         .await
                         .expect("a database response")
                 }

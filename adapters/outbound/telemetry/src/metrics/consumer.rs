@@ -1,10 +1,11 @@
 //! Metrics of the subscriptions in this process.
 
-use super::names::{CONSUMER, ERROR, HELD, LAG, OUTCOME};
+use super::names::{CONSUMER, ERROR, HELD, LAG, OPEN_REQUESTS, OUTCOME};
 use super::{Metrics, lock, owned_labels};
 use application_core::inbox::consume::{Observation, Observer};
 use domain_core::inbox::Answer;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Counts one subscription's records.
 pub struct ConsumerMetrics {
@@ -26,6 +27,15 @@ impl Observer for ConsumerMetrics {
     fn rebalanced(&self) {
         let labels = owned_labels([(CONSUMER, &*self.consumer)]);
         self.metrics.rebalances.get_or_create(&labels).inc();
+    }
+
+    fn requests_opened(&self, change: i32) {
+        self.metrics.gauge(OPEN_REQUESTS, [(CONSUMER, &*self.consumer)]).inc_by(change.into());
+    }
+
+    fn handler_ran(&self, time: Duration) {
+        let labels = owned_labels([(CONSUMER, &*self.consumer)]);
+        self.metrics.handler_durations.get_or_create(&labels).observe(time.as_secs_f64());
     }
 
     fn observe(&self, observation: Observation<'_>) {

@@ -27,9 +27,10 @@ use application_core::jobs::ports::{Depth, FailedCount};
 use application_core::relay::{Observation, RelayObserver};
 use domain_core::failure::Certainty;
 use names::{
-    APPENDS, BLOCKED, CODE, CONSUMED, DESTINATION, DURATION, ERROR, FAILED, FAILURES, HELD, LAG,
-    LANES, LEASE_EXPIRIES, Metric, OLDEST, OUTCOME, PARKED, PENDING, READY, REASON, REBALANCES,
-    REQUEUED, RETRIES, ROLE, SENT, STALLED_LANES, STATE, STEP, UNCOUNTED,
+    APPENDS, BLOCKED, CODE, CONSUMED, DESTINATION, DURATION, ERROR, FAILED, FAILURES,
+    HANDLER_DURATION, HELD, LAG, LANES, LEASE_EXPIRIES, Metric, OLDEST, OPEN_REQUESTS, OUTCOME,
+    PARKED, PENDING, READY, REASON, REBALANCES, REQUEUED, RETRIES, ROLE, SENT, STALLED_LANES,
+    STATE, STEP, UNCOUNTED,
 };
 use producer::PRODUCER_GAUGES;
 use prometheus_client::encoding::text::encode;
@@ -44,6 +45,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 type Labels = Vec<(&'static str, String)>;
 type Counters = Family<Labels, Counter>;
+type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 type Gauges = Family<Labels, Gauge<f64, AtomicU64>>;
 
 /// The metrics of one process.
@@ -52,12 +54,13 @@ pub struct Metrics {
     /// The destination of each lane that this process has owned.
     destinations: Mutex<BTreeMap<i32, String>>,
     sent: Counters,
-    durations: Family<Labels, Histogram, fn() -> Histogram>,
+    durations: Histograms,
     failures: Counters,
     lease_expiries: Counter,
     consumed: Counters,
     retries: Counters,
     rebalances: Counters,
+    handler_durations: Histograms,
     /// By metric name.
     gauges: BTreeMap<&'static str, Gauges>,
     /// Locked while several gauges change, so that a scrape sees all changes or none.
@@ -79,6 +82,10 @@ impl Metrics {
         let failures = Counters::default();
         let lease_expiries = Counter::default();
         let [consumed, retries, rebalances] = <[Counters; 3]>::default();
+        // From 2 ms to 17 minutes, which is beyond the longest timeout.
+        let handler_durations = Histograms::new_with_constructor(|| {
+            Histogram::new(exponential_buckets(0.002, 2.0, 20))
+        });
         registry.register(SENT.name, SENT.help, sent.clone());
         registry.register(DURATION.name, DURATION.help, durations.clone());
         registry.register(FAILURES.name, FAILURES.help, failures.clone());
@@ -86,8 +93,9 @@ impl Metrics {
         registry.register(CONSUMED.name, CONSUMED.help, consumed.clone());
         registry.register(RETRIES.name, RETRIES.help, retries.clone());
         registry.register(REBALANCES.name, REBALANCES.help, rebalances.clone());
+        registry.register(HANDLER_DURATION.name, HANDLER_DURATION.help, handler_durations.clone());
 
-        let process_gauges = [LANES, STALLED_LANES, READY, REASON, LAG, HELD];
+        let process_gauges = [LANES, STALLED_LANES, READY, REASON, LAG, HELD, OPEN_REQUESTS];
         let gauges = process_gauges
             .into_iter()
             .chain(PRODUCER_GAUGES)
@@ -111,6 +119,7 @@ impl Metrics {
             consumed,
             retries,
             rebalances,
+            handler_durations,
             gauges: gauges.collect(),
             registry: Mutex::new(registry),
             nats_ready: std::sync::OnceLock::new(),

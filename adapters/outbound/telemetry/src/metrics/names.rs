@@ -91,6 +91,14 @@ pub(super) const RETRIES: Metric = Metric {
     name: "countersign_consumer_retries",
     help: "Retries after a handler or webhook failed",
 };
+pub(super) const HANDLER_DURATION: Metric = Metric {
+    name: "messaging_process_duration_seconds",
+    help: "Time that a worker's handler or a webhook's request took, whether or not it succeeded",
+};
+pub(super) const OPEN_REQUESTS: Metric = Metric {
+    name: "countersign_consumer_open_requests",
+    help: "Events that this process has passed to workers or a webhook, and that have no result yet",
+};
 pub(super) const LAG: Metric = Metric {
     name: "countersign_consumer_lag_records",
     help: "Unfinished records in this process's partitions: uncommitted offsets plus stored records",

@@ -3,7 +3,7 @@
 
 use super::spans::Spans;
 use application_core::inbox::ports::{
-    ApplyError, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
+    ApplyError, AttemptInfo, Decisions, FailedAttempt, HoldOutcome, Inbox, Received, Record,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble};
@@ -35,9 +35,13 @@ impl TracedInbox {
 
 #[async_trait::async_trait]
 impl Inbox for TracedInbox {
-    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+    async fn attempt(
+        &self,
+        event: &Arc<Received>,
+        info: AttemptInfo,
+    ) -> Result<Answer, FailedAttempt> {
         let span = self.span(event);
-        let result = self.inbox.attempt(event).await;
+        let result = self.inbox.attempt(event, info).await;
         if let (Some(mut span), Err(failure)) = (span, &result) {
             span.set_status(Status::error(failure.error.to_string()));
         }

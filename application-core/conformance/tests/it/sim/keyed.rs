@@ -18,8 +18,8 @@ use application_core::inbox::consume::{Consume, Feed, Keyed, Observation, Observ
 use application_core::inbox::ports::Decisions;
 use application_core::inbox::ports::Outstanding;
 use application_core::inbox::ports::{
-    ApplyError, DueRecord, FailedAttempt, HoldOutcome, Inbox, Later, Received, Record, Response,
-    RetryStore,
+    ApplyError, AttemptInfo, DueRecord, FailedAttempt, HoldOutcome, Inbox, Later, Received, Record,
+    Response, RetryStore,
 };
 use application_core::inbox::workers::WorkerDelivery;
 use application_core::store::StoreError;
@@ -323,10 +323,14 @@ impl Feed for Partition {
 
 #[async_trait::async_trait]
 impl Inbox for Simulation {
-    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+    async fn attempt(
+        &self,
+        event: &Arc<Received>,
+        info: AttemptInfo,
+    ) -> Result<Answer, FailedAttempt> {
         let delivery = self.delivery.lock().expect("no task panicked").clone();
         if let Some(delivery) = delivery {
-            return delivery.attempt(self, event).await;
+            return delivery.attempt(self, event, info).await;
         }
 
         let index = event.record.offset as usize;
@@ -347,7 +351,7 @@ impl Inbox for Simulation {
             });
         }
 
-        let answer = self.inbox.attempt(event).await?;
+        let answer = self.inbox.attempt(event, info).await?;
         if answer == Answer::Stored {
             self.history().stored.insert(index);
         }
@@ -407,6 +411,19 @@ impl RetryStore for Simulation {
             self.history().stored.insert(record.offset as usize);
         }
         Ok(held)
+    }
+
+    async fn postpone(
+        &self,
+        record: &Record,
+        delay: Duration,
+        patience: Duration,
+    ) -> Result<HoldOutcome, StoreError> {
+        self.inbox.postpone(record, delay, patience).await
+    }
+
+    async fn count_rejection(&self) -> Result<(), StoreError> {
+        self.inbox.count_rejection().await
     }
 
     async fn due(

@@ -12,8 +12,12 @@
 
 use super::stall::Blocker;
 use super::{BUSY_POLL, Ended, IDLE_POLL, Item, Keyed};
-use crate::inbox::consume::ports::{DeadLetters, Observation, Reading, chain, unsubscribed};
-use crate::inbox::ports::{ApplyError, FailedAttempt, HoldOutcome, Later, Record, Response};
+use crate::inbox::consume::ports::{
+    DeadLetters, Observation, Observer, Reading, chain, unsubscribed,
+};
+use crate::inbox::ports::{
+    ApplyError, AttemptInfo, FailedAttempt, HoldOutcome, Later, Record, Response,
+};
 use crate::store::StoreError;
 use domain_core::inbox::schedule::{FailureKind, Origin, Outcome, Pause, Retry, Task, Verdict};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
@@ -32,10 +36,26 @@ fn is_poison(response: Option<&Response>) -> bool {
     })
 }
 
+/// Counts an attempt as open until it ends or is cancelled.
+struct OpenAttempt<'a>(&'a dyn Observer);
+
+impl<'a> OpenAttempt<'a> {
+    fn new(observer: &'a dyn Observer) -> Self {
+        observer.requests_opened(1);
+        Self(observer)
+    }
+}
+
+impl Drop for OpenAttempt<'_> {
+    fn drop(&mut self) {
+        self.0.requests_opened(-1);
+    }
+}
+
 impl Keyed {
     /// Runs a task, and reports its outcome to the scheduler.
     pub(super) async fn execute(&self, task: Task<Item>) -> Result<Ended, StoreError> {
-        let attempt = self.attempt(&task.entry.item.reading).await?;
+        let attempt = self.attempt(&task).await?;
         if let Some(cause) = attempt.as_ref().err().and_then(FailedAttempt::unattended) {
             let mut shared = self.shared();
             shared.not_attempted();
@@ -80,13 +100,16 @@ impl Keyed {
             }
             ApplyError::Failed(failure) => (failure, FailureKind::Rejected),
         };
-        self.consume.observer.attempt_failed();
+        let kind = response.as_ref().map_or(kind, |response| response.kind);
+        if let FailureKind::Postponed(delay) = kind {
+            return self.postpone(task, delay).await;
+        }
+        self.consume.observer.attempt_failed(response.as_ref());
 
         // Other classes describe the record itself: the receiver was not asked, and a retry cannot
-        // help.
+        // help. Nor does a final failure say anything against the receiver.
         let mut retry = None;
-        if failure.class == TroubleClass::HandlerFailed {
-            let kind = response.as_ref().map_or(kind, |response| response.kind);
+        if failure.class == TroubleClass::HandlerFailed && kind != FailureKind::Final {
             let verdict = self.note_failure(task, kind, &failure, response.as_ref());
             // The records that were held during a newly detected outage get another attempt.
             if let Some(outage) = verdict.outage {
@@ -102,11 +125,32 @@ impl Keyed {
         }
 
         if self.dead_letter(task, &failure, response.as_ref(), retry).await? {
+            if kind == FailureKind::Final {
+                self.retry_store_call(record.partition, || self.retries.count_rejection()).await?;
+            }
             return Ok((Outcome::Done, None));
         }
 
         let outcome = self.store(record, &failure, response.as_ref(), retry).await?;
         Ok((outcome, retry))
+    }
+
+    /// Stores a record that its handler wants again after `delay`. The scheduler sees neither a
+    /// success nor a failure.
+    async fn postpone(
+        &self,
+        task: &Task<Item>,
+        delay: Duration,
+    ) -> Result<(Outcome, Option<Retry>), StoreError> {
+        let record = task.entry.item.reading.record();
+        let patience = self.shared().scheduler.retry_period();
+        let store = || self.retries.postpone(record, delay, patience);
+        if self.retry_store_call(record.partition, store).await? == HoldOutcome::Full {
+            return Ok((Outcome::Full { attempted: true }, None));
+        }
+
+        self.consume.observer.observe(Observation::Applied(record.partition, &[Answer::Stored]));
+        Ok((Outcome::Stored, Some(Retry { attempts: task.entry.attempts.unwrap_or(0), delay })))
     }
 
     /// Tells the scheduler and the observer that the inbox has accepted a record.
@@ -208,12 +252,17 @@ impl Keyed {
     /// Passes an event to the inbox. The outer error is the store's, the inner one the record's.
     async fn attempt(
         &self,
-        reading: &Reading,
+        task: &Task<Item>,
     ) -> Result<Result<Answer, FailedAttempt>, StoreError> {
+        let Item { reading, record_time, .. } = &task.entry.item;
+        let number = task.entry.attempts.unwrap_or(0) + 1;
+        let info = AttemptInfo { number, record_time: *record_time };
+
         let failure = match reading {
             Reading::Event(event) => {
                 let attempt = || async move {
-                    match self.consume.inbox.attempt(event).await {
+                    let _open = OpenAttempt::new(&*self.consume.observer);
+                    match self.consume.inbox.attempt(event, info).await {
                         Err(FailedAttempt { error: ApplyError::Store(error), .. }) => Err(error),
                         result => Ok(result),
                     }

@@ -118,6 +118,7 @@ struct Item {
     failing_for: (Duration, Duration),
     /// Whether an operator has asked for this held record to be tried again.
     released: bool,
+    record_time: Option<i64>,
 }
 
 /// The effect of a finished task on its partition.
@@ -366,8 +367,13 @@ impl Run<'_> {
                 continue;
             }
 
-            let untried =
-                DueRecord { record, attempts: None, failing_for: Duration::ZERO, released: false };
+            let untried = DueRecord {
+                record_time: record.timestamp,
+                record,
+                attempts: None,
+                failing_for: Duration::ZERO,
+                released: false,
+            };
             self.push(Origin::Fetched, untried);
         }
     }
@@ -415,7 +421,7 @@ impl Run<'_> {
     }
 
     fn push(&self, origin: Origin, due: DueRecord) {
-        let DueRecord { record, attempts, failing_for, released } = due;
+        let DueRecord { record, attempts, failing_for, released, record_time } = due;
         let key = record.scope();
         let offset = record.offset;
         let bytes = record.memory();
@@ -426,7 +432,8 @@ impl Run<'_> {
             return scheduler.skip(self.assignment, offset);
         }
 
-        let item = Item { reading, failing_for: (failing_for, self.keyed.now()), released };
+        let item =
+            Item { reading, failing_for: (failing_for, self.keyed.now()), released, record_time };
         scheduler.push(self.assignment, key, Entry { origin, offset, bytes, attempts, item });
     }
 }

@@ -93,5 +93,6 @@ fn metadata(headers: &str) -> Value {
 }
 
 pub(super) fn is_metadata(header: &str) -> bool {
-    header.starts_with("countersign-") || header.starts_with("trace")
+    let is_of_the_attempt = ["countersign-attempt", "countersign-record-time"].contains(&header);
+    (header.starts_with("countersign-") && !is_of_the_attempt) || header.starts_with("trace")
 }

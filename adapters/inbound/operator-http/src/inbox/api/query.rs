@@ -19,8 +19,9 @@ pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
         }
     }
 
-    // A failure is an HTTP status, such as `HTTP_500`, or else a failure class.
+    // A failure is an HTTP status, such as `HTTP_500`, `POSTPONED`, or else a failure class.
     if let Some(failure) = &query.failure
+        && failure != "POSTPONED"
         && failure.strip_prefix("HTTP_").is_none_or(|status| status.parse::<u16>().is_err())
     {
         variant("failure", TroubleClass::ALL, failure)?;

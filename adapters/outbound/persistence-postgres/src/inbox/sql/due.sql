@@ -31,6 +31,8 @@ WITH due_key AS MATERIALIZED (
 SELECT partition, record_offset, record_key, record_value, event_id, contract_id, payload_version, traceparent,
        tracestate,
        released, CASE WHEN failures <> '[]' THEN attempts END AS attempts,
+       -- An operator's retry applies a record however old it is.
+       CASE WHEN NOT released THEN record_time END AS record_time,
        -- The seconds since the first failure.
        greatest(extract(epoch FROM clock_timestamp() - (failures -> 0 ->> 'at')::timestamptz), 0)::float8 AS failing_for
   FROM (SELECT *, sum(octet_length(record_value)) OVER (ORDER BY rank, due_at, came) - octet_length(record_value)

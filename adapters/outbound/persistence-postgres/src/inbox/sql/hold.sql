@@ -9,15 +9,16 @@
 -- $17, $18: the hash of its value, and its tenant
 -- $19: the database's epoch when the consumer resumed. After a restart, failover or restore, the statement fails.
 -- $20: the hash that tells another producer's records with the same id and value apart, or null
+-- $21: its timestamp, or null
 INSERT INTO countersign.inbox_hold AS h (
        consumer_id, effect_generation, topic, partition, record_offset, scope, record_key, record_value,
        envelope_sha256, tenant_scope,
        event_id, contract_id, payload_version, traceparent, tracestate,
-       trouble, reason, twin_hash)
+       trouble, reason, twin_hash, record_time)
 SELECT $1, $2, $3, $4, $5, $6, $7, $8,
        $17, $18,
        $9, $10, $11, $12, $13,
-       $14, $15, $20
+       $14, $15, $20, $21
  WHERE (SELECT countersign.require_inbox_epoch($19))
    AND ((SELECT coalesce(sum(records), 0) FROM countersign.inbox_hold_count
          WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4) < $16

@@ -4,7 +4,8 @@
 use super::{DATABASE_LATENCY, Simulation};
 use application_core::clock::Timer as _;
 use application_core::inbox::ports::{
-    Inbox as _, Offer, OpenRequest, Received, RequestEnd, RequestStore, WorkerRequest, Workers,
+    AttemptInfo, EndedRequest, Inbox as _, Offer, OpenRequest, Received, RequestEnd, RequestStore,
+    WorkerRequest, Workers,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::Answer;
@@ -117,7 +118,7 @@ impl Simulation {
     /// Applies an event, unless its request was withdrawn or the database is unavailable.
     async fn commit(&self, token: u64, event: &Arc<Received>) {
         let is_open = self.requests().open.contains_key(&token);
-        if is_open && self.inbox.attempt(event).await.is_ok() {
+        if is_open && self.inbox.attempt(event, AttemptInfo::first(event)).await.is_ok() {
             self.requests().open.remove(&token);
             self.history().accepted.entry(index_of(event)).or_insert(self.now());
         }
@@ -125,7 +126,11 @@ impl Simulation {
 
     async fn offer_one(&self, event: &Arc<Received>) -> Offer {
         if !self.inbox.would_apply(event) {
-            let answer = self.inbox.attempt(event).await.map_err(|failed| failed.error);
+            let answer = self
+                .inbox
+                .attempt(event, AttemptInfo::first(event))
+                .await
+                .map_err(|failed| failed.error);
             if matches!(answer, Ok(Answer::Stored)) {
                 self.history().stored.insert(index_of(event));
             }
@@ -193,9 +198,9 @@ impl RequestStore for Simulation {
     async fn collect(
         &self,
         requests: &[(Arc<Received>, OpenRequest)],
-    ) -> Result<Vec<Option<RequestEnd>>, StoreError> {
-        let ends =
-            requests.iter().map(|(_, request)| self.collect_one(token_of(request))).collect();
+    ) -> Result<Vec<Option<EndedRequest>>, StoreError> {
+        let ends = requests.iter().map(|(_, request)| self.collect_one(token_of(request)));
+        let ends = ends.map(|end| Some(EndedRequest { end: end?, handler_time: None })).collect();
         // A process that is killed here loses the results.
         self.env.random_delay(DATABASE_LATENCY).await;
         Ok(ends)
@@ -215,7 +220,7 @@ impl Workers for EmptyRequests {
         &[]
     }
 
-    fn request(&self, _: &Received) -> WorkerRequest {
+    fn request(&self, _: &Received, _: AttemptInfo) -> WorkerRequest {
         WorkerRequest { headers: String::new(), body: Vec::new() }
     }
 

@@ -73,6 +73,7 @@ impl Simulation {
             attempts: row.first_failed.and(Some(row.attempts)),
             failing_for: now - row.first_failed.unwrap_or(now),
             released: row.state == RecordState::Released,
+            record_time: None,
         });
         (records.collect(), first_due_at)
     }
@@ -97,6 +98,19 @@ impl Simulation {
 impl RetryStore for Simulation {
     fn of_generation(&self, _: i64) -> std::sync::Arc<dyn RetryStore> {
         unreachable!("this inbox lists no replays")
+    }
+
+    async fn postpone(
+        &self,
+        _: &Record,
+        _: Duration,
+        _: Duration,
+    ) -> Result<HoldOutcome, StoreError> {
+        unreachable!("a webhook cannot postpone an event")
+    }
+
+    async fn count_rejection(&self) -> Result<(), StoreError> {
+        unreachable!("no failure of a webhook is final")
     }
 
     async fn store_failure(

@@ -20,8 +20,8 @@ use application_core::BrokerError;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{DeadLetters, Observation, Observer};
 use application_core::inbox::ports::{
-    ApplyError, Decisions, FailedAttempt, Fingerprint, HoldOutcome, Inbox, Later, Received, Record,
-    Response,
+    ApplyError, AttemptInfo, Decisions, FailedAttempt, Fingerprint, HoldOutcome, Inbox, Later,
+    Received, Record, Response,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::schedule::FailureKind;
@@ -172,7 +172,11 @@ impl Simulation {
 
 #[async_trait::async_trait]
 impl Inbox for Simulation {
-    async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
+    async fn attempt(
+        &self,
+        event: &Arc<Received>,
+        _: AttemptInfo,
+    ) -> Result<Answer, FailedAttempt> {
         let (event, started) = (event.record.offset as usize, self.now());
         self.reach_database().await?;
         self.take_slot(event);

@@ -12,6 +12,7 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <spring.version>7.1.1</spring.version>
     <micronaut-data.version>4.14.4</micronaut-data.version>
+    <opentelemetry.version>1.69.1</opentelemetry.version>
     <!-- test-extended.sh runs the long scenarios. -->
     <excludedGroups>extended</excludedGroups>
   </properties>
@@ -86,7 +87,7 @@
     <dependency>
       <groupId>io.opentelemetry</groupId>
       <artifactId>opentelemetry-api</artifactId>
-      <version>1.69.1</version>
+      <version>${opentelemetry.version}</version>
       <scope>provided</scope>
     </dependency>
 
@@ -150,6 +151,12 @@
       <groupId>org.liquibase</groupId>
       <artifactId>liquibase-core</artifactId>
       <version>4.33.0</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>io.opentelemetry</groupId>
+      <artifactId>opentelemetry-sdk</artifactId>
+      <version>${opentelemetry.version}</version>
       <scope>test</scope>
     </dependency>
     <dependency>

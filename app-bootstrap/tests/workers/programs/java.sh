@@ -15,7 +15,7 @@ build)
         cp pom.xml "$built/pom.xml"
     fi
 
-    set -- src/main/java/countersign/*.java src/test/java/countersign/TableWorker.java
+    set -- src/main/java/countersign/*.java src/test/java/countersign/TableWorker.java src/test/java/countersign/EndedSpans.java
     sources=$(cat pom.xml "$@" | cksum)
     [ "$sources" = "$(cat "$built/sources" 2>/dev/null)" ] && exit
     rm -rf "$built/classes" "$built/sources"

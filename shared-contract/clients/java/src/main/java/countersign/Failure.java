@@ -11,16 +11,21 @@ import java.util.stream.Stream;
 final class Failure {
     private static final int MOST_CAUSES = 6;
     private static final int MOST_ERRORS = 8;
+    private static final int MOST_FRAMES = 6;
     /** The database keeps this many characters. */
     private static final int TEXT_LENGTH = 512;
 
     final boolean isPermanent;
     /** Null if the database did not cause the error. */
     final String sqlState;
+    /** A {@link RetryLater}, a {@link Reject} or null. */
+    final Throwable decision;
     /** The outermost errors, the root cause, and then the suppressed exceptions with their causes. */
     private final List<Throwable> errors = new ArrayList<>();
 
-    Failure(Throwable error) {
+    Failure(Throwable thrown) {
+        Throwable error = HandlerException.unwrap(thrown);
+        decision = decisionIn(error);
         isPermanent = orElse(() -> Inbox.isPermanentFailure(error), false);
         sqlState = orElse(() -> Inbox.sqlState(error), null);
 
@@ -38,11 +43,55 @@ final class Failure {
         }
     }
 
-    /** The types and the stack. Unlike a message, they cannot quote the payload, so they may be logged. */
-    String trace() {
-        String types = errors.stream().map(error -> error.getClass().getName()).collect(joining(", from "));
-        String frames = orElse(() -> Stream.of(errors.getFirst().getStackTrace()).map(frame -> "\n\tat " + frame).collect(joining()), "");
-        return types + (sqlState == null ? "" : ", SQLSTATE " + sqlState) + frames;
+    /** The outermost {@link RetryLater} or {@link Reject} among an error and its causes, or null. */
+    static Throwable decisionIn(Throwable error) {
+        return HandlerGuard.causes(error).filter(cause -> cause instanceof RetryLater || cause instanceof Reject).findFirst().orElse(null);
+    }
+
+    /** Names an event in a log. It may be null. */
+    static String subject(ReceivedEvent event) {
+        if (event == null) {
+            return "an event";
+        }
+        return "event " + event.event().id() + " (" + event.event().contract() + (event.attempt() == null ? "" : ", attempt " + event.attempt()) + ")";
+    }
+
+    /** Follows the name of a worker or an inbox in the log. */
+    String logLine(ReceivedEvent event) {
+        String outcome = decision instanceof Reject ? "rejected " : "failed " + (isPermanent ? "permanently" : "temporarily") + " to apply ";
+        return outcome + subject(event) + ": " + summary() + orElse(this::frames, "");
+    }
+
+    /** The types, and the messages of this library's own errors. It cannot quote the payload. */
+    String summary() {
+        return errors.stream().map(error -> isOwn(error) ? error.toString() : error.getClass().getName()).collect(joining(", from "))
+                + (sqlState == null ? "" : ", SQLSTATE " + sqlState);
+    }
+
+    private static boolean isOwn(Throwable error) {
+        return switch (error) {
+            case InboxException _, MissingHandlerException _, HandlerTransactionException _, Refused _, Hint _, RetryLater _ -> true;
+            case JtaException jta -> jta.getCause() == null;
+            default -> false;
+        };
+    }
+
+    /** The first frames of the handler's own code, which is recognized by the first two parts of its package's name. */
+    private String frames() {
+        List<StackTraceElement> all = List.of(errors.getFirst().getStackTrace());
+        List<StackTraceElement> inside = all.stream().takeWhile(frame -> !Handlers.callsHandler(frame)).toList();
+        if (inside.isEmpty() || inside.size() == all.size()) {
+            return "";
+        }
+
+        String handler = organization(inside.getLast());
+        return inside.stream().filter(frame -> organization(frame).equals(handler)).limit(MOST_FRAMES)
+                .map(frame -> "\n\tat " + frame).collect(joining());
+    }
+
+    private static String organization(StackTraceElement frame) {
+        String[] parts = frame.getClassName().split("\\.");
+        return Stream.of(parts).limit(Math.min(2, parts.length - 1)).collect(joining("."));
     }
 
     /** Each message that no earlier one includes. Long ones are cut until all of them fit. */

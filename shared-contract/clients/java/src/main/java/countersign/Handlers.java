@@ -22,6 +22,8 @@ public final class Handlers {
     private final Map<Key, Route<?>> routes;
     /** The event types that are unchecked, and the names of the contracts that are external. */
     private final Set<Object> exempt;
+    /** A worker's single handler, which takes the place of the routes; otherwise null. */
+    private final Route<?> single;
 
     /** Applies an event in the transaction of the given connection. */
     @FunctionalInterface
@@ -30,18 +32,49 @@ public final class Handlers {
         void apply(Connection connection, TypedEvent<T> event) throws SQLException;
     }
 
+    /** Does an event's work without a transaction or a connection. */
+    @FunctionalInterface
+    public interface OutsideHandler<T> {
+        /** Returns once the work is done, or throws. Let an {@link InterruptedException} propagate, because a return counts as success. */
+        void apply(TypedEvent<T> event) throws Exception;
+    }
+
+    private record Outside<T>(OutsideHandler<T> handler) implements Handler<T> {
+        @Override
+        public void apply(Connection none, TypedEvent<T> event) {
+            try {
+                call(event);
+            } catch (RuntimeException error) {
+                throw error;
+            } catch (Exception error) {
+                if (error instanceof InterruptedException) {
+                    Thread.currentThread().interrupt();
+                }
+                throw new HandlerException(error);
+            }
+        }
+
+        private void call(TypedEvent<T> event) throws Exception {
+            handler.apply(event);
+        }
+    }
+
     /** The version is null for the handler of a contract name. */
     private record Key(String contract, Integer version) {}
 
     private record Route<T>(Class<T> model, Handler<T> handler) {
         void apply(Connection connection, ReceivedEvent event, PayloadReader reader) throws SQLException {
-            handler.apply(connection, new TypedEvent<>(event, reader.read(event.event(), model)));
+            call(connection, new TypedEvent<>(event, reader.read(event.event(), model)));
+        }
+
+        private void call(Connection connection, TypedEvent<T> event) throws SQLException {
+            handler.apply(connection, event);
         }
     }
 
     /** An empty set, which parses payloads with Jackson's default settings. */
     public Handlers() {
-        this(PayloadReader.DEFAULT, Map.of(), Set.of());
+        this(PayloadReader.DEFAULT, Map.of(), Set.of(), null);
     }
 
     /**
@@ -49,13 +82,35 @@ public final class Handlers {
      * time keeps its offset unless the mapper has a time zone.
      */
     public Handlers(ObjectMapper json) {
-        this(new PayloadReader(json), Map.of(), Set.of());
+        this(new PayloadReader(json), Map.of(), Set.of(), null);
     }
 
-    private Handlers(PayloadReader reader, Map<Key, Route<?>> routes, Set<Object> exempt) {
+    private Handlers(PayloadReader reader, Map<Key, Route<?>> routes, Set<Object> exempt, Route<?> single) {
         this.reader = reader;
         this.routes = routes;
         this.exempt = exempt;
+        this.single = single;
+    }
+
+    /** The set of a worker whose one handler takes every contract. */
+    static Handlers single(Handler<JsonNode> handler) {
+        return new Handlers(PayloadReader.DEFAULT, Map.of(), Set.of(), new Route<>(JsonNode.class, Objects.requireNonNull(handler, "handler")));
+    }
+
+    /**
+     * Marks a handler as running outside a transaction, as one that calls another service should: {@code on(PLACED,
+     * outsideTransaction(this::sendMail))}. The event is recorded as applied after the handler has returned, so the handler
+     * runs at least once. Use the event's id as an idempotency key.
+     *
+     * <p>{@code handle} wraps its checked exceptions in a {@link HandlerException}.
+     */
+    public static <T> Handler<T> outsideTransaction(OutsideHandler<T> handler) {
+        return new Outside<>(Objects.requireNonNull(handler, "handler"));
+    }
+
+    /** Whether the frames above this one in a stack are the handler's. */
+    static boolean callsHandler(StackTraceElement frame) {
+        return frame.getClassName().startsWith(Handlers.class.getName() + "$") && frame.getMethodName().equals("call");
     }
 
     /** Adds the handler for one version of a contract. */
@@ -75,7 +130,7 @@ public final class Handlers {
             String version = key.version == null ? "" : "version " + key.version + " of ";
             throw new IllegalArgumentException("there are two handlers for " + version + key.contract + "; remove one");
         }
-        return new Handlers(reader, more, exempt);
+        return new Handlers(reader, more, exempt, null);
     }
 
     /** Makes {@link Inbox#checkHandlers} and {@code run} accept the event type's model as it is. */
@@ -89,7 +144,7 @@ public final class Handlers {
     }
 
     private Handlers exempting(Object typeOrContract) {
-        return new Handlers(reader, routes, Stream.concat(exempt.stream(), Stream.of(typeOrContract)).collect(toUnmodifiableSet()));
+        return new Handlers(reader, routes, Stream.concat(exempt.stream(), Stream.of(typeOrContract)).collect(toUnmodifiableSet()), null);
     }
 
     PayloadReader reader() {
@@ -126,18 +181,35 @@ public final class Handlers {
         }
     }
 
-    /** Calls the event's handler. */
+    boolean isSingle() {
+        return single != null;
+    }
+
+    boolean hasOutsideHandler() {
+        return Stream.concat(Stream.ofNullable(single), routes.values().stream()).anyMatch(route -> route.handler instanceof Outside);
+    }
+
+    /** False also if no handler takes the event. */
+    boolean runsOutside(ReceivedEvent event) {
+        return routeOf(event.event()) instanceof Route<?> route && route.handler instanceof Outside;
+    }
+
+    /** Calls the event's handler. One that runs outside a transaction needs no connection. */
     void apply(Connection connection, ReceivedEvent event) throws SQLException {
         find(event.event()).apply(connection, event, reader);
     }
 
+    private Route<?> routeOf(Event event) {
+        return isSingle() ? single : routes.getOrDefault(new Key(event.contract(), event.version()), routes.get(new Key(event.contract(), null)));
+    }
+
     private Route<?> find(Event event) {
-        if (!namesContract(event)) {
+        if (!isSingle() && !namesContract(event)) {
             throw new MissingHandlerException("event " + event.id() + " names no contract; pass one handler instead of a set");
         }
 
         String contract = event.contract();
-        Route<?> route = routes.getOrDefault(new Key(contract, event.version()), routes.get(new Key(contract, null)));
+        Route<?> route = routeOf(event);
         if (route == null) {
             throw new MissingHandlerException(hasContract(contract)
                     ? "no handler for version " + event.version() + " of " + contract + "; deploy one"

@@ -4,6 +4,7 @@ import java.util.Collection;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Locale;
+import java.util.Map;
 import java.util.Objects;
 import java.util.SortedMap;
 import java.util.SortedSet;
@@ -58,7 +59,7 @@ final class Hint extends Exception {
 
         boolean receives = statement.contains("countersign.receive");
         boolean claims = statement.contains("countersign.take_requests");
-        String role = receives || claims ? "countersign_consumer" : "countersign_business";
+        String role = receives || claims || statement.contains("countersign.next_test_event") ? "countersign_consumer" : "countersign_business";
         String migrate = "run `countersign migrate`"
                 + (receives ? ", with `--only receipts` if the database only receives events" : "")
                 + (claims ? "; a worker must connect to the database of `countersign serve`" : "");
@@ -108,9 +109,9 @@ final class Hint extends Exception {
     }
 
     /** Explains the findings of the payload {@code text}, with a line for each kind of mistake; or null. */
-    static String ofPayload(String contract, Object version, List<String> findings, String text) {
+    static String ofPayload(String contract, int version, List<String> findings, String text, Map<String, Contract> byStem) {
         List<Violation> violations = findings.stream().map(Violation::of).toList();
-        String lines = Stream.of(ofUndeclared(contract, version, violations), ofType(violations, text), ofTime(violations))
+        String lines = Stream.of(ofUndeclared(contract, version, violations, text, byStem), ofType(violations, text), ofTime(violations))
                 .filter(Objects::nonNull).collect(Collectors.joining("\n"));
         return lines.isEmpty() ? null : lines;
     }
@@ -129,11 +130,29 @@ final class Hint extends Exception {
         return cause + "; pass the whole request body as it was received, before anything else reads or encodes it";
     }
 
-    private static String ofUndeclared(String contract, Object version, List<Violation> violations) {
+    private static String ofUndeclared(String contract, int version, List<Violation> violations, String text, Map<String, Contract> byStem) {
         List<String> fields = violations.stream().filter(one -> one.rule.matches("(additional|unevaluated)Properties"))
                 .map(Violation::place).toList();
-        return fields.isEmpty() ? null : "version " + version + " of " + contract + " does not declare "
-                + String.join(", ", fields) + "; remove each undeclared field, or append with a version that declares it";
+        if (fields.isEmpty()) {
+            return null;
+        }
+
+        String cause = "version " + version + " of " + contract + " does not declare " + String.join(", ", fields);
+        SortedMap<Integer, Contract> newer = new TreeMap<>();
+        byStem.forEach((stem, other) -> {
+            var parts = Outbox.STEM.matcher(stem);
+            if (parts.matches() && parts.group(1).equals(contract) && Integer.parseInt(parts.group(2)) > version) {
+                newer.put(Integer.valueOf(parts.group(2)), other);
+            }
+        });
+        if (newer.isEmpty()) {
+            return cause + "; remove each undeclared field, or if the model has gained a field, add version " + (version + 1)
+                    + " with `countersign contracts add`, and append with that version";
+        }
+
+        return cause + newer.keySet().stream().filter(other -> Failure.orElse(() -> newer.get(other).check(text).isEmpty(), false)).findFirst()
+                .map(other -> "; version " + other + " accepts the payload, so set that version in the event type or the append")
+                .orElse("; remove each undeclared field, or append with a version that declares it");
     }
 
     private static String ofType(List<Violation> violations, String text) {

@@ -7,7 +7,9 @@ import java.sql.SQLNonTransientConnectionException;
 import java.sql.SQLTransientConnectionException;
 import java.time.Duration;
 import java.time.ZoneOffset;
+import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.atomic.AtomicReference;
 import javax.sql.DataSource;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
@@ -28,6 +30,7 @@ public final class Inbox {
     private final String consumer;
     private final Duration retention;
     private final boolean allowsSideWrites;
+    private final Duration stopLimit;
 
     /** Applies an event in the transaction of the given connection. */
     @FunctionalInterface
@@ -36,8 +39,11 @@ public final class Inbox {
         void apply(Connection connection) throws SQLException, E;
     }
 
-    private interface Dispatch {
-        void apply(Connection connection, ReceivedEvent event) throws SQLException;
+    /** Applies a webhook's event in a transaction of the application's framework. */
+    @FunctionalInterface
+    public interface Receiver {
+        /** Calls {@code receive} or {@code handle}, and returns only after the commit. */
+        void apply(ReceivedEvent event) throws Exception;
     }
 
     /** The inbox of one consumer, which keeps receipts for 60 days. */
@@ -47,13 +53,14 @@ public final class Inbox {
 
     /** The inbox of one consumer, which keeps receipts for {@code retention}: at least 31 days. */
     public Inbox(String consumer, Duration retention) {
-        this(consumer, retention, false);
+        this(consumer, retention, false, Duration.ofSeconds(25));
     }
 
-    private Inbox(String consumer, Duration retention, boolean allowsSideWrites) {
+    private Inbox(String consumer, Duration retention, boolean allowsSideWrites, Duration stopLimit) {
         this.consumer = consumer;
         this.retention = retention;
         this.allowsSideWrites = allowsSideWrites;
+        this.stopLimit = stopLimit;
     }
 
     /**
@@ -61,7 +68,15 @@ public final class Inbox {
      * write commits without the receipt, and repeats on a retry.
      */
     public Inbox allowingSideWrites() {
-        return new Inbox(consumer, retention, true);
+        return new Inbox(consumer, retention, true, stopLimit);
+    }
+
+    /** A copy whose worker, when it stops, waits this long for its handlers before it cancels them. The default is 25 seconds. */
+    public Inbox withStopLimit(Duration limit) {
+        if (limit.isNegative()) {
+            throw new IllegalArgumentException("the stop limit is " + limit + "; pass zero or more");
+        }
+        return new Inbox(consumer, retention, allowsSideWrites, limit);
     }
 
     /**
@@ -107,6 +122,10 @@ public final class Inbox {
      */
     public <E extends Exception> boolean handle(Connection connection, Event event, Handler<E> handler)
             throws SQLException, E {
+        return this.<E>applyOnce(connection, event, open -> ConsumerSpan.<SQLException, E>run(consumer, ReceivedEvent.of(event), () -> handler.apply(open)));
+    }
+
+    private <E extends Exception> boolean applyOnce(Connection connection, Event event, Handler<E> handler) throws SQLException, E {
         Transactions.Work<Boolean> begin = open -> {
             boolean isNew = receive(open, event);
             if (isNew) {
@@ -117,11 +136,21 @@ public final class Inbox {
         return transact(connection, begin, handler, HandlerGuard::close);
     }
 
+    /** Runs this library's own statements in a new transaction, and commits. */
+    <T> T inOwnTransaction(Connection connection, Transactions.Work<T> work) throws SQLException {
+        var result = new AtomicReference<T>();
+        transact(connection, open -> {
+            result.set(work.run(open));
+            return false;
+        }, null, null);
+        return result.get();
+    }
+
     /** {@code begin} opens the guard, unless it returns false to skip the handler. {@code end} closes it. */
     private <E extends Exception> boolean transact(
             Connection connection, Transactions.Work<Boolean> begin, Handler<E> handler, Transactions.Work<Long> end)
             throws SQLException, E {
-        if (Transactions.inSpringTransaction() || isInTransaction(connection)) {
+        if (hasTransaction(connection)) {
             throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
         }
 
@@ -155,13 +184,79 @@ public final class Inbox {
     }
 
     /**
-     * {@link #handle(Connection, Event, Handler)} with a set of handlers.
+     * {@link #handle(Connection, Event, Handler)} with a set of handlers. One that runs {@linkplain Handlers#outsideTransaction
+     * outside a transaction} is called unless the event has a receipt, which is stored afterwards.
      *
      * @return also false for a Kafka record whose contract is not in the set
      * @throws MissingHandlerException if the set has no handler for any other event
      */
     public boolean handle(Connection connection, ReceivedEvent event, Handlers handlers) throws SQLException {
-        return !handlers.ignores(event) && handle(connection, event.event(), open -> handlers.apply(open, event));
+        if (handlers.runsOutside(event)) {
+            return handleOutside(work -> inOwnTransaction(connection, work), event, handlers);
+        }
+        return !handlers.ignores(event) && applyOnce(connection, event.event(), open -> dispatch(open, event, handlers));
+    }
+
+    /** Runs a handler outside a transaction, between a trial of its event's receipt and the receipt itself. */
+    <E extends Exception> boolean handleOutside(Transactions.Runner<Boolean, E> transactions, ReceivedEvent event, Handlers handlers) throws E {
+        boolean isNew = transactions.run(open -> {
+            Transactions.requireTransaction(open, "handle");
+            Transactions.execute(open, "SAVEPOINT countersign_trial");
+            boolean isRecorded = record(open, event.event());
+            Transactions.execute(open, "ROLLBACK TO countersign_trial");
+            return isRecorded;
+        });
+
+        if (isNew) {
+            dispatchOutside(event, handlers);
+            transactions.run(open -> record(open, event.event().withoutTimestamp())); // a purge meanwhile must not make it too old
+        }
+        return isNew;
+    }
+
+    /** Calls the event's handler in its span. */
+    void dispatch(Connection connection, ReceivedEvent event, Handlers handlers) throws SQLException {
+        ConsumerSpan.<SQLException, RuntimeException>run(consumer, event, () -> handlers.apply(connection, event));
+    }
+
+    void dispatchOutside(ReceivedEvent event, Handlers handlers) {
+        try {
+            dispatch(null, event, handlers);
+        } catch (SQLException impossible) {
+            throw new HandlerException(impossible); // such a handler wraps its own checked exceptions
+        }
+    }
+
+    /**
+     * Verifies a subscription's webhook request, applies its event as {@link #handle(Connection, ReceivedEvent, Handlers)} does,
+     * logs a failure, and returns the response to send.
+     *
+     * @param secret the subscription's
+     * @param headers the request's; each value is a {@code String} or a {@code List} of them
+     * @param body the raw request body
+     * @throws IllegalArgumentException for a malformed secret
+     */
+    public WebhookResponse handleWebhook(String secret, Map<String, ?> headers, byte[] body, DataSource dataSource, Handlers handlers) {
+        handlers.requireHandlers();
+        SideWrites.watch(Objects.requireNonNull(dataSource, "dataSource"));
+        Transactions.Runner<Boolean, SQLException> borrowing = work -> {
+            try (Connection connection = dataSource.getConnection()) {
+                return work.run(connection);
+            }
+        };
+
+        return receiveWebhook(secret, headers, body, event -> {
+            if (handlers.runsOutside(event)) {
+                handleOutside(work -> borrowing.run(connection -> inOwnTransaction(connection, work)), event, handlers);
+            } else {
+                borrowing.run(connection -> handle(connection, event, handlers));
+            }
+        });
+    }
+
+    /** Like {@link #handleWebhook}, for a framework that begins its own transactions. */
+    public WebhookResponse receiveWebhook(String secret, Map<String, ?> headers, byte[] body, Receiver receiver) {
+        return WebhookResponse.of(consumer, secret, headers, body, Objects.requireNonNull(receiver, "receiver"));
     }
 
     /**
@@ -169,34 +264,38 @@ public final class Inbox {
      * event in a transaction of its own, up to {@code concurrency} at once, and retries after database errors. At the
      * subscription's timeout, it closes a handler's connection and interrupts its thread.
      *
-     * <p>Interrupt the calling thread to stop. This method then waits for the running handlers, and returns with the
+     * <p>Interrupt the calling thread to stop. This method then waits for the running handlers up to the {@linkplain #withStopLimit
+     * limit}, interrupts the rest and gives their events back. It returns at most four seconds after the limit, with the
      * interrupt flag set. Handlers must write through the connection that they get; in Spring, use {@link SpringInbox#run}.
      *
      * @throws SQLException only if the user may not call the workers' functions, or the database has lacked them for a minute
      * @throws HandlerMismatch for a model that {@link #checkHandlers} would refuse; a contract need not be published yet
      */
     public void run(DataSource dataSource, Handlers handlers, int concurrency) throws SQLException {
-        run(dataSource, handlers, handlers::apply, concurrency);
-    }
-
-    /** {@link #run(DataSource, Handlers, int)} with one handler for every contract. */
-    public void run(DataSource dataSource, Handlers.Handler<JsonNode> handler, int concurrency) throws SQLException {
-        Objects.requireNonNull(handler, "handler");
-        run(dataSource, null, (connection, event) ->
-                handler.apply(connection, new TypedEvent<>(event, PayloadReader.DEFAULT.read(event.event(), JsonNode.class))), concurrency);
-    }
-
-    private void run(DataSource dataSource, Handlers handlers, Dispatch dispatch, int concurrency) throws SQLException {
         SideWrites.watch(Objects.requireNonNull(dataSource, "dataSource"));
-        new Worker(consumer, dataSource, handlers, concurrency, (request, event) -> {
+        new Worker(this, dataSource, handlers, concurrency, (request, event) -> {
             try (Connection connection = dataSource.getConnection()) {
-                transact(connection, request::start, open -> dispatch.apply(open, event), request::finish);
+                transact(connection, request::start, open -> dispatch(open, event, handlers), request::finish);
             }
         }).run();
     }
 
+    /** {@link #run(DataSource, Handlers, int)} with one handler for every contract. */
+    public void run(DataSource dataSource, Handlers.Handler<JsonNode> handler, int concurrency) throws SQLException {
+        run(dataSource, Handlers.single(handler), concurrency);
+    }
+
     String consumer() {
         return consumer;
+    }
+
+    Duration stopLimit() {
+        return stopLimit;
+    }
+
+    /** Whether Spring, JTA or the connection is in a transaction. */
+    static boolean hasTransaction(Connection connection) throws SQLException {
+        return Transactions.inSpringTransaction() || isInTransaction(connection);
     }
 
     private static boolean isInTransaction(Connection connection) throws SQLException {
@@ -227,11 +326,16 @@ public final class Inbox {
 
     /**
      * Whether an error from parsing or handling an event means that the event can never be applied, and should be
-     * dead-lettered. That is so for an {@link InboxException}, and when PostgreSQL rejected the data (SQLSTATE class 22
-     * or 23), also if a framework has wrapped the error. Retry any other error. That includes {@link Refused}, which
-     * concerns an event that the handler appended, and the errors of a login or of the driver, whatever their SQLSTATE.
+     * dead-lettered. That is so for {@link Reject} and an {@link InboxException}, and when PostgreSQL rejected the data (SQLSTATE
+     * class 22 or 23), also if a framework has wrapped the error. Retry any other error. That includes {@link RetryLater}, whatever
+     * its cause; {@link Refused}, which concerns an event that the handler appended; and the errors of a login or of the driver,
+     * whatever their SQLSTATE.
      */
     public static boolean isPermanentFailure(Throwable error) {
+        if (Failure.decisionIn(error) instanceof Throwable decision) {
+            return decision instanceof Reject;
+        }
+
         for (Throwable cause : HandlerGuard.causes(error).toList()) {
             if (cause instanceof InboxException) {
                 return true;
@@ -275,18 +379,24 @@ public final class Inbox {
      *
      * @return whether a handler ran
      * @throws MissingHandlerException as {@link #handle(Connection, ReceivedEvent, Handlers)} does
+     * @throws HandlerTransactionException if the event's handler must run outside a transaction
      */
     public boolean receive(Connection connection, ReceivedEvent event, Handlers handlers) throws SQLException {
         return !handlers.ignores(event) && Transactions.run(connection, Transactions.RECEIVE, open -> {
+            if (handlers.runsOutside(event)) {
+                throw Hint.add(new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION),
+                        "receive cannot run a handler that is marked with outsideTransaction; call handle or handleWebhook for its events");
+            }
+
             boolean isNew = record(open, event.event());
             if (isNew) {
-                handlers.apply(open, event);
+                dispatch(open, event, handlers);
             }
             return isNew;
         });
     }
 
-    private boolean record(Connection connection, Event event) throws SQLException {
+    boolean record(Connection connection, Event event) throws SQLException {
         if ((event.id() + event.tenantId()).contains("\0")) {
             throw new InboxException.MalformedEvent("the event id or tenant id contains a NUL character");
         }

@@ -42,7 +42,7 @@ public abstract sealed class InboxException extends RuntimeException {
 
         TooOld(String id) {
             super("event " + id + " is older than the inbox's retention and may already have been applied;"
-                    + " to apply it anyway, receive event.withoutTimestamp()");
+                    + " to apply it anyway, receive event.withoutTimestamp(), or retry a subscription's held record with `countersign inbox retry`");
         }
     }
 }

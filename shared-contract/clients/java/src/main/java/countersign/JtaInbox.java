@@ -10,6 +10,7 @@ import jakarta.transaction.Transaction;
 import jakarta.transaction.TransactionManager;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.Map;
 import java.util.Objects;
 import javax.sql.DataSource;
 
@@ -18,8 +19,8 @@ import javax.sql.DataSource;
  * thread-safe, and is separate from {@link Inbox} so that callers of that class compile and run without Jakarta.
  */
 public final class JtaInbox {
-    private final Inbox inbox;
-    private final Jta jta;
+    final Inbox inbox;
+    final Jta jta;
 
     /** Applies an event in the current JTA transaction. */
     @FunctionalInterface
@@ -50,9 +51,11 @@ public final class JtaInbox {
      * @throws JtaException if the database or the transaction manager fails
      */
     public <E extends Exception> boolean handle(Event event, Handler<E> handler) throws E {
-        if (jta.status() != Status.STATUS_NO_TRANSACTION) {
-            throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
-        }
+        return this.<E>applyOnce(event, () -> ConsumerSpan.<E, RuntimeException>run(inbox.consumer(), ReceivedEvent.of(event), handler::apply));
+    }
+
+    private <E extends Exception> boolean applyOnce(Event event, Handler<E> handler) throws E {
+        requireNoTransaction();
 
         Transaction transaction = jta.begin();
         try {
@@ -76,19 +79,30 @@ public final class JtaInbox {
     }
 
     /**
-     * {@link #handle(Event, Handler)} with a set of handlers, each of which also gets the transaction's connection.
+     * {@link #handle(Event, Handler)} with a set of handlers, each of which also gets the transaction's connection. One that
+     * runs {@linkplain Handlers#outsideTransaction outside a transaction} is called unless the event has a receipt, which is stored afterwards.
      *
      * @return also false for a Kafka record whose contract is not in the set
      * @throws MissingHandlerException if the set has no handler for any other event
      */
     public boolean handle(ReceivedEvent event, Handlers handlers) {
-        return !handlers.ignores(event) && handle(event.event(), () -> {
+        if (handlers.runsOutside(event)) {
+            return inbox.handleOutside(this::inOwnTransaction, event, handlers);
+        }
+
+        return !handlers.ignores(event) && applyOnce(event.event(), () -> {
             try (Connection connection = jta.dataSource().getConnection()) {
-                handlers.apply(connection, event);
+                inbox.dispatch(connection, event, handlers);
             } catch (SQLException error) {
                 throw new JtaException(error);
             }
         });
+    }
+
+    /** {@link Inbox#handleWebhook} with the handler in a JTA transaction. */
+    public WebhookResponse handleWebhook(String secret, Map<String, ?> headers, byte[] body, Handlers handlers) {
+        handlers.requireHandlers();
+        return inbox.receiveWebhook(secret, headers, body, event -> handle(event, handlers));
     }
 
     /** {@link Inbox#checkHandlers(DataSource, Handlers, Outbox)}. */
@@ -99,6 +113,22 @@ public final class JtaInbox {
     /** {@link Inbox#checkHandlers(DataSource, Handlers)}. */
     public void checkHandlers(Handlers handlers) {
         checkHandlers(handlers, null);
+    }
+
+    /** Runs this library's own statements in a new transaction, and commits. */
+    <T> T inOwnTransaction(Transactions.Work<T> work) {
+        requireNoTransaction();
+        return jta.inNewTransaction(work);
+    }
+
+    boolean hasTransaction() {
+        return jta.status() != Status.STATUS_NO_TRANSACTION;
+    }
+
+    private void requireNoTransaction() {
+        if (hasTransaction()) {
+            throw new HandlerTransactionException(Reason.ALREADY_IN_TRANSACTION);
+        }
     }
 
     /** Follows the transaction through its commit, which runs more of the application's code. */

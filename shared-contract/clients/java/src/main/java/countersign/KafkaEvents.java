@@ -22,7 +22,7 @@ public final class KafkaEvents {
         return received(record).event();
     }
 
-    /** Like {@link #from}, with the event's request ids, time and sequence. */
+    /** Like {@link #from}, with the event's request ids, time, sequence and trace context. */
     public static ReceivedEvent received(ConsumerRecord<?, ?> record) {
         Map<String, String> headers = new HashMap<>();
         for (Header header : record.headers()) {
@@ -31,7 +31,7 @@ public final class KafkaEvents {
             }
         }
         Instant writtenAt = record.timestamp() > 0 ? Instant.ofEpochMilli(record.timestamp()) : null;
-        return Event.fromRecord(bytes(record.value()), headers, writtenAt).fromKafka();
+        return Event.fromRecord(bytes(record.value()), headers, writtenAt).fromKafka(headers);
     }
 
     private static byte[] bytes(Object value) {

@@ -54,6 +54,8 @@ public final class Outbox {
 
     /** The key in {@code said} of the options that {@link #causedBy} supplies. */
     private static final String INHERITED = "inherited";
+    /** The key among those of the causing event's {@link TraceContext}. */
+    private static final String TRACE = "trace";
     private static final String ENDING = ".schema.json";
     static final Pattern STEM = Pattern.compile("(.+)\\.v(\\d{1,9})");
 
@@ -167,8 +169,8 @@ public final class Outbox {
     }
 
     /**
-     * Inherits the correlation id and the tenant of a received event, and takes its id as the causation id. The other
-     * methods take precedence, in any order. An inherited id is normalized if it is invalid. A tenant is not, because
+     * Inherits the correlation id, the tenant and the trace of a received event, and takes its id as the causation id. The
+     * other methods take precedence, in any order. An inherited id is normalized if it is invalid. A tenant is not, because
      * that would make it another tenant.
      */
     public Outbox causedBy(ReceivedEvent cause) {
@@ -181,6 +183,7 @@ public final class Outbox {
         if (tenantId != null && !tenantId.isEmpty()) {
             ids.put("tenant_id", tenantId);
         }
+        ids.put(TRACE, cause.trace());
         return say(INHERITED, ids);
     }
 
@@ -195,7 +198,7 @@ public final class Outbox {
         return explicit == null && said.get(INHERITED) instanceof Map<?, ?> inherited ? inherited.get(name) : explicit;
     }
 
-    /** The W3C Trace Context header of this name. Defaults to the active OpenTelemetry span. */
+    /** The W3C Trace Context header of this name. Defaults to the trace of {@link #causedBy}, or else to the active OpenTelemetry span. */
     public Outbox traceparent(String parent) {
         return say("traceparent", TraceContext.header(parent));
     }
@@ -592,10 +595,11 @@ public final class Outbox {
                     "aggregate_id, payload: contains an unpaired UTF-16 surrogate; check for a truncated string", null);
         }
         if (!findings.isEmpty()) {
-            return Call.refusal(String.join("\n", findings), Hint.ofPayload(name, versionOf(name), findings, text));
+            return Call.refusal(String.join("\n", findings), Hint.ofPayload(name, (Integer) versionOf(name), findings, text, contracts));
         }
 
-        var trace = TraceContext.of((String) said.get("traceparent"), (String) said.get("tracestate"));
+        var trace = TraceContext.of((String) said.get("traceparent"), (String) said.get("tracestate"),
+                option(TRACE) instanceof TraceContext cause ? cause : TraceContext.NONE);
         return Call.of(APPEND, name, aggregateId, text, sequence, said.get("event_index"), versionOf(name),
                 said.get("event_id"), said.get("occurred_at"), option("correlation_id"), option("causation_id"),
                 trace.parent(), trace.state(), option("tenant_id"), contract.sha256);

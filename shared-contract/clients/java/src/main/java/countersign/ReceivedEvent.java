@@ -5,18 +5,21 @@ import java.time.OffsetDateTime;
 import java.time.format.DateTimeParseException;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.node.MissingNode;
 
 /**
- * An {@link Event} with its request ids, time and sequence. Each of those is null if the record lacks it or has it in
- * another syntax. For a Kafka record, call {@link KafkaEvents#received}.
+ * An {@link Event} with its request ids, time, sequence, attempt and trace context. Each of those is null if the record
+ * lacks it or has it in another syntax. For a Kafka record, call {@link KafkaEvents#received}.
  */
 public final class ReceivedEvent {
     private final Event event;
     private final List<JsonNode> context;
     private final boolean isFromKafka;
+    private final Integer attempt;
+    private final TraceContext trace;
     private final String correlationId;
     private final String causationId;
     private final Instant occurredAt;
@@ -25,13 +28,15 @@ public final class ReceivedEvent {
 
     /** {@code context} has the values of the other fields, in their order. */
     ReceivedEvent(Event event, List<JsonNode> context) {
-        this(event, context, false);
+        this(event, context, false, null, TraceContext.NONE);
     }
 
-    private ReceivedEvent(Event event, List<JsonNode> context, boolean isFromKafka) {
+    private ReceivedEvent(Event event, List<JsonNode> context, boolean isFromKafka, Integer attempt, TraceContext trace) {
         this.event = event;
         this.context = context;
         this.isFromKafka = isFromKafka;
+        this.attempt = attempt;
+        this.trace = trace;
         correlationId = string(context.get(0));
         causationId = string(context.get(1));
         occurredAt = time(string(context.get(2)));
@@ -45,9 +50,22 @@ public final class ReceivedEvent {
      * @throws InboxException.MalformedEvent if the body is not an event envelope
      */
     public static ReceivedEvent fromWebhook(byte[] body) {
+        return fromWebhook(body, Map.of());
+    }
+
+    /**
+     * {@link #fromWebhook(byte[])} with the request's headers, which supply the attempt, the trace context and the record's
+     * timestamp. Each value is a {@code String} or a {@code List} of them.
+     */
+    public static ReceivedEvent fromWebhook(byte[] body, Map<String, ?> headers) {
         Objects.requireNonNull(body, "expected the raw request body, not null");
+        Map<String, String> named = RequestHeaders.byName(headers);
+        Long millis = RequestHeaders.positive(named.get("countersign-record-time"), 15);
+        Long attempt = RequestHeaders.positive(named.get("countersign-attempt"), 9);
+
         try {
-            return Event.fromEnvelope(body, null);
+            ReceivedEvent read = Event.fromEnvelope(body, millis == null ? null : Instant.ofEpochMilli(millis));
+            return new ReceivedEvent(read.event, read.context, false, attempt == null ? null : attempt.intValue(), traceOf(named));
         } catch (RuntimeException error) {
             // The parser's error may quote the payload.
             var malformed = new InboxException.MalformedEvent("the request body is not an event envelope");
@@ -62,12 +80,16 @@ public final class ReceivedEvent {
 
     /** A copy that the inbox accepts however old it is. */
     public ReceivedEvent withoutTimestamp() {
-        return new ReceivedEvent(event.withoutTimestamp(), context, isFromKafka);
+        return new ReceivedEvent(event.withoutTimestamp(), context, isFromKafka, attempt, trace);
     }
 
-    /** A copy that a set of handlers ignores if it has no handler for the contract. */
-    ReceivedEvent fromKafka() {
-        return new ReceivedEvent(event, context, true);
+    /** A copy with a record's trace context. A set of handlers ignores it if it has no handler for the contract. */
+    ReceivedEvent fromKafka(Map<String, String> headers) {
+        return new ReceivedEvent(event, context, true, null, traceOf(headers));
+    }
+
+    TraceContext trace() {
+        return trace;
     }
 
     boolean isFromKafka() {
@@ -104,9 +126,28 @@ public final class ReceivedEvent {
         return eventIndex;
     }
 
+    /** 1 at first, and one more after each failure. {@link RetryLater} does not raise it. A Kafka record has none. */
+    public Integer attempt() {
+        return attempt;
+    }
+
+    /** The append's W3C Trace Context header of this name. */
+    public String traceparent() {
+        return trace.parent();
+    }
+
+    /** The append's W3C Trace Context header of this name. */
+    public String tracestate() {
+        return trace.state();
+    }
+
     @Override
     public String toString() {
         return event.toString();
+    }
+
+    private static TraceContext traceOf(Map<String, String> headers) {
+        return new TraceContext(headers.get("traceparent"), headers.get("tracestate"));
     }
 
     private static String string(JsonNode node) {

@@ -4,7 +4,6 @@ import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.util.HashMap;
-import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.function.Function;
@@ -28,13 +27,7 @@ public final class RecordMetadata {
 
     /** Reads the request's headers. Each value is a {@code String} or a {@code List} of them. */
     public static RecordMetadata fromWebhook(Map<String, ?> headers) {
-        Map<String, String> request = new HashMap<>();
-        headers.forEach((name, values) -> {
-            Object first = values instanceof List<?> list && !list.isEmpty() ? list.getFirst() : values;
-            if (first instanceof String value) {
-                request.put(name.toLowerCase(Locale.ROOT), value);
-            }
-        });
+        Map<String, String> request = RequestHeaders.byName(headers);
 
         // Proxies drop names with dots or underscores, so those also arrive escaped.
         Map.copyOf(request).forEach((name, value) -> {

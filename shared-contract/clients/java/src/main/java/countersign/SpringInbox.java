@@ -3,7 +3,9 @@ package countersign;
 import countersign.HandlerTransactionException.Reason;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Predicate;
 import javax.sql.DataSource;
 import org.postgresql.core.BaseConnection;
@@ -22,7 +24,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * It is separate from {@link Inbox} so that callers of that class compile and run without Spring.
  */
 public final class SpringInbox {
-    private final Inbox inbox;
+    final Inbox inbox;
     private final PlatformTransactionManager manager;
     private final DefaultTransactionDefinition definition;
 
@@ -59,11 +61,29 @@ public final class SpringInbox {
      * @throws HandlerTransactionException if a transaction is already active, or the handler interfered with its own
      */
     public <E extends Exception> boolean handle(Event event, Handler<E> handler) throws E {
+        return this.<E>applyOnce(event, () -> ConsumerSpan.<E, RuntimeException>run(inbox.consumer(), ReceivedEvent.of(event), handler::apply));
+    }
+
+    private <E extends Exception> boolean applyOnce(Event event, Handler<E> handler) throws E {
         Transactions.Work<Void> open = connection -> {
             HandlerGuard.open(connection);
             return null;
         };
         return transact(new Steps(dataSource -> inbox.receive(dataSource, event), open, HandlerGuard::close), handler);
+    }
+
+    /** Runs this library's own statements in a new transaction, and commits. */
+    <T> T inOwnTransaction(Transactions.Work<T> work) {
+        var result = new AtomicReference<T>();
+        transact(new Steps(dataSource -> {
+            result.set(Spring.withConnection(dataSource, work));
+            return false;
+        }, null, null), null);
+        return result.get();
+    }
+
+    static <T> T inCurrentTransaction(Transactions.Work<T> work) {
+        return Spring.unchecked(holderOf(transactionDataSource()).getConnection(), work);
     }
 
     private <E extends Exception> boolean transact(Steps steps, Handler<E> handler) throws E {
@@ -87,13 +107,23 @@ public final class SpringInbox {
     }
 
     /**
-     * {@link #handle(Event, Handler)} with a set of handlers, each of which also gets the transaction's connection.
+     * {@link #handle(Event, Handler)} with a set of handlers, each of which also gets the transaction's connection. One that
+     * runs {@linkplain Handlers#outsideTransaction outside a transaction} is called unless the event has a receipt, which is stored afterwards.
      *
      * @return also false for a Kafka record whose contract is not in the set
      * @throws MissingHandlerException if the set has no handler for any other event
      */
     public boolean handle(ReceivedEvent event, Handlers handlers) {
-        return !handlers.ignores(event) && handle(event.event(), () -> dispatch(event, handlers));
+        if (handlers.runsOutside(event)) {
+            return inbox.handleOutside(this::inOwnTransaction, event, handlers);
+        }
+        return !handlers.ignores(event) && applyOnce(event.event(), () -> dispatch(event, handlers));
+    }
+
+    /** {@link Inbox#handleWebhook} with the handler in a Spring transaction. */
+    public WebhookResponse handleWebhook(String secret, Map<String, ?> headers, byte[] body, Handlers handlers) {
+        handlers.requireHandlers();
+        return inbox.receiveWebhook(secret, headers, body, event -> handle(event, handlers));
     }
 
     /** {@link Inbox#checkHandlers(DataSource, Handlers, Outbox)}. */
@@ -112,13 +142,13 @@ public final class SpringInbox {
      * @param dataSource the transaction manager's
      */
     public void run(DataSource dataSource, Handlers handlers, int concurrency) throws SQLException {
-        new Worker(inbox.consumer(), dataSource, Objects.requireNonNull(handlers, "handlers"), concurrency, (request, event) ->
+        new Worker(inbox, dataSource, handlers, concurrency, (request, event) ->
                 transact(new Steps(source -> true, request::start, request::finish), () -> dispatch(event, handlers))).run();
     }
 
-    private static void dispatch(ReceivedEvent event, Handlers handlers) {
-        Spring.unchecked(holderOf(transactionDataSource()).getConnection(), connection -> {
-            handlers.apply(connection, event);
+    private void dispatch(ReceivedEvent event, Handlers handlers) {
+        inCurrentTransaction(connection -> {
+            inbox.dispatch(connection, event, handlers);
             return null;
         });
     }

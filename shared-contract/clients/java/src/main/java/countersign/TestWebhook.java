@@ -2,15 +2,11 @@ package countersign;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.security.GeneralSecurityException;
 import java.time.Instant;
 import java.time.format.DateTimeFormatterBuilder;
-import java.util.Base64;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
-import javax.crypto.Mac;
-import javax.crypto.spec.SecretKeySpec;
 import tools.jackson.databind.node.ObjectNode;
 import tools.jackson.databind.util.RawValue;
 
@@ -97,24 +93,7 @@ public final class TestWebhook {
     public Map<String, List<String>> headers(String secret) {
         String id = envelope.get("eventId").asString();
         String timestamp = String.valueOf(Instant.now().getEpochSecond());
-        try {
-            Mac mac = Mac.getInstance("HmacSHA256");
-            mac.init(new SecretKeySpec(key(secret), mac.getAlgorithm()));
-            mac.update((id + "." + timestamp + ".").getBytes(UTF_8));
-            String signature = "v1," + Base64.getEncoder().encodeToString(mac.doFinal(body()));
-            return Map.of("content-type", List.of("application/json"), "webhook-id", List.of(id),
-                    "webhook-timestamp", List.of(timestamp), "webhook-signature", List.of(signature));
-        } catch (GeneralSecurityException error) {
-            throw new IllegalStateException("this JVM cannot compute HMAC-SHA256", error);
-        }
-    }
-
-    private static byte[] key(String secret) {
-        String encoded = secret.replaceFirst("^whsec_", "");
-        if (!encoded.matches("[A-Za-z0-9+/]{32,86}={0,2}") || encoded.length() % 4 != 0) {
-            throw new IllegalArgumentException(
-                    "the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_");
-        }
-        return Base64.getDecoder().decode(encoded);
+        return Map.of("content-type", List.of("application/json"), "webhook-id", List.of(id), "webhook-timestamp", List.of(timestamp),
+                "webhook-signature", List.of(new WebhookSignature(secret).sign(id, timestamp, body())));
     }
 }

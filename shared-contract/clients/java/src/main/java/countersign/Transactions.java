@@ -20,6 +20,11 @@ final class Transactions {
         T run(Connection connection) throws SQLException;
     }
 
+    /** Runs work in a new transaction, and commits. */
+    interface Runner<T, E extends Exception> {
+        T run(Work<T> work) throws E;
+    }
+
     interface Cleanup extends AutoCloseable {
         @Override
         void close() throws SQLException;
@@ -94,6 +99,12 @@ final class Transactions {
 
     static boolean isAborted(BaseConnection connection) {
         return connection.getTransactionState() == TransactionState.FAILED;
+    }
+
+    static void execute(Connection connection, String sql) throws SQLException {
+        try (var statement = connection.createStatement()) {
+            statement.execute(sql);
+        }
     }
 
     /** Returns the query's single value. */

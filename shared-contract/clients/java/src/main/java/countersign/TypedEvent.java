@@ -22,6 +22,11 @@ public record TypedEvent<T>(ReceivedEvent received, T payload) {
         return received.event().tenantId();
     }
 
+    /** {@link ReceivedEvent#attempt}. */
+    public Integer attempt() {
+        return received.attempt();
+    }
+
     /** Leaves out the payload and the tenant, so that an event can be logged. */
     @Override
     public String toString() {

@@ -1,6 +1,8 @@
 package countersign;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+import static java.util.stream.Collectors.joining;
 
 import java.lang.System.Logger.Level;
 import java.sql.Connection;
@@ -8,14 +10,16 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Objects;
 import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.RejectedExecutionException;
 import javax.sql.DataSource;
 
 /** Claims a subscription's requests for its {@link WorkerSlots}. R__05_inbox_workers_claims.sql has the protocol. */
 final class Worker {
     private static final System.Logger LOG = System.getLogger("countersign");
-    private static final String CLAIM = "SELECT token, seconds, body FROM countersign.take_requests(?, ?, ?)";
+    private static final String CLAIM = "SELECT token, seconds, headers, body FROM countersign.take_requests(?, ?, ?, ?::uuid[], ?::uuid)";
     private static final String CHECK = "SELECT countersign.check_worker(?, ?)";
 
     // All times are in milliseconds.
@@ -25,6 +29,9 @@ final class Worker {
     private static final long SCHEMA_WAIT = 60_000;
     /** A new schema's contracts are published a moment after it appears. */
     private static final long PUBLICATION_WAIT = 10_000;
+    private static final long RENEWAL_INTERVAL = 2000;
+    /** The time after the limit of a stop in which the cancelled handlers end, and their claims are given back. */
+    private static final long CANCELLATION = 4000;
 
     /** Commits the request's {@code start}, the event's handler and the request's {@code finish} together. */
     interface Transaction {
@@ -33,6 +40,9 @@ final class Worker {
 
     private final String subscription;
     private final String[] contracts;
+    /** Lets serve keep this worker's claims alive while its transactions have all its connections. Null if no claim needs that. */
+    private final UUID id;
+    private final long stopNanos;
     private final WorkerDatabase database;
     private final WorkerSlots slots;
     private final ExecutorService threads = Executors.newCachedThreadPool(task -> {
@@ -51,29 +61,101 @@ final class Worker {
     private long schemaDeadline;
     private long publishedBy;
 
-    /** {@code handlers} is null if one handler takes every contract. */
-    Worker(String subscription, DataSource dataSource, Handlers handlers, int concurrency, Transaction transaction) {
+    Worker(Inbox inbox, DataSource dataSource, Handlers handlers, int concurrency, Transaction transaction) {
         if (concurrency < 1) {
             throw new IllegalArgumentException("the concurrency is " + concurrency + "; pass 1 or more");
         }
 
-        this.subscription = Objects.requireNonNull(subscription, "the subscription's name");
-        contracts = handlers == null ? new String[] {"*"} : handlers.contracts().toArray(String[]::new);
-        unverified = handlers;
+        subscription = Objects.requireNonNull(inbox.consumer(), "the subscription's name");
+        unverified = Objects.requireNonNull(handlers, "handlers").isSingle() ? null : handlers;
+        contracts = handlers.isSingle() ? new String[] {"*"} : handlers.contracts().toArray(String[]::new);
+        id = handlers.hasOutsideHandler() ? UUID.randomUUID() : null;
+        stopNanos = NANOSECONDS.convert(inbox.stopLimit());
         database = new WorkerDatabase(Objects.requireNonNull(dataSource, "dataSource"), threads);
-        slots = new WorkerSlots(concurrency, transaction, database, threads, message -> log(Level.WARNING, message));
+        slots = new WorkerSlots(concurrency, inbox, handlers, transaction, database, threads, message -> log(Level.WARNING, message));
     }
 
+    /** The calling thread only waits, so that the limit of a stop begins at once, even if the database does not answer. */
     void run() throws SQLException {
+        if (Thread.currentThread().isInterrupted()) {
+            return;
+        }
+
+        var polled = new CompletableFuture<Throwable>();
+        Thread poller = Thread.ofPlatform().daemon().name("countersign-claims").start(() -> polled.complete(pollUntilInterrupted()));
+        Thread renewer = Thread.ofPlatform().daemon().name("countersign-renewals").unstarted(this::renewUntilInterrupted);
+        try {
+            if (id != null) {
+                renewer.start();
+            }
+            poller.join();
+        } catch (InterruptedException stop) {
+            Thread.currentThread().interrupt();
+        } finally {
+            poller.interrupt();
+            stop(polled.thenCompose(_ -> slots.drained()));
+            renewer.interrupt();
+        }
+
+        switch (polled.getNow(null)) {
+            case SQLException error -> throw error;
+            case RuntimeException error -> throw error;
+            case Error error -> throw error;
+            case null, default -> { }
+        }
+    }
+
+    private void stop(CompletableFuture<Void> drained) {
+        if (!endsWithin(drained, stopNanos)) {
+            slots.cancel();
+            endsWithin(drained, MILLISECONDS.toNanos(CANCELLATION));
+        }
+        slots.stop();
+        drained.thenRun(threads::shutdown);
+    }
+
+    /** Waits for a future that cannot fail, and ignores interrupts. */
+    static boolean endsWithin(CompletableFuture<?> work, long nanos) {
+        work.thenApply(_ -> true).completeOnTimeout(false, nanos, NANOSECONDS).join();
+        return work.isDone();
+    }
+
+    /** Returns the error that no retry can fix, or null. */
+    private Throwable pollUntilInterrupted() {
         try {
             while (!Thread.currentThread().isInterrupted()) {
                 poll();
             }
+            return null;
         } catch (InterruptedException stop) {
-            Thread.currentThread().interrupt();
-        } finally {
-            slots.awaitAll();
-            threads.shutdown();
+            return null;
+        } catch (SQLException | RuntimeException | Error error) {
+            return error;
+        }
+    }
+
+    /** A renewal does not wait for the previous one, whose connection may be silent. */
+    private void renewUntilInterrupted() {
+        try {
+            while (true) {
+                Thread.sleep(RENEWAL_INTERVAL);
+                threads.execute(this::renew);
+            }
+        } catch (InterruptedException | RejectedExecutionException _) {
+            // The worker has stopped.
+        }
+    }
+
+    private void renew() {
+        List<UUID> tokens = slots.outside();
+        try {
+            if (!tokens.isEmpty()) {
+                database.value(CLAIM, subscription, contracts, 0, tokens.stream().map(UUID::toString).collect(joining(",", "{", "}")), id);
+            }
+        } catch (WorkerDatabase.NoConnection | RejectedExecutionException _) {
+            // The worker's own transactions have all the connections, which keeps its claims alive, or it has just stopped.
+        } catch (SQLException error) {
+            log(Level.WARNING, "cannot renew its claims, and will retry: " + new Failure(error).text());
         }
     }
 
@@ -105,7 +187,8 @@ final class Worker {
     private List<WorkerRequest> claim(Connection connection) throws SQLException {
         int most = slots.room(connection);
         return most <= 0 ? List.of() : WorkerDatabase.query(connection, CLAIM,
-                row -> new WorkerRequest(row.getObject(1, UUID.class), row.getDouble(2), row.getBytes(3)), subscription, contracts, most);
+                row -> new WorkerRequest(row.getObject(1, UUID.class), row.getDouble(2), WorkerRequest.Content.of(row)),
+                subscription, contracts, most, "{}", id);
     }
 
     /** From time to time, logs the names that serve does not know. Returns true once the handlers are verified. */
@@ -164,7 +247,7 @@ final class Worker {
         }
 
         // The worker's own handlers may have all the connections.
-        if (Thread.currentThread().isInterrupted() || error instanceof WorkerDatabase.NoConnection && !slots.isEmpty()) {
+        if (Thread.currentThread().isInterrupted() || error instanceof WorkerDatabase.NoConnection && slots.transactions() > 0) {
             return 0;
         }
         log(Level.WARNING, "cannot claim requests, and will retry: " + failure.text());

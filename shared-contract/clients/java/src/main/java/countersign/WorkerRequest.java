@@ -1,9 +1,11 @@
 package countersign;
 
 import java.sql.Connection;
+import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.SQLTimeoutException;
 import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import org.postgresql.core.BaseConnection;
@@ -14,21 +16,55 @@ final class WorkerRequest {
 
     private enum State { WAITING, STARTED, CANCELLED }
 
+    /** The headers are a JSON object. */
+    record Content(String headers, byte[] body) {
+        /** Null if the row has none. */
+        static Content of(ResultSet row) throws SQLException {
+            return row.getBytes("body") instanceof byte[] body ? new Content(row.getString("headers"), body) : null;
+        }
+
+        ReceivedEvent event() {
+            return ReceivedEvent.fromWebhook(body, RequestHeaders.fromJson(headers));
+        }
+    }
+
     final UUID token;
     /** Null if it was too large for the claim's result. */
-    final byte[] body;
-    /** In the time of {@link System#nanoTime}. */
-    final long deadline;
+    final Content content;
 
     volatile boolean isAbandoned;
+    /** Its handler runs outside a transaction, so its claim must be renewed. */
+    volatile boolean isOutside;
+    /** In the time of {@link System#nanoTime}. */
+    private final long deadline;
+    private final CompletableFuture<Void> cancelled = new CompletableFuture<>();
     private final AtomicReference<State> state = new AtomicReference<>(State.WAITING);
     private volatile Connection connection;
     private volatile BaseConnection physical;
 
-    WorkerRequest(UUID token, double seconds, byte[] body) {
+    WorkerRequest(UUID token, double seconds, Content content) {
         this.token = token;
-        this.body = body;
+        this.content = content;
         deadline = System.nanoTime() + Math.round(seconds * SECOND);
+    }
+
+    long nanosLeft() {
+        return deadline - System.nanoTime();
+    }
+
+    /** Ends each {@link #await}, now and later. */
+    void cancel() {
+        cancelled.complete(null);
+    }
+
+    boolean isCancelled() {
+        return cancelled.isDone();
+    }
+
+    /** Waits until the handler has ended, the time has passed or the request is cancelled. Returns whether the handler has ended. */
+    boolean await(CompletableFuture<?> handler, long nanos) {
+        Worker.endsWithin(CompletableFuture.anyOf(handler, cancelled), nanos);
+        return handler.isDone();
     }
 
     /**
@@ -36,7 +72,7 @@ final class WorkerRequest {
      * a slow database still applies events. A claim without a transaction expires after 15 seconds.
      */
     long startNanos(int givenBack) {
-        long left = deadline - System.nanoTime();
+        long left = nanosLeft();
         return Math.min(Math.clamp(left / 4, SECOND, 5 * SECOND) * (1 + givenBack), Math.min(left, 10 * SECOND));
     }
 

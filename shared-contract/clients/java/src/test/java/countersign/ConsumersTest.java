@@ -7,7 +7,6 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.standardwebhooks.Webhook;
 import com.sun.net.httpserver.HttpServer;
 import java.net.InetSocketAddress;
 import java.nio.file.Files;
@@ -94,8 +93,8 @@ class ConsumersTest {
         Handlers handlers = new Handlers().on(ORDER_PLACED, (connection, event) ->
                 jdbc.update("INSERT INTO bills VALUES (?)", event.payload().total()));
 
-        new Webhook(SECRET).verify(new String(body, UTF_8), headers);
-        inbox.handle(ReceivedEvent.fromWebhook(body), handlers);
+        WebhookResponse response = inbox.handleWebhook(SECRET, headers, body, handlers);
+        assertEquals(200, response.status(), response.text());
     }
 
     /** Only some tests publish the contracts of the other formats. */

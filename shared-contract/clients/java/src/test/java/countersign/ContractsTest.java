@@ -17,6 +17,18 @@ import org.junit.jupiter.api.io.TempDir;
 class ContractsTest {
     private static final String PLACED = "shop.order.placed";
 
+    @Test
+    void theHintNamesTheVersionForANewField(@TempDir Path directory) throws Exception {
+        writeSchema(directory, 1);
+        writeSchema(directory, 2);
+        Files.writeString(directory.resolve(PLACED + ".v3.schema.json"), Database.SCHEMA.replace("total", "coupon"));
+
+        Outbox outbox = new RecordingOutbox(directory).outbox();
+        Connection none = null;
+        assertTrue(assertThrows(Refused.class, () -> outbox.append(none, PLACED, "a", "{\"coupon\": 1}")).hint.contains("; version 3 accepts the payload"));
+        assertTrue(assertThrows(Refused.class, () -> outbox.version(3).append(none, PLACED, "a", "{\"note\": 1}")).hint.contains("add version 4 with"));
+    }
+
     private static void writeSchema(Path directory, int version) throws IOException {
         Files.writeString(Files.createDirectories(directory).resolve(PLACED + ".v" + version + ".schema.json"), Database.SCHEMA);
     }

@@ -1,26 +1,35 @@
 package countersign;
 
+import static countersign.Handlers.outsideTransaction;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.annotation.JsonProperty;
+import com.sun.net.httpserver.HttpServer;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.Id;
 import jakarta.persistence.Table;
 import java.io.IOException;
 import java.math.BigDecimal;
+import java.net.InetSocketAddress;
 import java.net.URI;
 import java.net.URISyntaxException;
 import java.net.URL;
 import java.net.URLClassLoader;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpRequest.BodyPublishers;
+import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.file.FileSystems;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.spi.ToolProvider;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
@@ -101,6 +110,8 @@ class GuideTest {
     private static AnnotationConfigApplicationContext context;
 
     private final Placed placed = SAMPLE;
+    private HttpClient http;
+    private URI mailUrl;
 
     @BeforeAll
     static void start(@TempDir Path directory) throws Exception {
@@ -198,6 +209,51 @@ class GuideTest {
             }
         }
         assertEquals(List.of("19.90"), jdbc.queryForList("TABLE bills", String.class));
+    }
+
+    void sendMail(TypedEvent<Placed> event) throws IOException, InterruptedException {
+        var request = HttpRequest.newBuilder(mailUrl).header("Idempotency-Key", event.id())
+                .POST(BodyPublishers.ofString(event.payload().customer())).build();
+        switch (http.send(request, BodyHandlers.discarding()).statusCode()) {
+            case 200 -> { }
+            case 429 -> throw new RetryLater(Duration.ofMinutes(1));
+            case 422 -> throw new Reject("the address bounced");
+            default -> throw new IOException("the mail provider failed");
+        }
+    }
+
+    @Test
+    void sendsMailThroughAProviderThatThrottlesBouncesAndFails() throws Exception {
+        var status = new AtomicInteger();
+        var provider = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0, "/", exchange -> {
+            exchange.getRequestBody().readAllBytes();
+            exchange.sendResponseHeaders(status.get(), -1);
+        });
+        provider.start();
+        mailUrl = URI.create("http://127.0.0.1:" + provider.getAddress().getPort());
+
+        var transactions = context.getBean(PlatformTransactionManager.class);
+        var inbox = new SpringInbox(new Inbox("mail"), transactions);
+        Handlers handlers = new Handlers().on(ORDER_PLACED, outsideTransaction(this::sendMail));
+        Orders orders = context.getBean(Orders.class);
+        try (HttpClient client = HttpClient.newHttpClient()) {
+            http = client;
+            orders.placeWithJpa("order-0", placed);
+            Map.of(429, RetryLater.class, 422, Reject.class, 500, HandlerException.class).forEach((code, type) -> {
+                status.set(code);
+                assertThrows(type, () -> new TestWorker(handlers).runHandlers(inbox));
+            });
+
+            status.set(200);
+            assertEquals(1, new TestWorker(handlers).runHandlers(inbox).size());
+            new TransactionTemplate(transactions).executeWithoutResult(_ -> {
+                orders.placeWithJpa("order-1", placed);
+                List<ReceivedEvent> applied = new TestWorker(handlers).runHandlers(inbox);
+                assertEquals("order-1", applied.getFirst().event().aggregateId());
+            });
+        } finally {
+            provider.stop(0);
+        }
     }
 
     @Test

@@ -1,16 +1,28 @@
 package countersign;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.sun.net.httpserver.HttpServer;
 import com.zaxxer.hikari.HikariDataSource;
 import io.agroal.api.AgroalDataSource;
 import io.agroal.api.configuration.supplier.AgroalDataSourceConfigurationSupplier;
 import io.agroal.api.exceptionsorter.PostgreSQLExceptionSorter;
+import io.opentelemetry.api.common.AttributeKey;
+import io.opentelemetry.sdk.trace.data.SpanData;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.net.InetSocketAddress;
 import java.net.URI;
+import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Locale;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executors;
+import java.util.concurrent.TimeUnit;
 import javax.sql.DataSource;
 import org.hibernate.jpa.HibernatePersistenceProvider;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -26,6 +38,7 @@ import tools.jackson.databind.JsonNode;
 final class TableWorker {
     private final String kind;
     private final DataSource pool;
+    private final Outbox outbox;
 
     private static final class InnerCause extends Exception {
         InnerCause() {
@@ -53,8 +66,10 @@ final class TableWorker {
         }
     }
 
-    private TableWorker(String kind) throws SQLException {
+    private TableWorker(String kind) throws IOException, SQLException {
         this.kind = kind;
+        // The JDK's directory stands for one without contracts.
+        outbox = new Outbox(Path.of(variable("CONTRACTS").isEmpty() ? System.getProperty("java.home") + "/conf" : variable("CONTRACTS")));
         var address = URI.create(System.getenv("DATABASE_URL"));
         String url = "jdbc:postgresql://%s:%d%s?user=%s".formatted(
                 address.getHost(), address.getPort(), address.getPath(), address.getUserInfo().replace(":", "&password="));
@@ -72,27 +87,93 @@ final class TableWorker {
         }
     }
 
-    public static void main(String[] arguments) throws SQLException {
+    public static void main(String[] arguments) throws Exception {
         Thread worker = Thread.currentThread();
-        var stopped = new CompletableFuture<Void>();
-        Runtime.getRuntime().addShutdownHook(new Thread(() -> { worker.interrupt(); stopped.join(); }));
+        var succeeded = new CompletableFuture<Boolean>();
+        Runtime.getRuntime().addShutdownHook(new Thread(() -> {
+            worker.interrupt();
+            if (succeeded.join()) {
+                Runtime.getRuntime().halt(0); // after SIGTERM, the status would be 143
+            }
+        }));
+
         try {
-            new TableWorker(arguments[0]).run();
+            new TableWorker(variable("MODE").isEmpty() ? arguments[0] : "jdbc").run();
+            succeeded.complete(true);
         } finally {
-            stopped.complete(null);
+            succeeded.complete(false);
         }
     }
 
-    private void run() throws SQLException {
-        var inbox = new Inbox(System.getenv("SUBSCRIPTION"));
-        var handlers = new Handlers().on(System.getenv("CONTRACT"), this::handle);
-        int concurrency = Integer.parseInt(System.getenv("CONCURRENCY"));
+    private static String variable(String name) {
+        return System.getenv().getOrDefault(name, "");
+    }
 
+    private static Duration seconds(double count) {
+        return Duration.ofMillis(Math.round(1000 * count));
+    }
+
+    private void run() throws IOException, SQLException {
+        if (!variable("OTEL").isEmpty()) {
+            new EndedSpans(TableWorker::print).register();
+        }
+
+        var inbox = new Inbox(variable("SUBSCRIPTION"));
+        if (!variable("STOP_SECONDS").isEmpty()) {
+            inbox = inbox.withStopLimit(seconds(Double.parseDouble(variable("STOP_SECONDS"))));
+        }
+
+        var handlers = new Handlers();
+        if (!variable("CONTRACT").isEmpty()) {
+            handlers = handlers.on(variable("CONTRACT"), this::handle);
+        }
+        if (!variable("OUTSIDE_CONTRACT").isEmpty()) {
+            handlers = handlers.on(variable("OUTSIDE_CONTRACT"), Handlers.outsideTransaction(event -> handle(null, event)));
+        }
+
+        switch (variable("MODE")) {
+            case "webhook" -> serve(inbox, handlers);
+            case "test" -> test(inbox, handlers);
+            default -> work(inbox, handlers);
+        }
+    }
+
+    private void work(Inbox inbox, Handlers handlers) throws SQLException {
+        int concurrency = Integer.parseInt(variable("CONCURRENCY"));
         switch (kind) {
             case "spring-jdbc" -> new SpringInbox(inbox, new JdbcTransactionManager(pool)).run(pool, handlers, concurrency);
             case "spring-jpa" -> new SpringInbox(inbox, jpa()).run(pool, handlers, concurrency);
             default -> inbox.run(pool, handlers, concurrency);
         }
+    }
+
+    /** The server's thread keeps the process alive. */
+    private void serve(Inbox inbox, Handlers handlers) throws IOException {
+        var server = HttpServer.create(new InetSocketAddress("127.0.0.1", Integer.parseInt(variable("PORT"))), 0, "/", exchange -> {
+            try (exchange) {
+                var response = inbox.handleWebhook(variable("SECRET"), exchange.getRequestHeaders(), exchange.getRequestBody().readAllBytes(), pool, handlers);
+                byte[] text = response.text().getBytes(UTF_8);
+                exchange.sendResponseHeaders(response.status(), text.length);
+                exchange.getResponseBody().write(text);
+            }
+        });
+        server.setExecutor(Executors.newVirtualThreadPerTaskExecutor());
+        server.start();
+        System.out.println("listening");
+    }
+
+    private void test(Inbox inbox, Handlers handlers) throws SQLException {
+        var worker = variable("SCHEDULED").isEmpty() ? new TestWorker(handlers) : new TestWorker(handlers).scheduled();
+        try (Connection connection = pool.getConnection()) {
+            worker.runHandlers(inbox, connection).forEach(event -> System.out.println("applied " + event.event().aggregateId()));
+        }
+    }
+
+    private static void print(SpanData span) {
+        System.out.println("span " + String.join("|", span.getName(), span.getKind().name().toLowerCase(Locale.ROOT), span.getTraceId(),
+                span.getSpanId(), span.getParentSpanContext().isValid() ? span.getParentSpanId() : "",
+                Objects.toString(span.getAttributes().get(AttributeKey.stringKey("messaging.message.id")), ""),
+                Objects.toString(span.getAttributes().get(AttributeKey.stringKey("error.type")), "")));
     }
 
     private PlatformTransactionManager jpa() {
@@ -106,27 +187,66 @@ final class TableWorker {
         return new JpaTransactionManager(factory.getObject());
     }
 
+    /** The connection is null outside a transaction. */
     private void handle(Connection connection, TypedEvent<JsonNode> event) throws SQLException {
-        execute(connection, "INSERT INTO effect (aggregate, sequence) VALUES ('%s', %d)"
-                .formatted(event.aggregateId(), event.received().sequence()));
-        System.out.println("started " + event.aggregateId());
-        if (System.getenv("IGNORE_PAYLOADS") != null) {
-            return;
-        }
+        String aggregate = event.aggregateId();
+        execute(connection, "INSERT INTO effect (aggregate, sequence) VALUES ('%s', %d)".formatted(aggregate, event.received().sequence()));
+        System.out.println("started " + aggregate);
+        System.out.println("event %s attempt=%s trace=%s"
+                .formatted(aggregate, Objects.toString(event.attempt(), ""), Objects.toString(event.received().traceparent(), "")));
 
-        JsonNode steps = event.payload();
+        if (System.getenv("IGNORE_PAYLOADS") == null) {
+            follow(event.payload(), connection, event);
+        }
+        System.out.println("finished " + aggregate);
+    }
+
+    private void follow(JsonNode steps, Connection connection, TypedEvent<JsonNode> event) throws SQLException {
         if (steps.has("sql")) {
             execute(connection, steps.get("sql").asString());
         }
         try {
-            Thread.sleep(Math.round(1000 * (steps.path("sleep").asDouble(0) + steps.path("block").asDouble(0))));
-        } catch (InterruptedException timeout) {
-            throw new IllegalStateException(timeout);
+            Thread.sleep(seconds(steps.path("sleep").asDouble(0)));
+        } catch (InterruptedException cancellation) {
+            System.out.println("cancelled " + event.aggregateId());
+            throw new IllegalStateException(cancellation);
+        }
+        if (steps.has("block")) { // join ignores an interrupt
+            new CompletableFuture<>().completeOnTimeout(null, seconds(steps.get("block").asDouble()).toMillis(), TimeUnit.MILLISECONDS).join();
+        }
+        if (steps.has("cause")) {
+            append(connection, variable("CONTRACT"), steps.get("cause").asString(), event);
+        }
+
+        if (System.currentTimeMillis() / 1000.0 < steps.path("until").asDouble(0)) {
+            throw new RetryLater(seconds(steps.path("later").asDouble(0)));
+        }
+        if (event.attempt() instanceof Integer attempt && attempt <= steps.path("fail_attempts").asInt(0)) {
+            throw new IllegalStateException("an early attempt");
+        }
+        if (steps.path("fail").asString("").equals("ours")) {
+            append(connection, "no.such.contract", "a", event);
         }
         fail(steps.path("fail").asString(""));
     }
 
+    private void append(Connection connection, String contract, String aggregate, TypedEvent<JsonNode> cause) throws SQLException {
+        if (connection != null) {
+            outbox.causedBy(cause).append(connection, contract, aggregate, "{}");
+            return;
+        }
+
+        try (Connection own = pool.getConnection()) {
+            own.setAutoCommit(false);
+            append(own, contract, aggregate, cause);
+            own.commit();
+        }
+    }
+
     private void execute(Connection connection, String sql) throws SQLException {
+        if (connection == null) {
+            return;
+        }
         if (kind.startsWith("spring")) {
             new JdbcTemplate(pool).execute(sql);
             return;
@@ -146,6 +266,7 @@ final class TableWorker {
                 outer.initCause(inner);
                 throw inner;
             }
+            case "reject" -> throw new Reject("bounced secret");
             case "unprintable" -> throw new Unprintable();
             case "exit" -> throw new StackOverflowError();
             case "odd" -> TableWorker.<RuntimeException>throwUnchecked(new Odd());

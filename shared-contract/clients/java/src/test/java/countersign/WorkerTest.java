@@ -1,5 +1,6 @@
 package countersign;
 
+import static countersign.Handlers.outsideTransaction;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.junit.jupiter.api.Assertions.assertEquals;
@@ -9,9 +10,13 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
 import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
@@ -22,6 +27,7 @@ import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.logging.Level;
 import java.util.logging.Logger;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
@@ -49,6 +55,10 @@ class WorkerTest {
     private static final String EFFECTS = "SELECT event_id FROM effects ORDER BY 1";
     private static final String INBOX_ROWS = "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1";
     private static final String CLAIMED = "SELECT event_id FROM countersign.inbox_request WHERE is_claimed ORDER BY 1";
+    /** Each failed request's event, with its delay or with its kind and text. */
+    private static final String OUTCOMES = """
+            SELECT event_id || ' ' || coalesce(postponed_for::text, CASE WHEN is_final THEN 'rejected ' ELSE 'failed ' END || excerpt)
+              FROM countersign.inbox_request JOIN countersign.inbox_claim USING (token) WHERE is_permanent IS NOT NULL ORDER BY event_id""";
 
     private static Database database;
 
@@ -56,6 +66,7 @@ class WorkerTest {
     private final CompletableFuture<Void> resume = new CompletableFuture<>();
     private final Semaphore entered = new Semaphore(0);
     private HikariDataSource pool;
+    private Inbox inbox = INBOX;
     private Framework framework;
     private FutureTask<Boolean> worker;
     private Thread thread;
@@ -65,6 +76,8 @@ class WorkerTest {
         database = Database.withContract(directory);
         database.jdbc.execute("CREATE TABLE effects (event_id text, total integer CHECK (total >= 0));"
                 + " GRANT INSERT ON effects TO countersign_consumer");
+        // No serve renews the offer of a request that a worker has given back.
+        database.jdbc.execute("ALTER TABLE countersign.inbox_request ALTER expires_at SET DEFAULT now() + interval '1 hour'");
     }
 
     @BeforeEach
@@ -101,7 +114,7 @@ class WorkerTest {
                 .formatted(id, contract, version, total);
         database.jdbc.execute("""
                 SELECT countersign.offer_requests('billing', 0, NULL, '%s', '{system}', '{%s}', '{%s}', ARRAY[sha256('')],
-                                                  '{NULL}', '{"{}"}', ARRAY['%s'::bytea]);
+                                                  '{NULL}', ARRAY['{"countersign-attempt": "2"}'], ARRAY['%s'::bytea]);
                 UPDATE countersign.inbox_request SET expires_at = 'infinity' WHERE event_id = '%2$s'
                 """.formatted(timeout, id, contract, body));
     }
@@ -113,14 +126,17 @@ class WorkerTest {
     }
 
     private void start(Framework chosen, int connections, Handlers.Handler<Placed> handler) {
+        start(chosen, connections, new Handlers().on(PLACED, handler), 4);
+    }
+
+    private void start(Framework chosen, int connections, Handlers handlers, int concurrency) {
         framework = chosen;
         pool.setMaximumPoolSize(connections);
-        Handlers handlers = new Handlers().on(PLACED, handler);
 
         start(() -> {
             switch (framework) {
-                case JDBC -> INBOX.run(pool, handlers, 4);
-                case SPRING -> new SpringInbox(INBOX, new JdbcTransactionManager(pool)).run(pool, handlers, 4);
+                case JDBC -> inbox.run(pool, handlers, concurrency);
+                case SPRING -> new SpringInbox(inbox, new JdbcTransactionManager(pool)).run(pool, handlers, concurrency);
             }
             return Thread.interrupted();
         });
@@ -227,7 +243,130 @@ class WorkerTest {
         assertEquals(List.of("withdrawn"), column(INBOX_ROWS));
         assertEquals(9, log.size());
         assertFalse(log.toString().matches("(?s).*\\bAda\\b.*"), log.toString());
-        assertTrue(log.toString().contains("IllegalStateException\n\tat countersign.WorkerTest."), log.toString());
+        assertTrue(log.toString().contains("the worker of billing failed temporarily to apply event exception (shop.order.placed, attempt 2):"
+                + " java.lang.IllegalStateException\n\tat countersign.WorkerTest."), log.toString());
+        assertTrue(log.toString().contains("MissingHandlerException: no handler for version 2"), log.toString());
+    }
+
+    @ParameterizedTest
+    @EnumSource
+    void rollsBackAHandlerThatPostponesOrRejectsItsEvent(Framework framework) throws Exception {
+        offer("later", "never");
+        start(framework, 1, (connection, event) -> {
+            write(connection, event);
+            throw new IllegalStateException("wrapped", event.id().equals("later") ? new RetryLater(Duration.ofSeconds(90)) : new Reject("Ada"));
+        });
+
+        Database.waitUntil(() -> column(OUTCOMES).size() == 2);
+        assertEquals(List.of("later 00:01:30", "never rejected java.lang.IllegalStateException: wrapped\nfrom countersign.Reject: Ada"), column(OUTCOMES));
+        assertEquals(List.of(), column(EFFECTS));
+        assertFalse(log.toString().matches("(?s).*(Ada|later).*"), log.toString());
+    }
+
+    @Test
+    void moreHandlersThanConnectionsWaitOutsideATransactionAndKeepTheirClaims() throws Exception {
+        offer(IntStream.range(1, 20).mapToObj(number -> "e-" + number).toArray(String[]::new));
+        offer(PLACED.contract(), "large", 1, "7" + " ".repeat(100_000), "1 minute");
+        start(Framework.JDBC, 2, new Handlers().on("shop.order.paid", (_, _) -> { }).on(PLACED, outsideTransaction(_ -> {
+            entered.release();
+            resume.join();
+        })), 21);
+
+        entered.acquire(20);
+        offer("shop.order.paid", "paid", 1, 7, "1 minute");
+        Database.waitUntil(() -> column(INBOX_ROWS).equals(List.of("paid")));
+
+        database.jdbc.execute("UPDATE countersign.inbox_claim SET alive_until = now()");
+        Database.waitUntil(() -> column("SELECT token FROM countersign.inbox_claim WHERE alive_until > now()").size() == 20);
+        resume.complete(null);
+        Database.waitUntil(() -> column(INBOX_ROWS).size() == 21);
+        assertEquals(List.of(), log);
+    }
+
+    @Test
+    void anOutageAfterAHandlerOutsideATransactionDoesNotRunItAgain() throws Exception {
+        var refusals = new AtomicInteger();
+        var faulty = new DelegatingDataSource(pool) {
+            @Override
+            public Connection getConnection() throws SQLException {
+                if (refusals.getAndDecrement() > 0) {
+                    throw new SQLException("an outage");
+                }
+                return super.getConnection();
+            }
+        };
+        offer("a");
+        start(() -> {
+            INBOX.run(faulty, outsideTransaction(_ -> {
+                entered.release();
+                refusals.set(2);
+            }), 1);
+            return Thread.interrupted();
+        });
+
+        Database.waitUntil(() -> column(INBOX_ROWS).size() == 1);
+        assertEquals(1, entered.availablePermits());
+    }
+
+    @Test
+    void theTimeoutEndsASocketReadOutsideATransaction() throws Exception {
+        try (var silent = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+            offer(PLACED.contract(), "hangs", 1, 7, "700 ms");
+            start(Framework.JDBC, 1, outsideTransaction(_ -> {
+                try (var socket = new Socket(silent.getInetAddress(), silent.getLocalPort())) {
+                    socket.getInputStream().read();
+                } finally {
+                    entered.release();
+                }
+            }));
+
+            entered.acquire();
+            stop();
+        }
+        assertLinesMatch(List.of(".* event hangs .* exceeded the subscription's timeout"), log);
+        assertEquals(List.of(), column(OUTCOMES));
+    }
+
+    @ParameterizedTest
+    @EnumSource
+    void cancelsATransactionAtTheLimitOfAStopAndGivesItsClaimBack(Framework framework) throws Exception {
+        inbox = INBOX.withStopLimit(Duration.ofMillis(100));
+        var cancelled = new CompletableFuture<Boolean>();
+        offer("slow");
+        start(framework, 1, (connection, event) -> {
+            write(connection, event);
+            entered.release();
+            assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+            cancelled.complete(connection.isClosed());
+        });
+
+        entered.acquire();
+        stop();
+        assertTrue(cancelled.get());
+        assertEquals(List.of("false"), column("SELECT is_claimed::text FROM countersign.inbox_request"));
+        assertEquals(List.of(), column(EFFECTS));
+    }
+
+    @Test
+    void aStopGivesBackOnlyTheClaimsOfOutsideHandlersThatHaveEndedWithoutAResult() throws Exception {
+        inbox = INBOX.withStopLimit(Duration.ofMillis(100));
+        offer("fails", "ignores", "rejects", "returns");
+        start(Framework.JDBC, 2, outsideTransaction(event -> {
+            entered.release();
+            var cancellation = assertThrows(InterruptedException.class, () -> Thread.sleep(60_000));
+            switch (event.id()) {
+                case "fails" -> throw cancellation;
+                case "ignores" -> resume.join();
+                case "rejects" -> throw new Reject("bounced");
+                default -> { }
+            }
+        }));
+
+        entered.acquire(4);
+        stop();
+        assertEquals(List.of("returns"), column(INBOX_ROWS));
+        assertEquals(List.of("ignores", "rejects"), column(CLAIMED));
+        assertEquals(List.of("rejects rejected countersign.Reject: bounced"), column(OUTCOMES));
     }
 
     @ParameterizedTest
@@ -328,7 +467,7 @@ class WorkerTest {
         var failure = new Failure(error);
         assertTrue(failure.text().length() <= 512);
         assertTrue(failure.text().matches("(?s).*xxx.*the root.*the cleanup"), failure.text());
-        assertTrue(failure.trace().contains("SQLException, from java.lang.ArithmeticException, SQLSTATE 40001"), failure.trace());
+        assertTrue(failure.summary().contains("SQLException, from java.lang.ArithmeticException, SQLSTATE 40001"), failure.summary());
     }
 
     @Test

@@ -1,13 +1,11 @@
 package shop;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
-import com.standardwebhooks.Webhook;
-import com.standardwebhooks.exceptions.WebhookVerificationException;
 import countersign.Inbox;
-import countersign.ReceivedEvent;
+import countersign.WebhookResponse;
 import io.micronaut.http.HttpHeaders;
+import io.micronaut.http.HttpResponse;
 import io.micronaut.http.HttpStatus;
+import io.micronaut.http.MediaType;
 import io.micronaut.http.annotation.Body;
 import io.micronaut.http.annotation.Controller;
 import io.micronaut.http.annotation.Post;
@@ -15,18 +13,17 @@ import io.micronaut.scheduling.TaskExecutors;
 import io.micronaut.scheduling.annotation.ExecuteOn;
 import java.sql.SQLException;
 import java.util.List;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 @Controller
 class ShopController {
-    private static final Logger LOG = LoggerFactory.getLogger(ShopController.class);
     private static final String SECRET = System.getenv("WEBHOOK_SECRET");
 
     private final Shop shop;
+    private final Inbox inbox;
 
-    ShopController(Shop shop) {
+    ShopController(Shop shop, Inbox inbox) {
         this.shop = shop;
+        this.inbox = inbox;
     }
 
     @Post("/orders/{id}")
@@ -36,18 +33,10 @@ class ShopController {
         return HttpStatus.NO_CONTENT;
     }
 
-    @Post("/events")
+    @Post(value = "/events", produces = MediaType.TEXT_PLAIN)
     @ExecuteOn(TaskExecutors.BLOCKING)
-    HttpStatus receive(@Body byte[] body, HttpHeaders headers) {
-        try {
-            new Webhook(SECRET).verify(new String(body, UTF_8), headers.asMap());
-            shop.apply(ReceivedEvent.fromWebhook(body));
-            return HttpStatus.NO_CONTENT;
-        } catch (WebhookVerificationException error) {
-            return HttpStatus.UNAUTHORIZED;
-        } catch (Exception error) {
-            LOG.warn("cannot apply {}: {}", headers.get("webhook-id"), error.getClass().getName());
-            return Inbox.isPermanentFailure(error) ? HttpStatus.UNPROCESSABLE_ENTITY : HttpStatus.INTERNAL_SERVER_ERROR;
-        }
+    HttpResponse<String> receive(@Body byte[] body, HttpHeaders headers) {
+        WebhookResponse response = inbox.receiveWebhook(SECRET, headers.asMap(), body, shop::apply);
+        return HttpResponse.status(HttpStatus.valueOf(response.status())).body(response.text());
     }
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime/debug"
 )
 
 var errGoexit = errors.New("the handler or the driver called runtime.Goexit")
@@ -13,7 +12,7 @@ var errGoexit = errors.New("the handler or the driver called runtime.Goexit")
 type panicError struct {
 	subject string
 	value   any
-	stack   []byte
+	stack   string
 }
 
 func (e *panicError) Error() string {
@@ -36,7 +35,7 @@ func await[T any](ctx context.Context, work func() (T, error), unclaimed func(T)
 		result := outcome{err: errGoexit}
 		defer func() {
 			if value := recover(); value != nil {
-				result.err = &panicError{"the driver or the pool", value, debug.Stack()}
+				result.err = &panicError{"the driver or the pool", value, panicStack()}
 			}
 
 			select {

@@ -15,9 +15,9 @@ var (
 	notInRequestID = regexp.MustCompile(`[^\w.:-]`)
 )
 
-// CausedBy gives the new event the correlation ID and the tenant of a received one, and that event's ID as its causation
-// ID. Other options take precedence, in any order. An inherited correlation or causation ID is normalized if it is
-// invalid. A tenant is not, because that would make it another tenant.
+// CausedBy gives the new event the correlation ID, the tenant and the trace of a received one, and that event's ID as its
+// causation ID. Other options take precedence, in any order. An inherited correlation or causation ID is normalized if it
+// is invalid. A tenant is not, because that would make it another tenant.
 func CausedBy(cause Event) Option {
 	inherited := map[string]string{
 		"correlation_id": normalized(cmp.Or(cause.CorrelationID, cause.ID)),
@@ -25,6 +25,7 @@ func CausedBy(cause Event) Option {
 		"tenant_id":      cause.TenantID,
 	}
 	return func(arguments pgx.NamedArgs) {
+		arguments[causeArgument] = cause
 		for name, value := range inherited {
 			if arguments[name] == nil && value != "" {
 				arguments[name] = value

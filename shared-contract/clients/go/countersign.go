@@ -266,15 +266,7 @@ func (o *Outbox) arguments(ctx context.Context, event OutgoingEvent) pgx.NamedAr
 		option(arguments)
 	}
 
-	if o.injectTrace != nil && arguments["traceparent"] == nil {
-		headers := map[string]string{}
-		o.injectTrace(ctx, headers)
-		for _, name := range []string{"traceparent", "tracestate"} {
-			if headers[name] != "" && arguments[name] == nil {
-				traceHeader(name, headers[name])(arguments)
-			}
-		}
-	}
+	o.addTraceContext(ctx, arguments)
 	return arguments
 }
 
@@ -315,7 +307,7 @@ func (o *Outbox) judge(event pgx.NamedArgs, payload any) rejection {
 		return rejection{}
 	}
 
-	hint := payloadHint(contract, event["version"], findings, text)
+	hint := o.payloadHint(contract, event["version"].(int), findings, text)
 	switch payload.(type) {
 	case string, []byte:
 		hint += "; pass JSON text as a json.RawMessage"

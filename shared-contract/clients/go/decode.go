@@ -34,7 +34,7 @@ func decode[Payload any](event Event) (TypedEvent[Payload], error) {
 	}
 
 	if err := jsonv2.Unmarshal(event.Payload, &typed.Payload, decodeOptions); err != nil {
-		return typed, fmt.Errorf("%w: %v does not fit %v: %s; correct the type or the producer, and retry the event",
+		return typed, ownErrorf("%w: %v does not fit %v: %s; correct the type or the producer, and retry the event",
 			ErrInvalidPayload, event, reflect.TypeFor[Payload](), decodingFinding(err))
 	}
 	return typed, nil

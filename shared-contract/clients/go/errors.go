@@ -29,9 +29,15 @@ func SQLState(err error) string {
 }
 
 // IsPermanentFailure reports whether an error from parsing or handling an event means that the event can never be
-// applied, and should be dead-lettered. That is so if it matches [ErrInbox], and when PostgreSQL rejected a statement's
-// data (SQLSTATE class 22 or 23). Retry any other error. That includes a failed login, which can have the same SQLSTATE.
+// applied, and should be dead-lettered. That is so for [Reject], if it matches [ErrInbox], and when PostgreSQL rejected a
+// statement's data (SQLSTATE class 22 or 23). Retry any other error. That includes a failed login, which can have the same
+// SQLSTATE.
 func IsPermanentFailure(err error) bool {
+	if verdict := verdictOf(err); verdict != nil {
+		_, isRejected := verdict.(*RejectError)
+		return isRejected
+	}
+
 	severity, _ := errorField(err, 'V', "Severity")
 	_, hasNotBegun := asError[beginError](err)
 	_, hasNotConnected := asError[*pgconn.ConnectError](err)

@@ -29,6 +29,10 @@ type Event struct {
 	Sequence int64
 	// Orders events that share a sequence.
 	EventIndex int
+	// From 1, plus one for each failure that counted. Only a subscription sends it.
+	Attempt int
+	// W3C Trace Context.
+	Traceparent, Tracestate string
 	// A set of handlers ignores such an event if it has no handler for the contract.
 	IsFromKafka bool
 }
@@ -44,15 +48,39 @@ type KafkaHeader interface {
 	}
 }
 
-// EventFromWebhook parses the raw body of a webhook request. Verify its signature first. The error is
+// EventFromWebhook parses the raw body of a webhook request. Verify its signature first, or call [Inbox.HandleWebhook].
+// The request's http.Header is optional, and adds the attempt, the trace context and WrittenAt. The error is
 // [ErrMalformedEvent].
-func EventFromWebhook(body []byte) (Event, error) {
+func EventFromWebhook(body []byte, header ...map[string][]string) (Event, error) {
 	event, ok := fromEnvelope(body)
 	if !ok || event.ID == "" {
-		return Event{}, fmt.Errorf("%w: the request body is not an event envelope (hint: %s)", ErrMalformedEvent, bodyHint(body))
+		return Event{}, ownErrorf("%w: the request body is not an event envelope (hint: %s)", ErrMalformedEvent, bodyHint(body))
 	}
+
 	event.Content = body
+	for _, given := range header {
+		event = event.withRequestHeaders(byPlainName(given))
+	}
 	return event, nil
+}
+
+// withRequestHeaders takes a subscription's headers by their lower-case names.
+func (e Event) withRequestHeaders(named map[string]string) Event {
+	if attempt, err := strconv.ParseUint(named["countersign-attempt"], 10, 31); err == nil {
+		e.Attempt = int(attempt)
+	}
+	if millis, err := strconv.ParseUint(named["countersign-record-time"], 10, 47); err == nil && millis > 0 {
+		e.WrittenAt = time.UnixMilli(int64(millis))
+	}
+	return e.withTrace(named["traceparent"], named["tracestate"])
+}
+
+// withTrace changes nothing without a traceparent.
+func (e Event) withTrace(traceparent, tracestate string) Event {
+	if traceparent != "" {
+		e.Traceparent, e.Tracestate = traceparent, tracestate
+	}
+	return e
 }
 
 // EventFromKafka parses a record in any wire format, or one from Debezium's outbox router. The error is
@@ -88,7 +116,7 @@ func EventFromKafka[H KafkaHeader](value []byte, headers []H, timestamp time.Tim
 	}
 
 	if !ok || event.ID == "" {
-		return Event{}, fmt.Errorf(
+		return Event{}, ownErrorf(
 			"%w: the record needs a JSON value and an event id in a known wire format", ErrMalformedEvent)
 	}
 
@@ -96,7 +124,7 @@ func EventFromKafka[H KafkaHeader](value []byte, headers []H, timestamp time.Tim
 	if timestamp.UnixMilli() > 0 {
 		event.WrittenAt = timestamp
 	}
-	return event, nil
+	return event.withTrace(named["ce_traceparent"], named["ce_tracestate"]).withTrace(named["traceparent"], named["tracestate"]), nil
 }
 
 // The parsers return no error, because the JSON decoder's may quote the payload.
@@ -129,6 +157,7 @@ func fromCloudEvent(content []byte) (Event, bool) {
 		Data                              json.RawMessage
 		CorrelationID, CausationID, Time  lenientText
 		AggregateSequence, EventIndex     lenientText
+		Traceparent, Tracestate           lenientText
 	}
 	if json.Unmarshal(content, &document) != nil {
 		return Event{}, false
@@ -136,6 +165,7 @@ func fromCloudEvent(content []byte) (Event, bool) {
 
 	event, ok := fromHeaders(document.Data,
 		document.ID, document.TenantID, document.ContractID, document.PayloadVersion.String(), document.Subject)
+	event = event.withTrace(document.Traceparent.text, document.Tracestate.text)
 	return event.withContext(document.CorrelationID.text, document.CausationID.text, document.Time.text,
 		document.AggregateSequence.digits, document.EventIndex.digits), ok
 }

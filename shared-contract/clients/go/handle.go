@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"errors"
 	"fmt"
 	"reflect"
 	"strings"
@@ -24,14 +23,14 @@ const (
 // These errors are bugs in the caller or its handler, not in the event, so they do not match [ErrInbox].
 var (
 	// ErrAlreadyInTransaction means that the connection had an open transaction, which was left untouched.
-	ErrAlreadyInTransaction = errors.New("the connection is already in a transaction, so the inbox cannot commit the event:" +
+	ErrAlreadyInTransaction = ownErrorf("the connection is already in a transaction, so the inbox cannot commit the event:" +
 		" pass the pool, or end that transaction first")
 	// ErrTransactionEnded means that the handler committed or rolled back.
-	ErrTransactionEnded = errors.New("the handler committed or rolled back its transaction, so the event was not recorded:" +
+	ErrTransactionEnded = ownErrorf("the handler committed or rolled back its transaction, so the event was not recorded:" +
 		" leave both to the inbox, and use a savepoint to undo part of the work;" +
 		" writes after the transaction ended may have committed by themselves, and will repeat on a retry")
 	// ErrTransactionAborted means that the handler ignored an error that had aborted its transaction.
-	ErrTransactionAborted = errors.New("the handler continued after an error had aborted its transaction, so nothing was committed:" +
+	ErrTransactionAborted = ownErrorf("the handler continued after an error had aborted its transaction, so nothing was committed:" +
 		" return the error, or run the statement that may fail in a savepoint")
 )
 
@@ -148,7 +147,7 @@ func (i Inbox) guarded(ctx context.Context, tx transaction, event Event, handler
 
 	isNew, err := i.receive(ctx, tx, event)
 	if err == nil && isNew {
-		err = handler()
+		err = i.traced(ctx, event, func(context.Context) error { return handler() })
 	}
 	if err == nil {
 		err = tx.exec(ctx, closeGuard)

@@ -83,8 +83,8 @@ func setupHint(state, statement string) string {
 	return ""
 }
 
-// unknownContractHint explains a contract version that the outbox lacks.
-func (o *Outbox) unknownContractHint(contract string) string {
+// versions returns each loaded contract's versions, in any order.
+func (o *Outbox) versions() map[string][]int {
 	versions := map[string][]int{}
 	for stem := range o.schemas {
 		if match := versioned.FindStringSubmatch(stem); match != nil {
@@ -92,6 +92,12 @@ func (o *Outbox) unknownContractHint(contract string) string {
 			versions[match[1]] = append(versions[match[1]], version)
 		}
 	}
+	return versions
+}
+
+// unknownContractHint explains a contract version that the outbox lacks.
+func (o *Outbox) unknownContractHint(contract string) string {
+	versions := o.versions()
 	if len(versions) == 0 {
 		return "the contracts directory has no contracts; check its path, and that your build includes it"
 	}
@@ -117,7 +123,7 @@ func (o *Outbox) unknownContractHint(contract string) string {
 }
 
 // payloadHint explains the findings of a payload, with a line for each kind of mistake.
-func payloadHint(contract string, version any, findings []string, text []byte) string {
+func (o *Outbox) payloadHint(contract string, version int, findings []string, text []byte) string {
 	payload, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
 	if err != nil {
 		return notJSONHint
@@ -130,7 +136,7 @@ func payloadHint(contract string, version any, findings []string, text []byte) s
 		}
 	}
 
-	hints := []string{undeclaredHint(contract, version, violations), typeHint(violations, payload), timeHint(violations)}
+	hints := []string{o.undeclaredHint(contract, version, violations, text), typeHint(violations, payload), timeHint(violations)}
 	return strings.Join(slices.DeleteFunc(hints, func(hint string) bool { return hint == "" }), "\n")
 }
 
@@ -146,7 +152,7 @@ func bodyHint(body []byte) string {
 	return cause + "; pass the whole request body as it was received, before anything else reads or encodes it"
 }
 
-func undeclaredHint(contract string, version any, violations []violation) string {
+func (o *Outbox) undeclaredHint(contract string, version int, violations []violation, text []byte) string {
 	var fields []string
 	for _, one := range violations {
 		// The validator reports a field that unevaluatedProperties forbids as "not allowed".
@@ -158,8 +164,20 @@ func undeclaredHint(contract string, version any, violations []violation) string
 	if fields == nil {
 		return ""
 	}
-	return fmt.Sprintf("version %d of %s does not declare %s; remove each undeclared field, or append with a version that declares it",
-		version, contract, strings.Join(fields, ", "))
+
+	newer := slices.DeleteFunc(slices.Sorted(slices.Values(o.versions()[contract])), func(other int) bool { return other <= version })
+	cause := fmt.Sprintf("version %d of %s does not declare %s", version, contract, strings.Join(fields, ", "))
+	if len(newer) == 0 {
+		return fmt.Sprintf("%s; remove each undeclared field, or if the model has gained a field, add version %d"+
+			" with `countersign contracts add`, and append with that version", cause, version+1)
+	}
+
+	for _, other := range newer {
+		if schema := o.schemas[fmt.Sprintf("%s.v%d", contract, other)]; schema != nil && len(schema.check(text)) == 0 {
+			return fmt.Sprintf("%s; version %d accepts the payload, so set that version in the event type or the append", cause, other)
+		}
+	}
+	return cause + "; remove each undeclared field, or append with a version that declares it"
 }
 
 func typeHint(violations []violation, payload any) string {

@@ -3,8 +3,6 @@ package countersign
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -16,13 +14,13 @@ const receiveEvent = `SELECT countersign.receive_in_transaction($1, $2, $3::byte
 
 var (
 	// ErrInbox matches the three errors below. Retrying will not help: set the event aside for an operator.
-	ErrInbox = errors.New("cannot apply the event")
+	ErrInbox = ownErrorf("cannot apply the event")
 	// ErrMalformedEvent means that the record or request body is not an event in a known wire format.
-	ErrMalformedEvent = fmt.Errorf("%w: it is malformed", ErrInbox)
+	ErrMalformedEvent = ownErrorf("%w: it is malformed", ErrInbox)
 	// ErrIdentityCollision means that two different events share an id.
-	ErrIdentityCollision = fmt.Errorf("%w: its id was already received with different content", ErrInbox)
+	ErrIdentityCollision = ownErrorf("%w: its id was already received with different content", ErrInbox)
 	// ErrTooOld means that the event may already have been applied, and its receipt purged.
-	ErrTooOld = fmt.Errorf("%w: it is older than the inbox's retention", ErrInbox)
+	ErrTooOld = ownErrorf("%w: it is older than the inbox's retention", ErrInbox)
 )
 
 // Inbox deduplicates one consumer's events in the consumer's own transaction. It is safe for concurrent use.
@@ -30,6 +28,8 @@ type Inbox struct {
 	Consumer string
 	// How long receipts are kept: 60 days if zero, and at least 31 days.
 	Retention time.Duration
+	// If set, it starts a span for each run of a handler.
+	Tracer Tracer
 }
 
 // Receive records the event in the transaction. It returns true if you must apply the event, and false for a
@@ -49,7 +49,7 @@ func (i Inbox) receive(ctx context.Context, tx transaction, event Event) (bool, 
 	}
 	if ids := event.ID + " " + event.TenantID; !utf8.ValidString(ids) || strings.Contains(ids, "\x00") {
 		abort(ctx, tx)
-		return false, fmt.Errorf("%w: the event id or tenant id contains NUL or invalid UTF-8", ErrMalformedEvent)
+		return false, ownErrorf("%w: the event id or tenant id contains NUL or invalid UTF-8", ErrMalformedEvent)
 	}
 
 	var writtenAt any
@@ -61,16 +61,16 @@ func (i Inbox) receive(ctx context.Context, tx transaction, event Event) (bool, 
 	isNew, err := runBoolean(ctx, tx, receiveEvent, i.Consumer, event.ID, event.Content, event.TenantID, writtenAt, retention)
 	switch SQLState(err) {
 	case "CS020":
-		return false, fmt.Errorf("event %q: %w; check its producer", event.ID, ErrIdentityCollision)
+		return false, ownErrorf("event %q: %w; check its producer", event.ID, ErrIdentityCollision)
 	case "CS021":
-		return false, fmt.Errorf("event %q: %w; to apply it anyway, clear WrittenAt", event.ID, ErrTooOld)
+		return false, ownErrorf("event %q: %w; to apply it anyway, clear WrittenAt", event.ID, ErrTooOld)
 	case "CS001":
 		// A wrong consumer name or retention fails every event, so it must not look like a poison message.
 		problem := detail(err)
 		if strings.Contains(problem, "consumer:") || strings.Contains(problem, "retention:") {
-			return false, fmt.Errorf("invalid inbox settings: %s", problem)
+			return false, ownErrorf("invalid inbox settings: %s", problem)
 		}
-		return false, fmt.Errorf("%w: %s", ErrMalformedEvent, problem)
+		return false, ownErrorf("%w: %s", ErrMalformedEvent, problem)
 	}
 	return isNew, err
 }

@@ -3,12 +3,8 @@ package countersign
 import (
 	"cmp"
 	"context"
-	"crypto/hmac"
 	"crypto/rand"
-	"crypto/sha256"
-	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"strconv"
@@ -19,9 +15,9 @@ import (
 // SignedWebhook returns the body and the http.Header with which a subscription would post the event, for a receiver's
 // tests. The secret is the subscription's. The payload is not validated. Post the result twice to test a redelivery.
 func SignedWebhook(secret string, event OutgoingEvent) (body []byte, header map[string][]string, err error) {
-	key, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(secret, "whsec_"))
-	if err != nil || len(key) < 24 || len(key) > 64 {
-		return nil, nil, errors.New("the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_")
+	keys, err := signingKeys(secret)
+	if err != nil {
+		return nil, nil, err
 	}
 
 	given, now := new(Outbox).arguments(context.Background(), event), time.Now()
@@ -42,11 +38,13 @@ func SignedWebhook(secret string, event OutgoingEvent) (body []byte, header map[
 		return nil, nil, fmt.Errorf("cannot marshal the payload: %w", err)
 	}
 
-	timestamp, signature := strconv.FormatInt(now.Unix(), 10), hmac.New(sha256.New, key)
-	fmt.Fprintf(signature, "%s.%s.%s", id, timestamp, body)
+	timestamp, signatures := strconv.FormatInt(now.Unix(), 10), []string{}
+	for _, key := range keys {
+		signatures = append(signatures, signature(key, id, timestamp, body))
+	}
 	header = map[string][]string{
 		"Content-Type": {"application/json"}, "Webhook-Id": {id}, "Webhook-Timestamp": {timestamp},
-		"Webhook-Signature": {"v1," + base64.StdEncoding.EncodeToString(signature.Sum(nil))},
+		"Webhook-Signature": {strings.Join(signatures, " ")},
 	}
 
 	for _, name := range []string{"Traceparent", "Tracestate"} {

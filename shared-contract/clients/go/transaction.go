@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"errors"
 	"fmt"
 	"reflect"
 	"time"
@@ -18,10 +17,10 @@ type SQLTx interface {
 }
 
 // ErrNoTransaction is the error for a nil handle, or one on which the event would commit by itself, such as a *sql.DB.
-var ErrNoTransaction = errors.New("not a transaction: pass a pgx.Tx, or call the SQL variant of the method with a *sql.Tx" +
+var ErrNoTransaction = ownErrorf("not a transaction: pass a pgx.Tx, or call the SQL variant of the method with a *sql.Tx" +
 	" or with countersign.GORM(tx) inside db.Transaction")
 
-var errUnexpectedAnswer = errors.New("the driver returned an unexpected value: remove any wrapper or codec that changes text columns")
+var errUnexpectedAnswer = ownErrorf("the driver returned an unexpected value: remove any wrapper or codec that changes text columns")
 
 type transaction interface {
 	// query returns the single value of a statement.

@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
+	"uuid"
 )
 
 const (
@@ -23,18 +25,33 @@ const (
 // worker claims a subscription's requests and runs their handlers. R__05_inbox_workers_claims.sql has the protocol.
 //
 // A slot first borrows a connection, and then waits for a request. The loop claims one request for each waiting slot, so
-// no claim waits for a connection. A slot that gets none is closed.
+// no claim waits for a connection. A slot that gets none is closed. So is one whose handler runs outside a transaction,
+// although that request still counts toward the concurrency.
 type worker[Tx any] struct {
-	subscription string
+	inbox Inbox
 	// The subscription and its contracts, as the arguments of an SQL function.
 	arguments string
-	handler   func(context.Context, Tx, Event) error
-	lender    lender[Tx]
-	waiting   chan slot[Tx]
+	// A UUID in SQL, or NULL. With one, serve keeps the claims alive while a renewal waits behind the worker's transactions.
+	id string
+	// Nil if handler takes every contract.
+	handlers Handlers[Tx]
+	handler  func(context.Context, Tx, Event) error
+	lender   lender[Tx]
+	stop     stopStages
+	waiting  chan slot[Tx]
+	// The number of further requests that the concurrency allows.
+	room atomic.Int64
 	// The number of slots that have a request.
 	busy atomic.Int64
 	// The number of requests that were given back since a handler last started.
 	givenBack atomic.Int64
+
+	// The requests outside a transaction: their goroutines, their tokens, and the calls that record their outcomes.
+	outside   sync.WaitGroup
+	renewed   sync.Map
+	recording chan struct{}
+	// It gets a value when such a request has ended.
+	freed chan struct{}
 
 	// Only the loop uses the remaining fields. These handlers are checked before the first claim, and then are nil.
 	unverified Handlers[Tx]
@@ -45,7 +62,7 @@ type worker[Tx any] struct {
 	hasChecked                                     bool
 }
 
-// slot has a connection, or the reason for having none.
+// slot has a connection, or the reason for having none. Without either, it is closed.
 type slot[Tx any] struct {
 	loan *loan[Tx]
 	err  error
@@ -53,56 +70,85 @@ type slot[Tx any] struct {
 
 // runWorker takes every contract if handlers is nil.
 func runWorker[Tx any](
-	ctx context.Context, subscription string, pool workerPool[Tx], handlers Handlers[Tx],
+	ctx context.Context, inbox Inbox, pool workerPool[Tx], handlers Handlers[Tx],
 	handler func(context.Context, Tx, Event) error, options RunOptions,
 ) error {
-	if subscription == "" || handler == nil || options.Concurrency < 0 {
-		return errors.New("a worker needs the subscription's name as Consumer, a handler, and a Concurrency that is not negative")
+	if inbox.Consumer == "" || handler == nil || options.Concurrency < 0 || options.StopTimeout < 0 {
+		return errors.New("a worker needs the subscription's name as Consumer, a handler, and options that are not negative")
 	}
 	connections, err := pool.size()
 	if err != nil {
 		return err
 	}
 
-	slots := cmp.Or(options.Concurrency, defaultConcurrency)
-	slots = min(slots, cmp.Or(connections, slots))
+	concurrency := cmp.Or(options.Concurrency, defaultConcurrency)
 	contracts := cmp.Or(strings.Join(handlers.contracts(), ","), "*")
 	w := &worker[Tx]{
-		subscription: subscription,
-		arguments:    fmt.Sprintf("%s, string_to_array(%s, ',')", literal(subscription), literal(contracts)),
-		handler:      handler,
-		lender:       lender[Tx]{pool: pool},
-		waiting:      make(chan slot[Tx], slots),
-		unverified:   handlers,
-		activeAt:     time.Now(),
-		checkAt:      time.Now().Add(firstCheck),
+		inbox:      inbox,
+		arguments:  fmt.Sprintf("%s, string_to_array(%s, ',')", literal(inbox.Consumer), literal(contracts)),
+		id:         "NULL",
+		handlers:   handlers,
+		handler:    handler,
+		lender:     lender[Tx]{pool: pool},
+		waiting:    make(chan slot[Tx], min(concurrency, cmp.Or(connections, concurrency))),
+		recording:  make(chan struct{}, mostRecordingCalls),
+		freed:      make(chan struct{}, 1),
+		unverified: handlers,
+		activeAt:   time.Now(),
+		checkAt:    time.Now().Add(firstCheck),
 	}
-	return w.run(ctx)
+	w.room.Store(int64(concurrency))
+	return w.run(ctx, cmp.Or(options.StopTimeout, defaultStopTimeout))
 }
 
-func (w *worker[Tx]) run(ctx context.Context) error {
-	ctx, stop := context.WithCancel(ctx)
-	defer func() {
-		stop()
+func (w *worker[Tx]) run(ctx context.Context, stopTimeout time.Duration) error {
+	ctx, beginStop := context.WithCancel(ctx)
+	var endStop func()
+	w.stop, endStop = newStopStages(ctx, stopTimeout)
+	defer endStop()
+
+	if w.handlers.hasOutside() {
+		w.id = "'" + uuid.New().String() + "'"
+		go w.renewClaims()
+	}
+
+	err := w.poll(ctx)
+	beginStop()
+	_, _ = await(w.stop.last, func() (any, error) {
 		for range w.open {
 			(<-w.waiting).loan.release()
 		}
-	}()
+		w.outside.Wait()
+		return nil, nil
+	}, nil)
+	return err
+}
 
+// poll claims requests until ctx ends, or until an error that no retry can fix.
+func (w *worker[Tx]) poll(ctx context.Context) error {
 	var pause time.Duration
 	for ctx.Err() == nil {
 		// Another slot is opened only if none is about to ask for a request.
 		var poll <-chan time.Time
-		if w.open == int(w.busy.Load()) && w.open < cap(w.waiting) {
+		var freed <-chan struct{}
+		if w.room.Load() == 0 {
+			freed = w.freed
+		} else if w.open == int(w.busy.Load()) && w.open < cap(w.waiting) {
 			poll = time.After(pause)
 		}
 
 		select {
 		case <-ctx.Done():
+		case <-freed:
 		case <-poll:
 			w.open++
 			go w.enqueue(ctx)
 		case first := <-w.waiting:
+			if first.loan == nil && first.err == nil {
+				w.open--
+				continue
+			}
+
 			isFull, err := w.fill(ctx, first)
 			if pause, err = w.pauseAfter(ctx, isFull, err); err != nil {
 				return err
@@ -127,22 +173,19 @@ func (w *worker[Tx]) fill(ctx context.Context, first slot[Tx]) (bool, error) {
 
 	loans := []*loan[Tx]{first.loan}
 	for range len(w.waiting) {
-		if next := <-w.waiting; next.err == nil {
+		if next := <-w.waiting; next.loan != nil {
 			loans = append(loans, next.loan)
 		} else {
-			w.open-- // If its error lasts, a later slot reports it.
+			w.open-- // If it has an error that lasts, a later slot reports it.
 		}
 	}
 
-	requests, err := w.claim(ctx, first.loan, len(loans))
+	requests, err := w.claim(ctx, first.loan, min(len(loans), int(w.room.Load())))
 	for index, request := range requests {
 		w.busy.Add(1)
+		w.room.Add(-1)
 		w.activeAt = time.Now()
-		go func() {
-			w.deliver(ctx, loans[index], request)
-			w.busy.Add(-1)
-			w.enqueue(ctx)
-		}()
+		go w.serve(ctx, loans[index], request)
 	}
 
 	for _, unused := range loans[len(requests):] {
@@ -152,13 +195,34 @@ func (w *worker[Tx]) fill(ctx context.Context, first slot[Tx]) (bool, error) {
 	return len(requests) == len(loans), err
 }
 
+// serve takes a slot's request to its outcome.
+func (w *worker[Tx]) serve(ctx context.Context, loan *loan[Tx], request request) {
+	event, isOutside := w.deliver(ctx, loan, request)
+	w.busy.Add(-1)
+	if !isOutside {
+		w.room.Add(1)
+		w.enqueue(ctx)
+		return
+	}
+
+	w.outside.Go(func() {
+		w.deliverOutside(request, event)
+		w.room.Add(1)
+		select {
+		case w.freed <- struct{}{}:
+		default:
+		}
+	})
+	w.waiting <- slot[Tx]{}
+}
+
 func (w *worker[Tx]) claim(ctx context.Context, loan *loan[Tx], most int) ([]request, error) {
 	if err := w.check(ctx, loan); err != nil || w.unverified != nil || ctx.Err() != nil {
 		return nil, err
 	}
 
-	rows, err := loan.query(ctx, fmt.Sprintf("SELECT token::text, ceil(seconds * 1000)::bigint::text, encode(body, 'base64') FROM %s(%s, %d)",
-		claimFunction, w.arguments, most))
+	rows, err := loan.query(ctx, fmt.Sprintf("SELECT token::text, ceil(seconds * 1000)::bigint::text, %s FROM %s(%s, %d, '{}', %s)",
+		messageColumn, claimFunction, w.arguments, most, w.id))
 	if err != nil {
 		return nil, err
 	}
@@ -176,7 +240,7 @@ func (w *worker[Tx]) check(ctx context.Context, loan *loan[Tx]) error {
 	if err == nil && isDue {
 		w.checkAt, w.hasChecked = time.Now().Add(checkInterval), true
 		if problem != "" {
-			slog.ErrorContext(ctx, "countersign: "+problem, "subscription", w.subscription)
+			slog.ErrorContext(ctx, "countersign: "+problem, "subscription", w.inbox.Consumer)
 		}
 	}
 
@@ -227,5 +291,5 @@ func lacksSchema(err error) bool {
 }
 
 func (w *worker[Tx]) warn(ctx context.Context, text string, details ...any) {
-	slog.WarnContext(ctx, "countersign: "+text, append([]any{"subscription", w.subscription}, details...)...)
+	slog.WarnContext(ctx, "countersign: "+text, append([]any{"subscription", w.inbox.Consumer}, details...)...)
 }

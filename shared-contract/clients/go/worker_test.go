@@ -45,7 +45,7 @@ func (p *faultyPool) query(_ context.Context, statement string) ([][]string, err
 		return nil, err
 	}
 	event := `{"eventId":"a","contractId":"shop.order.placed","payloadVersion":1,"payload":{}}`
-	return [][]string{{"token", "15000", base64.StdEncoding.EncodeToString([]byte(event))}}, nil
+	return [][]string{{"token", "15000", base64.StdEncoding.EncodeToString([]byte(event)) + " {}"}}, nil
 }
 
 func (p *faultyPool) transact(_ context.Context, _, _ string, handler func(any) error) error {
@@ -61,7 +61,7 @@ func (p *faultyPool) transact(_ context.Context, _, _ string, handler func(any) 
 func (p *faultyPool) runFor(ctx context.Context, duration time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, duration)
 	defer cancel()
-	return runWorker(ctx, "billing", p, nil, func(context.Context, any, Event) error { return nil }, RunOptions{})
+	return runWorker(ctx, Inbox{Consumer: "billing"}, p, nil, func(context.Context, any, Event) error { return nil }, RunOptions{})
 }
 
 func TestWorkerOutlivesAFaultOfItsDriver(t *testing.T) {

@@ -58,6 +58,16 @@ func (l *lender[Tx]) borrow(ctx context.Context) (*loan[Tx], error) {
 	return &loan[Tx]{lender: l, conn: conn}, nil
 }
 
+// queryOnce runs a statement on any connection.
+func (l *lender[Tx]) queryOnce(ctx context.Context, statement string) error {
+	loan, err := l.borrow(ctx)
+	if err == nil {
+		defer loan.release()
+		_, err = loan.query(ctx, statement)
+	}
+	return err
+}
+
 // end runs a connection's release or discard.
 func (l *lender[Tx]) end(method func()) {
 	ctx, cancel := context.WithTimeout(context.Background(), shortCallLimit)
@@ -83,7 +93,11 @@ func (l *loan[Tx]) use[T any](ctx context.Context, work func(workerConn[Tx]) (T,
 func (l *loan[Tx]) query(ctx context.Context, statement string) ([][]string, error) {
 	ctx, done := l.lender.limited(context.WithoutCancel(ctx))
 	defer done()
+	return l.queryUntil(ctx, statement)
+}
 
+// queryUntil takes its deadline from ctx.
+func (l *loan[Tx]) queryUntil(ctx context.Context, statement string) ([][]string, error) {
 	rows, err := l.use(ctx, func(conn workerConn[Tx]) ([][]string, error) { return conn.query(ctx, statement) })
 	if err != nil && SQLState(err) == "" { // The server did not answer, so the connection's state is unknown.
 		l.discard()

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -25,7 +26,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/segmentio/kafka-go"
-	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -39,16 +39,34 @@ func apply(db *sql.DB, event countersign.Event) error {
 	return err
 }
 
+// handleWebhook posts a request to the guide's receiver.
 func handleWebhook(db *sql.DB, body []byte, headers http.Header) error {
-	webhook := must(standardwebhooks.NewWebhook(secret))
-	if err := webhook.Verify(body, headers); err != nil {
-		return err
+	handlers := countersign.Handlers[*sql.Tx]{countersign.OnContract(must(countersign.EventFromWebhook(body)).Contract,
+		func(ctx context.Context, tx *sql.Tx, event countersign.Event) error {
+			_, err := tx.ExecContext(ctx, "INSERT INTO bills VALUES ($1)", event.AggregateID)
+			return err
+		})}
+
+	mux := http.NewServeMux()
+	mux.HandleFunc("POST /events", func(w http.ResponseWriter, r *http.Request) {
+		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 2<<20))
+		if err != nil {
+			http.Error(w, "cannot read the body", http.StatusInternalServerError)
+			return
+		}
+		status, text, err := inbox.HandleWebhookSQL(r.Context(), secret, r.Header, body, db, handlers)
+		if err != nil {
+			slog.Error("the receiver is misconfigured", "error", err)
+		}
+		http.Error(w, text, status) // it writes any status
+	})
+
+	request, response := httptest.NewRequest("POST", "/events", bytes.NewReader(body)), httptest.NewRecorder()
+	request.Header = headers
+	if mux.ServeHTTP(response, request); response.Code != http.StatusOK {
+		return errors.New(response.Body.String())
 	}
-	event, err := countersign.EventFromWebhook(body)
-	if err != nil {
-		return err
-	}
-	return apply(db, event)
+	return nil
 }
 
 var (
@@ -97,7 +115,7 @@ func consume(ctx context.Context, db *sql.DB, group string, topics []string, dea
 			{Key: "dead-letter-source", Value: []byte(source)}, {Key: "dead-letter-reason", Value: []byte(reason)}})
 		letter := &kgo.Record{Topic: deadLetterTopic, Key: record.Key, Value: record.Value, Headers: headers}
 		if err = client.ProduceSync(ctx, letter).FirstErr(); err == nil {
-			slog.Warn("dead-lettered", "record", source, "reason", reason)
+			slog.Warn("dead-lettered", "record", source)
 		}
 		return err
 	}

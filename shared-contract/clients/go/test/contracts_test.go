@@ -60,3 +60,17 @@ func TestTheHintNamesAnUndeclaredFieldAndTheVersion(t *testing.T) {
 	}
 	equal(t, hint(Placed{-1}, 1), "")
 }
+
+func TestTheHintNamesTheVersionForANewField(t *testing.T) {
+	closed := func(fields string) *fstest.MapFile {
+		return &fstest.MapFile{Data: []byte(`{"properties": {` + fields + `}, "additionalProperties": false}`)}
+	}
+	outbox := must(countersign.LoadRecording(fstest.MapFS{
+		"a.b.v1.schema.json": closed(""), "a.b.v2.schema.json": closed(""), "a.b.v3.schema.json": closed(`"coupon": {}`),
+	}))
+	names := func(version int, field, remedy string) bool {
+		_, err := outbox.Append(ctx, nil, "a.b", "a", 1, map[string]int{field: 1}, countersign.Version(version))
+		return strings.Contains(err.(*countersign.Refused).Hint, remedy)
+	}
+	equal(t, []bool{names(1, "coupon", "; version 3 accepts the payload"), names(3, "note", "add version 4 with")}, "[true true]")
+}

@@ -169,13 +169,14 @@ func TestRecordsABatchOfTheNewestVersion(t *testing.T) {
 func TestGuideExamplesAreShortAndComeFromTheTests(t *testing.T) {
 	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	sources := words(string(must(os.ReadFile("guide_test.go"))) + string(must(os.ReadFile("consumers_test.go"))) +
-		string(must(os.ReadFile("metadata_test.go"))) + string(must(os.ReadFile("workerkill_test.go"))))
+		string(must(os.ReadFile("metadata_test.go"))) + string(must(os.ReadFile("workerkill_test.go"))) +
+		string(must(os.ReadFile("outside_test.go"))) + string(must(os.ReadFile("tableworker/tracing.go"))))
 	guide := string(must(os.ReadFile("../../../../docs/guides/go.md")))
 	examples := regexp.MustCompile("(?s)```go\n(.*?)\n```").FindAllStringSubmatch(guide, -1)
-	equal(t, len(examples), "18")
+	equal(t, len(examples), "22")
 	for _, example := range examples {
 		limit := 15
-		if strings.Contains(example[1], "process") { // The Kafka recipe is longer.
+		if strings.Contains(example[1], "process") || strings.Contains(example[1], "StartSpan") { // These recipes are longer.
 			limit = 30
 		}
 		if strings.Count(example[1], "\n") >= limit || !strings.Contains(sources, words(example[1])) {

@@ -5,11 +5,14 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"countersign"
 
+	"github.com/twmb/franz-go/pkg/kgo"
 	"go.opentelemetry.io/otel/propagation"
 )
 
@@ -45,6 +48,30 @@ func TestTraceContextDefaultsToTheActiveSpan(t *testing.T) {
 	equal(t, d.stored(request, outbox, trace, countersign.Traceparent("")), " ")
 	equal(t, d.stored(request, outbox, trace, countersign.Traceparent("\x00")), " ")
 	equal(t, d.stored(ctx, outbox, trace), " ")
+
+	causedBy := func(traceparent string) countersign.Option {
+		return countersign.CausedBy(countersign.Event{ID: "e", Traceparent: traceparent, Tracestate: "e=5"})
+	}
+	equal(t, d.stored(ctx, d.outbox(), trace, causedBy(explicit)), explicit+" e=5")
+	equal(t, d.stored(request, outbox, trace, causedBy(explicit)), explicit+" e=5")
+	equal(t, d.stored(request, outbox, trace, causedBy(strings.ReplaceAll(active, "2", "3"))), active+" a=1")
+	equal(t, d.stored(request, outbox, trace, causedBy("")), active+" a=1")
+	equal(t, d.stored(request, outbox, trace, countersign.Traceparent(explicit), causedBy(active)), explicit+" ")
+}
+
+func TestReadsAKafkaRecordsTraceContext(t *testing.T) {
+	for value, pairs := range map[string][]string{
+		`{}`: {"id", "e", "traceparent", "parent", "tracestate", "a=1"},
+		`[]`: {"ce_id", "e", "ce_traceparent", "parent", "ce_tracestate", "a=1"},
+		`{"id":"e","traceparent":"parent","tracestate":"a=1"}`: {"content-type", "application/cloudevents+json"},
+	} {
+		var headers []kgo.RecordHeader
+		for pair := range slices.Chunk(pairs, 2) {
+			headers = append(headers, kgo.RecordHeader{Key: pair[0], Value: []byte(pair[1])})
+		}
+		event := must(countersign.EventFromKafka([]byte(value), headers, time.Time{}))
+		equal(t, []any{event.Traceparent, event.Tracestate, event.Attempt}, "[parent a=1 0]")
+	}
 }
 
 func TestRequestIDsAreNormalized(t *testing.T) {

@@ -233,9 +233,9 @@ var workerCases = map[string]func(workerTest){
 		w.await("CASE WHEN is_permanent || ' ' || excerpt ~ CASE event_id "+strings.Join(matches, " ")+" END THEN 'ok' ELSE excerpt END",
 			"countersign.inbox_request", "{ok,ok,ok,ok,ok,ok,ok,ok,ok}")
 		equal(w.T, w.rows("event_id", "effects")+w.rows("event_id", "countersign.inbox_consumption"), "{}{withdrawn}")
-		equal(w.T, []bool{w.log.has(w.name + " event=error permanent=false"), w.log.has("Ada")}, "[true false]")
-		equal(w.T, []bool{w.log.has(w.name + " event=payload permanent=true type=ErrInvalidPayload"),
-			w.log.has(w.name + " event=version permanent=false type=ErrMissingHandler")}, "[true true]")
+		equal(w.T, []bool{w.log.has(w.name + " event=error contract=shop.order.placed attempt=0 permanent=false"), w.log.has("Ada")}, "[true false]")
+		equal(w.T, []bool{w.log.has("permanent=true type=ErrInvalidPayload"),
+			w.log.has("permanent=false type=ErrMissingHandler"), w.log.has(`error="no handler for version 2`)}, "[true true true]")
 	},
 	"frees the slot and the connection of a handler that hangs": func(w workerTest) {
 		entered, late := make(chan bool, 1), make(chan error, 1)
@@ -288,6 +288,18 @@ var workerCases = map[string]func(workerTest){
 		equal(w.T, w.rows("event_id", "effects"), "{a,b,c,d}")
 		equal(w.T, w.rows("is_claimed", "countersign.inbox_request"), "{f}")
 	},
+	"records verdicts": func(w workerTest) {
+		w.offer("later", 1, 1, "1 minute")
+		w.offer("rejected", 1, 1, "1 minute")
+		w.start(1, func(exec func(string) error, event countersign.TypedEvent[Placed]) error {
+			verdicts := map[string]error{"later": countersign.RetryLater(10 * time.Minute), "rejected": countersign.Reject("Ada")}
+			return errors.Join(w.write(exec, event), verdicts[event.ID])
+		})
+
+		w.await("concat_ws(' ', postponed_for, is_final, excerpt ~ 'Ada')", "countersign.inbox_request JOIN countersign.inbox_claim USING (token)",
+			`{"00:10:00 f f","t t"}`)
+		equal(w.T, []any{w.rows("event_id", "effects"), w.log.has("Ada")}, "[{} false]")
+	},
 	"recovers from database errors": func(w workerTest) {
 		must(w.Exec("INSERT INTO outages VALUES ($1)", w.name))
 		w.offer("a", 1, 1, "1 minute")
@@ -338,6 +350,27 @@ func TestWorker(t *testing.T) {
 		running, stop = context.WithCancel(limited)
 		check(inbox.RunFuncSQL(running, d.DB, func(context.Context, *sql.Tx, countersign.Event) error { stop(); return nil }, fourSlots))
 		equal(t, w.rows("event_id", "countersign.inbox_consumption"), "{a,b}")
+	})
+
+	t.Run("completes an outside handler, and gives a cancelled one back", func(t *testing.T) {
+		w, entered := newTest(t, nil), make(chan bool, 2)
+		w.offer("returns", 1, 1, "1 minute")
+		w.offer("waits", 1, 1, "1 minute")
+		running, stop := context.WithCancel(limited)
+		go func() { <-entered; <-entered; stop() }()
+
+		route := countersign.OnOutsideTransaction[*sql.Tx](placedV1, func(ctx context.Context, event countersign.TypedEvent[Placed]) error {
+			if entered <- true; event.ID == "returns" {
+				return nil
+			}
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		options := countersign.RunOptions{StopTimeout: time.Millisecond}
+		check(countersign.Inbox{Consumer: w.name}.RunSQL(running, d.DB, countersign.Handlers[*sql.Tx]{route}, options))
+
+		equal(t, w.rows("event_id", "countersign.inbox_consumption"), "{returns}")
+		equal(t, w.rows("event_id || ':' || is_claimed", "countersign.inbox_request"), "{waits:false}")
 	})
 
 	t.Run("names the remedy for a wrong setup", func(t *testing.T) {

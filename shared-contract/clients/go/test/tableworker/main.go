@@ -1,18 +1,19 @@
-// Tableworker is the worker that app-bootstrap/tests/workers/README.md describes. Its argument is the kind of connection.
+// Tableworker is the program that app-bootstrap/tests/workers/README.md describes. Its argument is the kind of connection.
 package main
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
-	"encoding/json"
 	"fmt"
+	"io"
 	"log"
+	"net"
+	"net/http"
 	"os"
 	"os/signal"
-	"runtime"
 	"strconv"
 	"syscall"
-	"time"
 
 	"countersign"
 
@@ -23,83 +24,54 @@ import (
 	"github.com/uptrace/bun/driver/pgdriver"
 )
 
-type script struct {
-	SQL, Fail    string
-	Sleep, Block float64
-}
-
-type InnerCause struct{}
-
-func (InnerCause) Error() string { return "inner secret" }
-
-// wrapper's methods panic if it is nil, and its Error never returns if it is its own cause.
-type wrapper struct{ cause error }
-
-func (w *wrapper) Error() string { return "outer secret: " + w.cause.Error() }
-func (w *wrapper) Unwrap() error { return w.cause }
-
-type unprintable struct{}
-
-func (unprintable) Error() string { panic("no message") }
-
-func fail(kind string) error {
-	switch kind {
-	case "crash":
-		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
-		select {}
-	case "wrapped":
-		return &wrapper{InnerCause{}}
-	case "cyclic":
-		cyclic := new(wrapper)
-		cyclic.cause = cyclic
-		return cyclic
-	case "unprintable":
-		return unprintable{}
-	case "exit":
-		runtime.Goexit()
-	case "odd":
-		return (*wrapper)(nil)
-	}
-	return nil
-}
-
-func handle(event countersign.Event, exec func(statement string) error) error {
-	if err := exec(fmt.Sprintf("INSERT INTO effect (aggregate, sequence) VALUES ('%s', %d)", event.AggregateID, event.Sequence)); err != nil {
-		return err
-	}
-	fmt.Println("started", event.AggregateID)
-	if os.Getenv("IGNORE_PAYLOADS") != "" {
-		return nil
-	}
-
-	var steps script
-	if err := json.Unmarshal(event.Payload, &steps); err != nil {
-		return err
-	}
-	if steps.SQL != "" {
-		if err := exec(steps.SQL); err != nil {
+func inPgx(ctx context.Context, tx pgx.Tx) transaction {
+	return transaction{
+		exec: func(statement string) error { _, err := tx.Exec(ctx, statement); return err },
+		append: func(contract, aggregateID string, options ...countersign.Option) error {
+			_, err := outbox.Append(ctx, tx, contract, aggregateID, countersign.Unsequenced, struct{}{}, options...)
 			return err
-		}
+		},
 	}
-
-	time.Sleep(time.Duration((steps.Sleep + steps.Block) * float64(time.Second)))
-	return fail(steps.Fail)
 }
 
-func run(ctx context.Context, kind string) error {
-	url, contract, size := os.Getenv("DATABASE_URL"), os.Getenv("CONTRACT"), must(strconv.Atoi(os.Getenv("POOL")))
-	inbox := countersign.Inbox{Consumer: os.Getenv("SUBSCRIPTION")}
-	options := countersign.RunOptions{Concurrency: must(strconv.Atoi(os.Getenv("CONCURRENCY")))}
+func inSQL(ctx context.Context, tx *sql.Tx) transaction {
+	return transaction{
+		exec: func(statement string) error { _, err := tx.ExecContext(ctx, statement); return err },
+		append: func(contract, aggregateID string, options ...countersign.Option) error {
+			_, err := outbox.AppendSQL(ctx, tx, contract, aggregateID, countersign.Unsequenced, struct{}{}, options...)
+			return err
+		},
+	}
+}
+
+func handlers[Tx any](in func(context.Context, Tx) transaction) (set countersign.Handlers[Tx]) {
+	if contract := os.Getenv("CONTRACT"); contract != "" {
+		set = append(set, countersign.OnContract(contract, func(ctx context.Context, tx Tx, event countersign.Event) error {
+			return handle(ctx, event, in(ctx, tx))
+		}))
+	}
+	if contract := os.Getenv("OUTSIDE_CONTRACT"); contract != "" {
+		set = append(set, countersign.OnContractOutsideTransaction[Tx](contract, handleOutside))
+	}
+	return set
+}
+
+func runWorker(inbox countersign.Inbox, url, kind string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+
+	size := must(strconv.Atoi(os.Getenv("POOL")))
+	options := countersign.RunOptions{
+		Concurrency: must(strconv.Atoi(os.Getenv("CONCURRENCY"))),
+		StopTimeout: seconds(must(strconv.ParseFloat(cmp.Or(os.Getenv("STOP_SECONDS"), "0"), 64))),
+	}
 
 	var db *sql.DB
 	switch kind {
 	case "pgx":
 		config := must(pgxpool.ParseConfig(url))
 		config.MaxConns = int32(size)
-		route := countersign.OnContract(contract, func(ctx context.Context, tx pgx.Tx, event countersign.Event) error {
-			return handle(event, func(statement string) error { _, err := tx.Exec(ctx, statement); return err })
-		})
-		return inbox.Run(ctx, must(pgxpool.NewWithConfig(ctx, config)), countersign.Handlers[pgx.Tx]{route}, options)
+		return inbox.Run(ctx, must(pgxpool.NewWithConfig(ctx, config)), handlers(inPgx), options)
 	case "sql-pgx":
 		db = must(sql.Open("pgx", url))
 	case "sql-pq":
@@ -111,10 +83,28 @@ func run(ctx context.Context, kind string) error {
 
 	db.SetMaxOpenConns(size)
 	db.SetMaxIdleConns(size)
-	route := countersign.OnContract(contract, func(ctx context.Context, tx *sql.Tx, event countersign.Event) error {
-		return handle(event, func(statement string) error { _, err := tx.ExecContext(ctx, statement); return err })
-	})
-	return inbox.RunSQL(ctx, db, countersign.Handlers[*sql.Tx]{route}, options)
+	return inbox.RunSQL(ctx, db, handlers(inSQL), options)
+}
+
+func serveWebhook(inbox countersign.Inbox, pool *pgxpool.Pool) error {
+	listener := must(net.Listen("tcp", "127.0.0.1:"+os.Getenv("PORT")))
+	fmt.Println("listening")
+
+	return http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		status, text, _ := inbox.HandleWebhook(r.Context(), os.Getenv("SECRET"), r.Header, body, pool, handlers(inPgx))
+		w.WriteHeader(status)
+		_, _ = io.WriteString(w, text)
+	}))
+}
+
+func runTestHelper(inbox countersign.Inbox, pool *pgxpool.Pool) error {
+	options := countersign.RunHandlersOptions{Scheduled: os.Getenv("SCHEDULED") != ""}
+	applied, err := countersign.RunHandlers(context.Background(), inbox, pool, handlers(inPgx), options)
+	for _, event := range applied {
+		fmt.Println("applied", event.AggregateID)
+	}
+	return err
 }
 
 func must[T any](value T, err error) T {
@@ -125,9 +115,21 @@ func must[T any](value T, err error) T {
 }
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1]); err != nil {
+	url, inbox := os.Getenv("DATABASE_URL"), countersign.Inbox{Consumer: os.Getenv("SUBSCRIPTION")}
+	if os.Getenv("OTEL") != "" {
+		inbox.Tracer = printSpans()
+	}
+
+	var err error
+	switch os.Getenv("MODE") {
+	case "webhook":
+		err = serveWebhook(inbox, must(pgxpool.New(context.Background(), url)))
+	case "test":
+		err = runTestHelper(inbox, must(pgxpool.New(context.Background(), url)))
+	default:
+		err = runWorker(inbox, url, os.Args[1])
+	}
+	if err != nil {
 		log.Fatal(err)
 	}
 }

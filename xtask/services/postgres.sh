@@ -29,8 +29,9 @@ data=$folder/data
 export LC_ALL=C TZ=UTC
 cd "$folder"
 if [ ! -e "$data/PG_VERSION" ]; then
-    # By default, a client hashes its password 4,096 times for each connection. PostgreSQL 15 lacks this setting.
-    settings=(-c scram_iterations=1)
+    # By default, a client hashes its password 4,096 times for each connection. Go's lib/pq refuses fewer than 1,000,
+    # and PostgreSQL 15 lacks this setting.
+    settings=(-c scram_iterations=1000)
     if is_benchmark || [ "${COUNTERSIGN_TEST_POSTGRES_VERSION:-}" = 15 ]; then
         settings=()
     fi

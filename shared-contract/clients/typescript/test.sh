@@ -30,9 +30,8 @@ if [ "${1-}" = extended ]; then
 else
     eslint --max-warnings 0 src test &
     lint=$!
-    # A test that hangs fails, and a connection that a test has left open does not keep its process alive.
     find dist/test -name '*.test.js' ! -name packaging.test.js \
-        -exec node --test --test-concurrency=3 --test-timeout=300000 --test-force-exit {} + || status=$?
+        -exec node --test --test-concurrency=3 --test-timeout=300000 {} + || status=$?
 fi
 wait "$lint" || status=$?
 exit "$status"

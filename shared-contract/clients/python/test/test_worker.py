@@ -37,6 +37,8 @@ ONE_CONNECTION = {"pool_size": 1, "max_overflow": 0}
 ORDERS = "SELECT id FROM orders ORDER BY id"
 INBOX_ROWS = "SELECT event_id FROM countersign.inbox_consumption ORDER BY event_id"
 FAILURES = "SELECT array[is_permanent::text, excerpt] FROM countersign.inbox_request WHERE is_permanent IS NOT NULL"
+# An offer that was given back expires after two seconds, unless `serve` extends it.
+KEEP_OFFERS = "UPDATE countersign.inbox_request SET expires_at = 'infinity' WHERE NOT is_claimed RETURNING 1"
 OTHER_SESSIONS = "FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
 DRIVERS = ["psycopg", "asyncpg", *(pytest.param(name, marks=pytest.mark.extended) for name in (
     "psycopg2", "django", "sqlalchemy-session", "sqlalchemy-core", "psycopg-async", "sqlalchemy-session-async",
@@ -328,6 +330,7 @@ def test_outlives_a_failing_pool_and_gives_back_what_it_cannot_start(worker: Wor
     tokens: set[str] = set()
 
     def connect() -> Any:
+        query(KEEP_OFFERS)
         claimed = query("SELECT token FROM countersign.inbox_request WHERE is_claimed")
         if claimed and claimed[0] not in tokens:
             tokens.add(claimed[0])
@@ -348,6 +351,7 @@ def test_outlives_a_failing_pool_and_gives_back_what_it_cannot_start(worker: Wor
 @pytest.mark.parametrize("worker", ["psycopg"], indirect=True)
 def test_applies_events_although_every_connection_is_slow(worker: Worker, query: Query) -> None:
     def connect() -> Any:
+        query(KEEP_OFFERS)
         time.sleep(1.5 if query("SELECT 1 FROM countersign.inbox_request WHERE is_claimed") else 0)
         return psycopg.connect(worker.url)
 

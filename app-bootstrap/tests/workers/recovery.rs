@@ -178,7 +178,9 @@ pub(crate) async fn reconnects_after_a_silent_failover(program: &Program) {
     shop.append("order", 8, json!({})).await;
     shop.applies(16).await;
     let log = worker.log();
-    assert!(log.lines().skip(logged).any(|line| !line.starts_with("started")), "{log}");
+    let is_the_handlers =
+        |line: &str| ["started", "event", "finished"].iter().any(|word| line.starts_with(word));
+    assert!(!log.lines().skip(logged).all(is_the_handlers), "{log}");
 }
 
 pub(crate) async fn stops_while_the_database_is_silent(program: &Program) {

@@ -258,10 +258,16 @@ async fn dev_delivers_to_workers_and_prints_each_event() {
     subscribe(&app, "").await;
     let dev = app.spawn(&["dev", "--port", "0"], &[]);
     dev.logged("waiting for events").await;
-    let _worker = Worker::start(&app, 1);
+    let _worker = Worker::with(&app, PLACED, 1, |event| match event["aggregate"]["id"].as_str() {
+        Some("bad-0") => Handling::Fail,
+        _ => Handling::Commit,
+    });
     append(&app, "order", 1, 1).await;
     await_effects(&app, 1).await;
     dev.logged("subscription billing: delivered shop.order.placed v1").await;
+
+    append(&app, "bad", 1, 1).await;
+    dev.logged(&format!("subscription billing: the handler failed: {ERROR}")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -37,6 +37,7 @@ def webhook(
 
 class Recipe:
     command: ClassVar[tuple[str, ...]]
+    acknowledged: ClassVar[int] = 200
     app: ClassVar[Application]
     stack: ClassVar[ExitStack]
 
@@ -80,7 +81,7 @@ class Recipe:
             self.assert_applied()
 
         for _ in range(2):
-            assert self.deliver(request) == 204
+            assert self.deliver(request) == self.acknowledged
             self.assert_applied("e-1")
 
     def test_a_duplicate_waits_for_a_delivery_in_flight(self) -> None:
@@ -93,7 +94,7 @@ class Recipe:
             wait_until(lambda: duplicate.done() or self.app.column(WAITERS) != [])
             assert not duplicate.done()
 
-        assert duplicate.result() == 204
+        assert duplicate.result() == self.acknowledged
         assert self.app.column("SELECT event FROM bills") == []
 
     def test_a_receipt_has_the_hash_that_the_libraries_compute(self) -> None:
@@ -101,15 +102,15 @@ class Recipe:
         requests = [webhook(customer, f"e-{index}") for index, customer in enumerate(customers)]
 
         for request in requests:
-            assert self.deliver(request) == 204
+            assert self.deliver(request) == self.acknowledged
             with self.app.database.transaction():
                 assert not Inbox("billing").receive(self.app.database, Event.from_webhook(request[0]))
 
         self.assert_applied(*(headers["webhook-id"] for _, headers in requests))
 
     def test_each_tenant_has_its_own_event_ids(self) -> None:
-        assert self.deliver(webhook()) == 204
-        assert self.deliver(webhook(tenant_id="acme")) == 204
+        assert self.deliver(webhook()) == self.acknowledged
+        assert self.deliver(webhook(tenant_id="acme")) == self.acknowledged
 
         self.assert_applied("e-1", "e-1")
 
@@ -118,7 +119,7 @@ class Recipe:
             assert self.deliver(webhook()) == 422
         self.assert_applied()
 
-        assert self.deliver(webhook("Ada")) == 204
+        assert self.deliver(webhook("Ada")) == self.acknowledged
         assert self.deliver(webhook("Bob")) == 422
         self.assert_applied("e-1")
 
@@ -134,7 +135,7 @@ class Recipe:
 
         recent = signature(body, int(time.time()) - 60)
         recent["webhook-signature"] = f"{headers['webhook-signature']} {recent['webhook-signature']}"
-        assert self.deliver((body, headers | recent)) == 204
+        assert self.deliver((body, headers | recent)) == self.acknowledged
         self.assert_applied("e-1")
 
 
@@ -145,6 +146,8 @@ def signature(body: bytes, timestamp: int) -> dict[str, str]:
 
 
 class PlainSqlRecipe(Recipe):
+    acknowledged = 204
+
     def test_a_handler_that_rolls_back_is_not_acknowledged(self) -> None:
         assert self.deliver(webhook("declined")) == 500
         self.assert_applied()

@@ -41,6 +41,3 @@ SELECT CASE WHEN released THEN 'RELEASED' WHEN trouble IS NOT NULL THEN 'HELD' W
        (retry_at <= postponed_until) IS TRUE AS is_postponed,
        (retry_at <= postponed_until AND postponed_until > postponement_limit) IS TRUE AS is_postponed_too_long
   FROM inbox_hold;
-
--- It gets more columns.
-DROP FUNCTION IF EXISTS collect_requests;

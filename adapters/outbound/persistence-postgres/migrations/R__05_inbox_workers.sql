@@ -171,6 +171,15 @@ BEGIN
     RETURN false;
 END $$;
 
+-- 0.2.0's `collect_requests` has fewer columns, and a function cannot be replaced by one with more.
+DO $drop$
+BEGIN
+    IF EXISTS (SELECT FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND proname = 'collect_requests'
+                                     AND 'is_final' <> ALL (proargnames)) THEN
+        DROP FUNCTION collect_requests;
+    END IF;
+END $drop$;
+
 -- Deletes and returns those of the requests that have ended, and renews the offers of the others. It waits for no lock.
 -- `events` has the `tenant` and `id` of each token's event, in the same order.
 --

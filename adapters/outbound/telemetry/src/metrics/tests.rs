@@ -134,6 +134,8 @@ fn observe_consumer(metrics: &Arc<Metrics>) {
     }
 
     consume::Observer::rebalanced(&consuming);
+    consume::Observer::requests_opened(&consuming, 1);
+    consume::Observer::handler_ran(&consuming, Duration::from_millis(30));
     let (lag, held) = (17, Some(2));
     metrics.set_consumer("billing", lag, held);
 }

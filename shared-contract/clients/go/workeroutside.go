@@ -69,7 +69,9 @@ func (w *worker[Tx]) record(request request, event Event, statement string) {
 
 // renewClaims runs until the worker returns. It does not wait for the polls, which stop while all slots are busy.
 func (w *worker[Tx]) renewClaims() {
-	for ctx := w.stop.last; ctx.Err() == nil; {
+	ctx := w.stop.last
+	sleep(ctx, renewalInterval)
+	for ctx.Err() == nil {
 		next := time.Now().Add(renewalInterval)
 		var tokens []string
 		for token := range w.renewed.Range {

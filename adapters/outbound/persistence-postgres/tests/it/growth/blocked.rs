@@ -29,7 +29,7 @@ async fn session(test_db: &TestDatabase, login: Login) -> PgConnection {
 /// `t`, unless `limit` records are stored already. The other arguments are placeholders.
 fn hold(offset: u32, limit: u32) -> String {
     format!(
-        "EXECUTE hold('a', 0, 't', 0, {offset}, 'k', 'k', 'v', 'e', NULL, NULL, NULL, NULL, NULL, NULL, {limit}, 'h', 'system', NULL, NULL)"
+        "EXECUTE hold('a', 0, 't', 0, {offset}, 'k', 'k', 'v', 'e', NULL, NULL, NULL, NULL, NULL, NULL, {limit}, 'h', 'system', NULL, NULL, NULL)"
     )
 }
 

@@ -4,6 +4,11 @@
 
 use std::fmt;
 
+/// Why a detached copy does not use a topic, with the remedy. It follows the topic's name.
+pub const ORIGINAL_TOPIC: &str = "belongs to the database that this one was detached from, so this \
+    one neither writes nor reads it. Set another `topic` in the profile, run `countersign contracts \
+    publish`, and restart `serve`. If this is the production database, run `countersign outbox claim`";
+
 /// Why a database may be a copy. It displays as the message for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopySign {

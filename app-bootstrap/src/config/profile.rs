@@ -160,8 +160,10 @@ pub struct Subscription {
     /// Whether it has a `topic` instead of a `destination`.
     pub is_external: bool,
     pub group_prefix: Option<String>,
-    /// Where it begins if it has not read the topic before.
-    pub start: Start,
+    /// Where it begins if it has not read the topic before, if the profile says so.
+    pub start: Option<Start>,
+    /// Whether it has asked for the events of every outbox that shares its topic.
+    pub wants_all_shards: bool,
     pub webhook: WebhookSettings,
     /// How it reads records that name no contract.
     pub mapping: Mapping,

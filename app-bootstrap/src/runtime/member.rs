@@ -62,7 +62,7 @@ impl Members {
         member.observer = Some(observer);
         // A foreign topic is written by another service, not by this outbox.
         member.reads_foreign_topic = subscription.is_external;
-        member.start = subscription.start.clone();
+        member.start = subscription.start.clone().unwrap_or_default();
         member
     }
 }

@@ -19,6 +19,7 @@ mod lifecycle;
 mod live_profile;
 pub(crate) mod member;
 pub(crate) mod nats;
+pub(crate) mod new_subscription;
 pub(crate) mod operator_endpoint;
 mod panics;
 mod probe;

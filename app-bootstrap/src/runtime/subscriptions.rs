@@ -6,14 +6,13 @@
 use super::database::Stores;
 use super::intervals::capped;
 use super::process::ProcessTimer;
-use super::{LiveProfile, Runtime};
+use super::{LiveProfile, Runtime, new_subscription};
 use crate::config::{Part, Profile, Subscription};
 use application_core::clock::Timer as _;
 use application_core::health::{About, Finding, HealthMonitor, LagWatch, Role, SubscriptionHealth};
 use application_core::inbox::consume::Observer;
 use application_core::inbox::replay::Stop;
 use application_core::status::ports::StatusStore as _;
-use domain_core::capacity::BacklogQuota;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use library_consumer::{ConsumerError, ConsumerStatus};
@@ -96,7 +95,7 @@ impl Runtime {
 
         let monitor = monitor(
             states,
-            profile.backlog,
+            live.clone(),
             stores.clone(),
             self.health.clone(),
             self.metrics.clone(),
@@ -109,13 +108,14 @@ impl Runtime {
 /// the database is read only every [`HEALTH_INTERVAL`].
 async fn monitor(
     states: BTreeMap<String, State>,
-    limits: BacklogQuota,
+    live: LiveProfile,
     stores: Stores,
     health: Arc<HealthMonitor>,
     metrics: Arc<Metrics>,
 ) {
     // The number of records that each subscription holds because it could not apply them.
     let mut held = BTreeMap::new();
+    let limits = live.get().backlog;
     let mut lag = LagWatch::default();
     let started = std::time::Instant::now();
     let mut are_held_counts_known = false;
@@ -150,6 +150,7 @@ async fn monitor(
             subscription_findings(name, &state, held.get(name).copied(), &health)
         });
         health.set_findings("subscriptions", found.collect());
+        health.set_findings("shared topics", new_subscription::shard_findings(&live.get()));
         ProcessTimer.sleep(Duration::from_secs(1)).await;
     }
 }

@@ -62,6 +62,43 @@ const INTENDED_BREAKS: &[(&str, &str, &str)] = &[
         "record -> !log.add(",
         "record -> record.getLevel() != java.util.logging.Level.SEVERE && !log.add(",
     ),
+    // A worker's log line for a failure also has the contract and the attempt.
+    (
+        "python/test/test_worker.py",
+        "event 'e-0' failed with RuntimeError",
+        "failed with RuntimeError",
+    ),
+    ("typescript/test/workers.ts", r#"/event "e-0" failed with"#, r#"/event "e-0" .*failed with"#),
+    ("go/test/worker_test.go", r#"w.name + " event=error permanent"#, r#""permanent"#),
+    ("go/test/worker_test.go", r#"w.name + " event=payload permanent"#, r#""permanent"#),
+    ("go/test/worker_test.go", r#"w.name + " event=version permanent"#, r#""permanent"#),
+    // The new error `RetryLater` needs a delay.
+    (
+        "typescript/test/copies.test.ts",
+        "for (const type of theirs) {",
+        r#"for (const type of theirs.filter(({ name }) => name !== "RetryLater")) {"#,
+    ),
+    // A cancel without a tenant fails if only a tenant has the event.
+    (
+        "python/test/test_scheduling.py",
+        "for tenant in (None, 7, 7)]",
+        r#"for tenant in ("system", 7, 7)]"#,
+    ),
+    (
+        "typescript/test/scheduling.test.ts",
+        r#"cancelScheduled(handle, "e-1"), false"#,
+        r#"cancelScheduled(handle, "e-1", { tenantId: "system" }), false"#,
+    ),
+    (
+        "go/test/scheduling_test.go",
+        r#"CancelScheduledSQL(ctx, tx, id)), "false""#,
+        r#"CancelScheduledSQL(ctx, tx, id, countersign.TenantID("system"))), "false""#,
+    ),
+    (
+        "java/src/test/java/countersign/SchedulingTest.java",
+        "assertFalse(outbox.cancelScheduled(",
+        r#"assertFalse(outbox.tenantId("system").cancelScheduled("#,
+    ),
     // The jar has the release's version.
     ("java/src/test/java/countersign/PackagingTest.java", RELEASED_JAR, ANY_JAR),
     ("java/src/test/java/countersign/MigrationsTest.java", RELEASED_JAR, ANY_JAR),
@@ -106,7 +143,8 @@ pub(crate) fn run_suite(commit: &str, language: &str) {
 
     // The library's files are replaced, and the released tests and documentation stay.
     let is_library = |file: &&str| {
-        !file.ends_with(".md") && !file.split(['/', '_', '-', '.']).any(|word| word == "test")
+        let is_test = file.split(['/', '_', '-', '.']).any(|word| word == "test");
+        !file.ends_with(".md") && (!is_test || file.contains("/python/countersign/"))
     };
     let released =
         run(crate::release::git().args(["ls-tree", "-r", "--name-only", commit, &client]));

@@ -22,7 +22,7 @@ impl Finding {
             stops: &[],
             text: format!(
                 "no process serves this subscription, so its waiting records ({records}) are not delivered. Start its \
-                 consumer or, if it was removed, run `countersign subscriptions retire {name}`, which discards them. If it \
+                 consumer or, if it was removed, run `countersign subscriptions retire {name} --abandon-unread`, which discards them. If it \
                  was renamed, follow the runbook first"
             ),
         }

@@ -1,7 +1,8 @@
-//! The findings for a destination that no relay serves, or whose Kafka cluster has changed or
-//! differs between relays.
+//! The findings for a destination that no relay serves, whose Kafka cluster has changed or differs
+//! between relays, or whose topic belongs to the original of this database.
 
 use super::{About, Finding, Role};
+use crate::copies::ORIGINAL_TOPIC;
 use crate::relay::ports::{RouteProblem, RouteProblemKind};
 use domain_core::failure::FailureClass;
 use domain_core::severity::code;
@@ -33,6 +34,12 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
                  intended, confirm it with {}; otherwise correct kafka.brokers",
                 accept(active)
             ),
+        },
+        RouteProblemKind::OriginalTopic => Finding {
+            code: code::DATABASE_COPY,
+            about,
+            stops: &[Role::Relay],
+            text: format!("its topic {ORIGINAL_TOPIC}"),
         },
         // Readiness is unaffected, because the destination may belong to another service.
         RouteProblemKind::Unserved => Finding {

@@ -186,7 +186,7 @@ pub(crate) fn paused(pause: &PauseTarget) -> Option<Finding> {
         about,
         stops: &[],
         text: format!(
-            "an operator has paused delivery; to end the pause, run `countersign outbox unpause {flag}`"
+            "delivery is paused, and the audit log says why; to end the pause, run `countersign outbox unpause {flag}`"
         ),
     })
 }

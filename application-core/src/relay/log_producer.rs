@@ -10,6 +10,7 @@ use crate::signal::lock;
 use domain_core::failure::Failure;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
+use domain_core::topic::LogTopic;
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,6 +27,11 @@ impl LogProducer {
 
     /// Serves only these destinations from now on.
     pub fn set_destinations(&self, destinations: Vec<LogicalDestinationId>) {
+        let with_log = |id: LogicalDestinationId| {
+            let log = LogTopic { destination: id.as_str() }.to_string();
+            (id, log)
+        };
+        let destinations = destinations.into_iter().map(with_log).collect();
         *lock(&self.routes) = Some(Arc::new(Routes { destinations, cluster_id: None }));
     }
 }

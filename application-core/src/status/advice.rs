@@ -51,6 +51,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         }
         code::DESTINATION_MISSING => format!("The {topic} of {subject} does not exist."),
         code::DESTINATION_CHANGED => format!("The {topic} of {subject} has changed."),
+        code::REGISTRY_RULE => format!("A schema registry rule stalls {subject}."),
         code::TOPIC_NOT_DURABLE => format!("The {topic} of {subject} can lose records."),
         code::UNAUTHORIZED if is_nats => format!("NATS denies access to {subject}."),
         code::UNAUTHORIZED => format!("Kafka denies access to {subject}."),
@@ -83,6 +84,7 @@ pub(super) fn summary(finding: &ReportedFinding, snapshot: &Snapshot) -> String 
         code::PAUSE_NEARS_RETENTION => format!("Kafka may delete unread records of {subject}."),
         code::RECORDS_HELD => format!("Held records of {subject} need an operator."),
         code::SUBSCRIPTION_UNSERVED => format!("No process serves {subject}."),
+        code::SUBSCRIPTION_SPANS_SHARDS => format!("Other shards' events reach {subject}."),
         code::LOG_TRUNCATED => format!("Kafka deleted records before {subject} read them."),
         code::TOPIC_RECREATED => format!("The {topic} of {subject} was recreated."),
         _ => format!("There is a problem with {subject}."),
@@ -103,6 +105,9 @@ fn fixed_summary(finding: &ReportedFinding, broker: BrokerKind) -> Option<&'stat
         code::CITUS_UNGUARDED => "On Citus, a transaction can commit without its event",
         code::STORE_REFUSED => "A part of the status cannot be read",
         code::OUTBOX_EXPOSED => "A database user can reach another outbox on the same server",
+        code::DATABASE_COPY if finding.destination.is_some() => {
+            "This detached copy has a topic of its original, and does not use it"
+        }
         code::DATABASE_COPY => {
             "This database may be a copy of another one, so it sends and consumes nothing"
         }
@@ -159,6 +164,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         step("preflight", purpose)
     };
 
+    let is_paused = finding.destination.as_deref().is_some_and(|name| snapshot.is_paused(name));
     let serve = || step("serve", "or start it with your service manager");
     match finding.code.as_str() {
         _ if finding.is_about(&About::SCHEDULED_EVENTS) => {
@@ -177,6 +183,9 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             step("events causes", "groups them by cause, with each remedy"),
             step("events list", "lists them"),
         ],
+        code::EVENTS_MISSING if is_paused && may_lack_events(finding, snapshot) => {
+            refill_topic(&filter).into()
+        }
         code::EVENTS_MISSING => {
             let mut repair = repair_steps(&filter);
             // A log in the database has no topic to verify.
@@ -192,6 +201,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         code::VERIFICATION_PENDING | code::RECONCILIATION_STALLED | code::TOPIC_RECREATED => {
             vec![step("reconciliation status", "shows what is checked so far")]
         }
+        code::FENCED if may_lack_events(finding, snapshot) => refill_topic(&filter).into(),
         code::FENCED => vec![step(
             format_args!("outbox unpause {filter} {AUDIT_FLAGS}"),
             "once the reason for the pause is gone",
@@ -238,7 +248,7 @@ fn repair_steps(filter: &str) -> Vec<Step> {
         step(format_args!("reconciliation list {filter}"), "lists them"),
         step(
             format_args!("reconciliation repair {filter} {AUDIT_FLAGS}"),
-            "sends them again, after newer events of their aggregates",
+            "sends them again, unless a later event of an aggregate has overtaken them",
         ),
     ]
 }
@@ -346,14 +356,33 @@ fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<S
     );
     let pause = (!snapshot.is_paused(&destination.name)).then_some(pause);
 
-    let restore = [
-        create,
+    Some(pause.into_iter().chain([create]).chain(refill_topic(&filter)).collect())
+}
+
+/// Whether the finding's destination has a topic that lacks events, or has yet to be verified.
+fn may_lack_events(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
+    let Some(name) = finding.destination.as_deref() else {
+        return false;
+    };
+
+    let mut destinations = snapshot.deployment.inventory.destinations.iter();
+    let is_replaced = destinations.any(|other| other.name == name && other.replaced);
+    let is_incomplete = snapshot.accounts.iter().any(|account| {
+        account.destination.as_ref().is_some_and(|other| other.as_str() == name)
+            && account.subscription.is_none()
+            && (account.topic_pending || account.missing > 0)
+    });
+    snapshot.broker_of(Some(name)) != BrokerKind::PostgreSql && (is_replaced || is_incomplete)
+}
+
+/// The steps that send a paused destination's lost events ahead of its pending ones.
+fn refill_topic(filter: &str) -> [Step; 3] {
+    [
         step(format_args!("outbox verify {filter}"), "finds the lost events, and prints REPORT"),
         step(format_args!("events republish --report REPORT {AUDIT_FLAGS}"), "queues them again"),
         step(
             format_args!("outbox unpause {filter} {AUDIT_FLAGS}"),
             "only after the republish has succeeded",
         ),
-    ];
-    Some(pause.into_iter().chain(restore).collect())
+    ]
 }

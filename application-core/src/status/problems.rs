@@ -269,6 +269,10 @@ fn is_repeated(finding: &ReportedFinding, all: &[ReportedFinding]) -> bool {
         code::DELIVERY_RETRIED | code::SUBSCRIPTION_FAILING => {
             other.about == finding.about && other.code == code::CONSUMER_WAITS
         }
+        // A relay that is refused the destination's topic does not serve it.
+        code::DESTINATION_MISSING => {
+            other.about == finding.about && other.code == code::DATABASE_COPY
+        }
         code::CONSUMER_LAG => {
             let is_cause = matches!(&*other.code, code::CONSUMER_WAITS | code::SUBSCRIPTION_PAUSED);
             other.about == finding.about && is_cause

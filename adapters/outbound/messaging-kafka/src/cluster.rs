@@ -86,8 +86,9 @@ impl ClusterStatus {
 
     pub(crate) fn set_destinations(&self, configuration: &Configuration) {
         let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
+        let bindings = configuration.destinations.iter();
         Arc::make_mut(&mut routes).destinations =
-            configuration.destinations.keys().cloned().collect();
+            bindings.map(|(id, binding)| (id.clone(), binding.topic.clone())).collect();
     }
 
     /// Whether the brokers answered the last probe and accepted the credentials.

@@ -3,6 +3,7 @@
 -- Entry points, and their callers:
 -- - `renew_worker`: each worker, every few seconds. Start there.
 -- - `refuse_cluster` and `accept_cluster`: a relay that has found another Kafka cluster, and the operator who decides.
+-- - `is_original_topic`: everything that would use a topic in a detached copy.
 -- - `can_serve` and `is_active_cluster`: the sharing of lanes, the status and the background jobs.
 --
 -- Terms:
@@ -22,6 +23,15 @@ CREATE OR REPLACE FUNCTION can_serve(destinations text[], destination text) RETU
 -- Returns whether `cluster` is a destination's active one. It is also true if either is unknown.
 CREATE OR REPLACE FUNCTION is_active_cluster(name text, cluster text) RETURNS boolean LANGUAGE sql STABLE
     RETURN NOT EXISTS (SELECT FROM outbox_cluster c WHERE c.destination = name AND c.cluster_id <> cluster);
+
+-- Returns whether a topic belongs to the database that this one was detached from. An unknown cluster matches any.
+CREATE OR REPLACE FUNCTION is_original_topic(name text, cluster text) RETURNS boolean
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM outbox_original_topic
+                    WHERE topic = name COLLATE "C" AND (cluster_id = cluster) IS NOT FALSE);
+END $$;
 
 -- Refuses a cluster for a destination that a live worker serves on another one, until an operator accepts it. It audits
 -- the refusal, and does nothing if the cluster is the active one or is refused already.
@@ -161,20 +171,23 @@ BEGIN
     END LOOP;
 END $$;
 
--- The signature of earlier releases, which would make calls ambiguous.
-DROP FUNCTION IF EXISTS renew_worker(bytea, text, smallint, interval, boolean, text[], text);
+-- The signatures of earlier releases, which would make calls ambiguous.
+DROP FUNCTION IF EXISTS renew_worker(bytea, text, smallint, interval, boolean, text[], text),
+                        renew_worker(bytea, text, smallint, interval, boolean, text[], text, integer);
 
 -- Renews a worker's lease for those of its `configured` destinations that it may serve on `cluster`. A null
 -- `configured` stands for all destinations, and a null `cluster` is not checked. The capability `level` says which
--- wire options the worker's release can render. Destinations that need a higher one are left out.
+-- wire options the worker's release can render. Destinations that need a higher one are left out. `topics` is a JSON
+-- object with the topic that the worker sends each destination to, which is by default the published one.
 --
 -- Returns a row for each problem that the worker should report, by `kind`:
 -- - REFUSED: the worker may not serve the destination, because its own cluster (the other one) is not the active one.
+-- - ORIGINAL: the worker may not serve the destination, because its topic belongs to the original of this copy.
 -- - CHANGED: the destination moved from the other cluster in the last hour, and no operator has accepted that.
 -- - UNSERVED: the destination has pending events, and no worker has had a lease for it in the last minute.
 CREATE OR REPLACE FUNCTION renew_worker(
     own_token bytea, own_name text, worker_count smallint, duration interval, is_leaving boolean, configured text[],
-    cluster text, level integer DEFAULT 0
+    cluster text, level integer DEFAULT 0, topics jsonb DEFAULT '{}'
 ) RETURNS TABLE (kind text, destination text, active_cluster_id text, other_cluster_id text)
     LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
@@ -183,7 +196,9 @@ DECLARE
     own             outbox_worker;
     connected_since timestamptz;
     admitted        text[];
+    originals       text[] := '{}';
     candidate       text;
+    candidate_topic text;
 BEGIN
     PERFORM correct_clock_step();
     IF EXISTS (SELECT FROM outbox_destination WHERE capability_level > level) THEN
@@ -200,8 +215,13 @@ BEGIN
         admitted := coalesce(own.destinations, '{}');
     ELSIF configured IS NOT NULL THEN
         admitted := '{}';
-        FOR candidate IN SELECT destination FROM outbox_destination WHERE destination = ANY (configured) ORDER BY 1 LOOP
-            IF cluster IS NULL OR admit_cluster(candidate, cluster, connected_since, own_token, own_name) THEN
+        FOR candidate, candidate_topic IN
+            SELECT destination, coalesce(topics ->> destination, topic) FROM outbox_destination
+             WHERE destination = ANY (configured) ORDER BY 1
+        LOOP
+            IF is_original_topic(candidate_topic, cluster) THEN
+                originals := originals || candidate;
+            ELSIF cluster IS NULL OR admit_cluster(candidate, cluster, connected_since, own_token, own_name) THEN
                 admitted := admitted || candidate;
             END IF;
         END LOOP;
@@ -224,7 +244,9 @@ BEGIN
 
     RETURN QUERY
     SELECT 'REFUSED', c.destination::text COLLATE "default", c.cluster_id, cluster FROM outbox_cluster c
-     WHERE c.destination = ANY (configured) AND c.destination <> ALL (admitted) AND c.cluster_id <> cluster
+     WHERE c.destination = ANY (configured) AND c.destination <> ALL (admitted || originals) AND c.cluster_id <> cluster
+    UNION ALL
+    SELECT 'ORIGINAL', unnest(originals), NULL, NULL
     UNION ALL
     SELECT 'CHANGED', c.destination, c.cluster_id, c.previous_cluster_id FROM outbox_cluster c
      WHERE c.destination = ANY (admitted) AND c.changed_at > clock_timestamp() - interval '1 hour'

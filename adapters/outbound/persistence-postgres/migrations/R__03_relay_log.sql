@@ -5,7 +5,7 @@
 --
 -- Entry points, and their callers:
 -- - `log_batch`: `write_batches`.
--- - `lease_log`, `release_log`, `log_end`, `log_offset_at` and `read_log`: the process that runs a subscription.
+-- - `lease_log`, `release_log`, `log_end` and `read_log`: the process that runs a subscription.
 -- - `first_needed_offsets`: retention. `trim_log`: every deletion of events.
 --
 -- Terms:
@@ -71,6 +71,10 @@ BEGIN
     PERFORM pg_advisory_xact_lock('outbox_log'::regclass::oid::integer, hashtext(log_name));
     first_offset := log_end(log_name);
     moment := clock_timestamp();
+    IF moment < (SELECT logged_at FROM outbox_log
+                  WHERE destination = log_name AND record_offset = first_offset - 1) THEN
+        PERFORM record_log_step(log_name, first_offset);
+    END IF;
 
     INSERT INTO outbox_log (record_offset, position, logged_at, destination)
     SELECT first_offset + ordinal - 1, event_position, moment, log_name
@@ -111,31 +115,6 @@ BEGIN
         bytes := bytes - coalesce(octet_length(envelope), 0);
         EXIT WHEN bytes <= 0;
     END LOOP;
-END $$;
-
--- Returns the offset of the first retained event that was logged at or after `moment`, or else the log's end. It is a
--- binary search, because the times increase with the offsets.
-CREATE OR REPLACE FUNCTION log_offset_at(name text, moment timestamptz) RETURNS bigint
-    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT SET enable_seqscan = off
-AS $$
-DECLARE
-    low    bigint := 0;
-    high   bigint := log_end(name);
-    middle bigint;
-BEGIN
-    WHILE low < high LOOP
-        middle := (low + high) / 2;
-        IF (SELECT logged_at < moment FROM outbox_log WHERE destination = name AND record_offset >= middle
-             ORDER BY record_offset LIMIT 1) THEN
-            low := middle + 1;
-        ELSE
-            high := middle;
-        END IF;
-    END LOOP;
-
-    RETURN coalesce((SELECT record_offset FROM outbox_log
-                      WHERE destination = name AND record_offset >= low AND position IS NOT NULL
-                      ORDER BY record_offset LIMIT 1), log_end(name));
 END $$;
 
 -- Takes or renews a group's lease, and returns false if another token holds it. A lease that ends over two seconds

@@ -1,7 +1,7 @@
--- Lets operators read a scheduled event, and send it early.
+-- Lets operators read a scheduled event, send it early, and end a suspension.
 --
 -- Entry points, and their callers:
--- - `scheduled_document` and `send_scheduled_now`: the operator API.
+-- - `scheduled_document`, `send_scheduled_now` and `restore_scheduled`: the operator API.
 --
 -- Terms:
 -- - An envelope is the JSON document that holds an event's payload and metadata.
@@ -39,4 +39,11 @@ AS $$
     SELECT suspended, due,
            json_build_object('contract', contract_id || '.v' || payload_version, 'previousDueAt', due_at)
       FROM before
+$$;
+
+-- Ends the suspension of all scheduled events, and returns their number. The caller writes the audit row.
+CREATE OR REPLACE FUNCTION restore_scheduled() RETURNS bigint LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
+AS $$
+    WITH restored AS (UPDATE outbox_scheduled SET attempt_at = due_at WHERE attempt_at IS NULL RETURNING 1)
+    SELECT count(*) FROM restored
 $$;

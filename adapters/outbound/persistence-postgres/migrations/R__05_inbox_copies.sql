@@ -18,7 +18,6 @@
 -- - `unchecked_groups`, `check_group` and `own_group`: `serve` and Rust consumers, before they publish or consume.
 -- - `refusing_group`: the status and reconciliation.
 -- - `claim_groups`: `claim_outbox`.
--- - `is_in_service`: `countersign outbox detach`.
 --
 -- Terms:
 -- - A subscription (`consumer_id`) is a named consumer of a topic. Its members are the processes that run it.
@@ -181,15 +180,6 @@ CREATE OR REPLACE FUNCTION refusing_group() RETURNS TABLE (group_id text, host t
     LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
     SELECT group_id, ltrim(rival_host, '/') FROM inbox_group WHERE refused_since IS NOT NULL ORDER BY 1 LIMIT 1
-$$;
-
--- Returns whether this database behaves like an original: this instance has published or consumed, and is not refused.
-CREATE OR REPLACE FUNCTION is_in_service() RETURNS boolean
-    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
-AS $$
-    SELECT NOT EXISTS (SELECT FROM refusing_group())
-       AND (EXISTS (SELECT FROM outbox_served_instance WHERE instance = database_instance())
-            OR EXISTS (SELECT FROM inbox_group WHERE instance = database_instance() AND rank IS NOT NULL))
 $$;
 
 -- Gives this database precedence in all its groups, with a negative rank below its own and its rival's. Returns the

@@ -86,12 +86,41 @@ BEGIN
     UPDATE inbox_partition SET group_id = own_group(group_id) WHERE is_kafka_group(topic, group_id);
 END $$;
 
+-- Records the destinations' present and former topics as the original's, so that this database does not use them. A
+-- log is in this database, and keeps its name.
+CREATE OR REPLACE FUNCTION give_up_inherited_topics() RETURNS void LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    INSERT INTO outbox_original_topic AS o (topic, cluster_id)
+    SELECT topic, CASE WHEN min(cluster_id) = max(cluster_id) THEN min(cluster_id) END
+      FROM (SELECT topic COLLATE "C", cluster_id FROM outbox_destination LEFT JOIN outbox_cluster USING (destination)
+             UNION ALL
+            SELECT topic, cluster_id FROM outbox_topic) AS used
+     WHERE topic NOT LIKE '@%'
+     GROUP BY topic
+        ON CONFLICT (topic) DO UPDATE SET cluster_id = NULL WHERE o.cluster_id IS DISTINCT FROM excluded.cluster_id
+$$;
+
+-- Pauses every subscription, because its receiver may be the original's, and audits each new pause.
+CREATE OR REPLACE FUNCTION pause_inherited_subscriptions() RETURNS void LANGUAGE sql SET search_path FROM CURRENT
+AS $$
+    INSERT INTO outbox_audit (operator, act, subject, reason, details)
+    SELECT 'local:' || session_user, 'pause_subscription', consumer_id, 'the outbox was detached', details
+      FROM (SELECT DISTINCT consumer_id FROM inbox_subscription ORDER BY 1) AS subscription,
+           set_subscription_pause(consumer_id, paused => true) AS details
+     WHERE details IS NOT NULL
+$$;
+
+-- Functions of earlier releases. The first would make calls ambiguous.
+DROP FUNCTION IF EXISTS detach_outbox(), pause_log_readers;
+
 -- Makes this database an independent outbox. Its pending events are the original's to send, so they are put on HOLD,
--- where they wait for an operator. No inherited event blocks later events of its aggregate.
+-- where they wait for an operator. No inherited event blocks later events of its aggregate. It needs topics of its own,
+-- unless it `keeps_topics`, as a new shard does.
 --
 -- Returns the details for the caller's audit row: both store ids, the numbers of events that it has put on HOLD and of
 -- scheduled events that it has suspended, and the ids of the bulk operator actions that it has paused.
-CREATE OR REPLACE FUNCTION detach_outbox() RETURNS json LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+CREATE OR REPLACE FUNCTION detach_outbox(keeps_topics boolean DEFAULT false) RETURNS json
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     former    uuid;
@@ -109,12 +138,14 @@ BEGIN
     RETURNING before.store_id INTO STRICT former;
     INSERT INTO outbox_former_store (store_id) VALUES (former);
 
+    IF NOT keeps_topics THEN
+        PERFORM give_up_inherited_topics();
+    END IF;
+
     bulks := stop_inherited_jobs();
     held := hold_inherited_events();
     PERFORM rename_inherited_groups();
-
-    -- A log is a topic that is kept in PostgreSQL instead of Kafka. Its unread events are the original's to deliver.
-    PERFORM pause_log_readers(configured => '{}', cause => 'the outbox was detached');
+    PERFORM pause_inherited_subscriptions();
 
     -- Forget that the original was served, which would mark this database as a copy (R__05_inbox_copies_signs.sql).
     DELETE FROM outbox_served_instance WHERE instance <> database_instance();

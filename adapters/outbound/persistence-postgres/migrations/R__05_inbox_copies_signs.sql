@@ -12,17 +12,32 @@
 -- - `enter_service`: a process, before it starts or continues to send or consume. The database then counts as served.
 -- - `copy_sign`: `preflight`.
 -- - `reported_copy` and `is_refused`: the status and reconciliation.
+-- - `is_in_service`: `countersign outbox detach`.
 -- - `claim_outbox`: `countersign outbox claim`.
 --
 -- Terms:
 -- - An instance is one database during one run of its server. `database_instance()` names it as
 --   START_TIME/DATABASE_OID/TABLE_OID, and `database_objects()` returns the part after the first slash.
 -- - An address is a host, a port and a database name. A process has one for each host of its URL, or null if it
---   declares that a failover changes them.
+--   declares that a failover changes them. Some poolers choose the database by the user's suffix, as in `postgres.REF`.
+--   Such a user's address is `*.REF@HOST:PORT/DATABASE`, and its bare form lacks the suffix.
 -- - A registration (`outbox_registration`) shows that a running process was served by this database, or by the one that
 --   it was copied from. That process has followed a switchover or a reloaded URL.
 -- - A development database, as `countersign dev` uses, has a row in `outbox_development`.
 SET LOCAL search_path = countersign, pg_temp;
+
+-- Returns an address without the user's suffix.
+CREATE OR REPLACE FUNCTION bare_address(address text) RETURNS text LANGUAGE sql IMMUTABLE
+    RETURN regexp_replace(address, '^[*][.][^@]*@', '');
+
+-- Returns whether an address is one of the `known` ones. Its bare form counts until that is known with a suffix.
+CREATE OR REPLACE FUNCTION is_known_address(address text, known text[]) RETURNS boolean
+    LANGUAGE sql IMMUTABLE SET search_path FROM CURRENT
+AS $$
+    SELECT address = ANY (known)
+        OR ARRAY(SELECT other FROM unnest(known) AS other WHERE bare_address(other) = bare_address(address))
+           = ARRAY[bare_address(address)]
+$$;
 
 -- Returns the sign that a process with these addresses sees, or null. A database that was never served shows none, and
 -- one that knows no address accepts the first.
@@ -32,7 +47,8 @@ AS $$
 BEGIN
     RETURN (SELECT CASE WHEN instance = database_instance() OR EXISTS (TABLE outbox_development) THEN NULL
                         WHEN substring(instance FROM '/(.*)') <> database_objects() THEN 'OBJECTS'
-                        WHEN addresses <> '{}' AND NOT (addresses && own_addresses) THEN 'ADDRESS' END
+                        WHEN addresses <> '{}' AND (SELECT NOT bool_or(is_known_address(own, addresses))
+                                                      FROM unnest(own_addresses) AS own) THEN 'ADDRESS' END
               FROM outbox_served_instance);
 END $$;
 
@@ -44,9 +60,17 @@ AS $$
 DECLARE
     here         text := database_instance();
     last_seen_at timestamptz := (SELECT seen_at FROM outbox_registration WHERE token = own_token);
-    -- A registered process is exempt.
-    sign         text := CASE WHEN last_seen_at IS NULL THEN copy_sign(own_addresses) END;
+    served       outbox_served_instance := (SELECT s FROM outbox_served_instance s);
+    sign         text;
 BEGIN
+    -- A registered process is exempt, unless the same server now has other objects. That is a restored dump, which
+    -- contains the registration. A logical replica has another system identifier.
+    IF last_seen_at IS NULL THEN
+        sign := copy_sign(own_addresses);
+    ELSIF served.instance <> here AND served.system_identifier = (pg_control_system()).system_identifier THEN
+        sign := copy_sign(own_addresses => NULL);
+    END IF;
+
     -- This sign depends on the process's own URL, so record the refusal for `reported_copy`.
     IF sign = 'ADDRESS' THEN
         UPDATE outbox_served_instance SET refused_instance = here, refused_address = own_addresses[1]
@@ -57,12 +81,16 @@ BEGIN
     END IF;
 
     -- Record this instance as served. Keep the newest 100 addresses, because some platforms use a new one for every
-    -- deploy.
-    own_addresses := coalesce(own_addresses, '{}');
-    IF NOT EXISTS (SELECT FROM outbox_served_instance WHERE instance = here AND addresses @> own_addresses) THEN
-        INSERT INTO outbox_served_instance AS s (instance, addresses) VALUES (here, own_addresses)
+    -- deploy. Their bare forms are for the users without a suffix, and for a release that knows none.
+    own_addresses := ARRAY(SELECT DISTINCT form FROM unnest(own_addresses) AS own,
+                                                     unnest(ARRAY[own, bare_address(own)]) AS form);
+    IF (served.instance = here AND served.addresses @> own_addresses AND served.system_identifier IS NOT NULL)
+       IS NOT TRUE THEN
+        INSERT INTO outbox_served_instance AS s (instance, addresses, system_identifier)
+        VALUES (here, own_addresses, (pg_control_system()).system_identifier)
             ON CONFLICT (only_row) DO UPDATE
-           SET instance = here, refused_instance = NULL, refused_address = NULL,
+           SET instance = here, system_identifier = excluded.system_identifier,
+               refused_instance = NULL, refused_address = NULL,
                addresses = (own_addresses || ARRAY(SELECT known FROM unnest(s.addresses) AS known
                                                     WHERE known <> ALL (own_addresses)))[:100];
     END IF;
@@ -93,18 +121,37 @@ $$;
 CREATE OR REPLACE FUNCTION is_refused() RETURNS boolean LANGUAGE sql STABLE SET search_path FROM CURRENT
 AS $$ SELECT EXISTS (SELECT FROM reported_copy()) OR EXISTS (SELECT FROM refusing_group()) $$;
 
--- Declares this database the production one. Returns the details for the caller's audit row: those of `claim_groups`,
--- the `sign` that was reported, and whether it replaces another instance, as after a restore.
-CREATE OR REPLACE FUNCTION claim_outbox() RETURNS json LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+-- The signatures of earlier releases, which would make calls ambiguous.
+DROP FUNCTION IF EXISTS is_in_service(), claim_outbox();
+
+-- Returns whether this database may be the original: it is not refused, and shows no sign at these addresses.
+CREATE OR REPLACE FUNCTION is_in_service(own_addresses text[] DEFAULT NULL) RETURNS boolean
+    LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+AS $$ SELECT NOT is_refused() AND copy_sign(own_addresses) IS NULL $$;
+
+-- Declares this database the production one. If it has `lost_commits`, its command host gets a new id, which tells the
+-- clients of command sessions that history is missing. Returns the details for the caller's audit row: those of
+-- `claim_groups`, the `sign` that was reported, whether it replaces another instance, and any new `hostId`.
+CREATE OR REPLACE FUNCTION claim_outbox(lost_commits boolean DEFAULT false) RETURNS json
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
     details jsonb := jsonb_build_object('groups', '[]'::jsonb, 'sign', (SELECT sign FROM reported_copy()));
 BEGIN
     -- The former addresses may lead to the former database, so this one adopts the next at which it is served.
     UPDATE outbox_served_instance
-       SET instance = database_instance(), addresses = '{}', refused_instance = NULL, refused_address = NULL
+       SET instance = database_instance(), system_identifier = (pg_control_system()).system_identifier,
+           addresses = '{}', refused_instance = NULL, refused_address = NULL
      WHERE instance <> database_instance();
     details := details || jsonb_build_object('replacesInstance', FOUND);
+
+    IF lost_commits THEN
+        UPDATE command_host SET id = DEFAULT
+        RETURNING details || jsonb_build_object('hostId', replace(id::text, '-', '')) INTO STRICT details;
+    END IF;
+
+    -- An original that was detached by mistake gets back the topics that its destinations still have.
+    DELETE FROM outbox_original_topic WHERE topic IN (SELECT topic COLLATE "C" FROM outbox_destination);
 
     RETURN details || coalesce(claim_groups()::jsonb, '{}');
 END $$;

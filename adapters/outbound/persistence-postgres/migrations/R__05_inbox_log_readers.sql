@@ -4,7 +4,6 @@
 -- Entry points, and their callers:
 -- - `broker_obstacle` and `leave_log`: `publish_binding`, which binds a destination to a topic.
 -- - `take_over_subscription`: a starting subscription.
--- - `pause_log_readers`: `countersign outbox detach`.
 -- - `record_lost_events`: a subscription, whenever it starts to read again.
 -- - `unread_events`: also the status.
 --
@@ -114,30 +113,6 @@ BEGIN
         IF former <> wanted AND (is_log(former) OR takes_any_topic) THEN
             PERFORM leave_topic(consumer, former, wanted);
         END IF;
-    END LOOP;
-END $$;
-
--- Pauses the subscriptions of all destinations whose broker is PostgreSQL, and the `configured` ones, which may not
--- have run yet. It audits each new pause with the reason `cause`, and returns the names of those subscriptions.
-CREATE OR REPLACE FUNCTION pause_log_readers(configured text[], cause text) RETURNS SETOF text
-    LANGUAGE plpgsql SET search_path FROM CURRENT
-AS $$
-DECLARE
-    name    text;
-    details json;
-BEGIN
-    FOR name IN
-        SELECT r.consumer_id FROM outbox_log_reader r JOIN outbox_destination d USING (destination)
-         WHERE is_log(d.topic)
-         UNION SELECT unnest(configured) COLLATE "C" ORDER BY 1
-    LOOP
-        details := set_subscription_pause(name, paused => true);
-        -- It was paused already.
-        CONTINUE WHEN details IS NULL;
-
-        INSERT INTO outbox_audit (operator, act, subject, reason, details)
-        VALUES ('local:' || session_user, 'pause_subscription', name, cause, details);
-        RETURN NEXT name;
     END LOOP;
 END $$;
 

@@ -84,7 +84,10 @@ DECLARE
     since              timestamptz;  -- Null stands for all events.
 BEGIN
     -- A topic that is kept in PostgreSQL commits with its batch records, so it cannot lose an event that they list.
-    IF is_log(current_topic) THEN
+    -- A detached copy does not read its original's topic.
+    IF is_log(current_topic) OR is_original_topic(
+        current_topic, (SELECT cluster_id FROM outbox_cluster WHERE destination = account.destination)
+    ) THEN
         account.report_id := NULL;
         account.former_topics := '{}';
         account.server := server_run;
@@ -101,6 +104,12 @@ BEGIN
     SELECT * INTO awaited FROM outbox_verification WHERE report_id = account.report_id;
     -- Retention can delete a verification that keeps failing.
     awaited_is_gone := account.report_id IS NOT NULL AND NOT FOUND;
+
+    -- A recreated topic needs no pause if it has every event.
+    IF NOT verify_all AND awaited.state = 'DONE' AND awaited.topic = current_topic AND awaited.since IS NULL
+       AND awaited.missing + awaited.different = 0 THEN
+        PERFORM end_automatic_pause(account.destination);
+    END IF;
 
     IF verify_all OR server_changed OR lost_since IS NOT NULL OR awaited_is_gone THEN
         -- Start a new verification. After a change of server, also queue the topics that were used since the account's

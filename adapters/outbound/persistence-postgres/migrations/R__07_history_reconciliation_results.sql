@@ -149,6 +149,9 @@ AS $$
        AND matches_discrepancy(jsonb_populate_record(NULL::outbox_discrepancy, to_jsonb(g)), filter)
 $$;
 
+-- The signature of earlier releases, which would make calls ambiguous.
+DROP FUNCTION IF EXISTS repair_discrepancies(jsonb, text, boolean, integer);
+
 -- Resends up to `most` missing events that match a filter: first those that were never resent, and then those that were
 -- resent longest ago, with ties in the order of positions. So that an old event is not its key's last record, it also
 -- starts a republish with the id `bulk`: a background action that sends the later events of their keys again. An event
@@ -160,12 +163,13 @@ $$;
 -- - `past_horizon`: the events that were left out for lack of approval.
 -- - `unexplained`: the matching records without an event, which cannot be resent.
 -- - `republishes`: whether a republish was started.
+-- - `overtaken`: the result of `overtaken_keys`, which only `in_order` asks for. Nothing is resent unless it is 0.
 --
 -- It reads only twice `most` of each kind and account, so the three counts of what it leaves are lower bounds.
 CREATE OR REPLACE FUNCTION repair_discrepancies(
-    filter jsonb, bulk text, approved boolean, most integer,
+    filter jsonb, bulk text, approved boolean, most integer, in_order boolean DEFAULT false,
     OUT selected bigint, OUT resent bigint, OUT remaining bigint, OUT past_horizon bigint, OUT unexplained bigint,
-    OUT republishes boolean
+    OUT republishes boolean, OUT overtaken bigint
 ) LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 AS $$
 DECLARE
@@ -198,7 +202,8 @@ BEGIN
 
     selected := cardinality(chosen);
     resent := 0;
-    IF selected > 0 THEN
+    overtaken := CASE WHEN in_order AND selected > 0 THEN overtaken_keys(chosen) ELSE 0 END;
+    IF selected > 0 AND overtaken = 0 THEN
         resent := resend(chosen);
         PERFORM republish_successors(bulk, chosen, last => true);
         -- Mark even the events that `resend` left out, so that the next call tries others first. Every subscription

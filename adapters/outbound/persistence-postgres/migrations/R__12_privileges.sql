@@ -182,6 +182,8 @@ GRANT SELECT, INSERT, DELETE ON outbox_former_partition TO countersign_operator;
 
 -- The identity of each topic, and the handovers that keep new partitions closed until consumers have read the old ones.
 GRANT SELECT, INSERT, UPDATE ON outbox_topic TO countersign_relay;
+GRANT EXECUTE ON FUNCTION record_topic TO countersign_relay;
+GRANT EXECUTE ON FUNCTION record_recreated_topic TO countersign_consumer;
 GRANT SELECT, UPDATE (cluster_id, topic_id, end_offsets), DELETE ON outbox_handover TO countersign_relay;
 
 -- Consumers keep the offsets of their subscriptions and replays.
@@ -319,7 +321,8 @@ GRANT EXECUTE ON FUNCTION enter_service, copy_sign TO countersign_relay, counter
 GRANT EXECUTE ON FUNCTION reported_copy TO countersign_relay, countersign_reader, countersign_operator;
 GRANT EXECUTE ON FUNCTION claim_outbox TO countersign_operator;
 GRANT EXECUTE ON FUNCTION abandoned_events, has_used_topic TO countersign_operator;
-GRANT EXECUTE ON FUNCTION move_obstacle TO countersign_relay;
+GRANT EXECUTE ON FUNCTION move_obstacle, is_known_subscription, unconfigured_subscription TO countersign_relay;
+GRANT EXECUTE ON FUNCTION is_original_topic TO countersign_relay, countersign_consumer;
 GRANT EXECUTE ON FUNCTION refusing_group, is_in_service, detach_outbox, is_served, retire_subscription
    TO countersign_operator;
 
@@ -368,7 +371,7 @@ GRANT SELECT (number, due_at, attempt_at, payload_version, event_id, contract_id
     aggregate_type, aggregate_id, failure, schedule_key, created_by) ON outbox_scheduled
    TO countersign_reader, countersign_operator;
 GRANT DELETE ON outbox_scheduled TO countersign_operator;
-GRANT EXECUTE ON FUNCTION scheduled_document, send_scheduled_now TO countersign_operator;
+GRANT EXECUTE ON FUNCTION scheduled_document, send_scheduled_now, restore_scheduled TO countersign_operator;
 
 -- Retired contracts.
 GRANT SELECT (retired_reason) ON outbox_route TO countersign_operator;
@@ -377,7 +380,7 @@ GRANT EXECUTE ON FUNCTION is_retired TO countersign_relay, countersign_reader, c
 
 -- Logs of destinations whose broker is PostgreSQL. Only the relay, which reads payloads anyway, may read one.
 GRANT EXECUTE ON FUNCTION log_batch, log_end, read_log, log_offset_at, log_retention, lease_log, release_log,
-    log_position, record_lost_events
+    log_offset_until, log_position, record_lost_events
    TO countersign_relay;
 GRANT EXECUTE ON FUNCTION is_log TO countersign_relay, countersign_consumer, countersign_operator;
 GRANT EXECUTE ON FUNCTION take_over_subscription, leave_topic, transfer_stored_records TO countersign_consumer;

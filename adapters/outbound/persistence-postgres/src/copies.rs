@@ -8,6 +8,7 @@
 //! check applies to the database that grants the lease, even after a failover.
 
 use crate::PostgresStore;
+use crate::connection::Hosts;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::copies::CopySign;
@@ -52,13 +53,38 @@ impl PostgresStore {
         Ok(decode(sign, address)?)
     }
 
-    /// One address for each host of the URL, or `None` if a failover changes them.
-    fn addresses(&self) -> Option<Vec<String>> {
-        let database = self.database();
-        let hosts = self.pool.hosts();
-        let addresses = hosts.endpoints.iter().map(|host| format!("{host}/{database}"));
-        self.has_stable_address.then(|| addresses.collect())
+    /// Whether this is a detached copy, and the topic belongs to its original.
+    pub async fn is_original_topic(
+        &self,
+        topic: &str,
+        cluster_id: Option<&str>,
+    ) -> Result<bool, StoreError> {
+        let ask = || {
+            sqlx::query("SELECT countersign.is_original_topic($1, $2)").bind(topic).bind(cluster_id)
+        };
+        Ok(self.run_query(ask).await?.scalar()?)
     }
+
+    /// `None` if a failover changes them.
+    fn addresses(&self) -> Option<Vec<String>> {
+        self.has_stable_address.then(|| addresses(&self.pool.hosts()))
+    }
+}
+
+/// One address for each host of a URL.
+pub(crate) fn addresses(hosts: &Hosts) -> Vec<String> {
+    let options = &hosts.endpoints[0].options;
+    let database = options.get_database().unwrap_or("postgres");
+    let user = routing_suffix(options.get_username()).map(|suffix| format!("*.{suffix}@"));
+    let user = user.unwrap_or_default();
+    hosts.endpoints.iter().map(|host| format!("{user}{host}/{database}")).collect()
+}
+
+/// The part of a user's name by which the poolers of Supabase and `PlanetScale` choose a database,
+/// as in `postgres.REF` or `postgres.BRANCH|BOUNCER`.
+fn routing_suffix(user: &str) -> Option<&str> {
+    let (_, suffix) = user.split('|').next()?.rsplit_once('.')?;
+    suffix.chars().all(|character| character.is_ascii_alphanumeric()).then_some(suffix)
 }
 
 /// Converts the name of a sign, as the SQL functions return it. `addresses` are those that an

@@ -298,6 +298,8 @@ pub(crate) struct Tx {
     _turn: Turn,
     deadline: Instant,
     prepares: bool,
+    /// The hosts of the URL that the connection is from.
+    pub(crate) hosts: Arc<crate::connection::Hosts>,
 }
 
 impl Tx {
@@ -306,14 +308,15 @@ impl Tx {
         pool: Arc<RecentFirst>,
         turn: Turn,
         limit: Duration,
-        prepares: bool,
+        hosts: Arc<crate::connection::Hosts>,
     ) -> Self {
         Self {
             connection: Some(connection),
             pool,
             _turn: turn,
             deadline: Instant::now() + limit,
-            prepares,
+            prepares: hosts.statements.are_reused(),
+            hosts,
         }
     }
 

@@ -5,6 +5,7 @@
 use crate::brokers::kafka::login::connection;
 use crate::config::{Profile, Subscription};
 use crate::runtime::member::Members;
+use crate::runtime::new_subscription;
 use crate::runtime::subscriptions::{Consumers, Opened};
 use crate::runtime::webhook::{receiver, unknown};
 use application_core::inbox::consume::Observer;
@@ -24,6 +25,7 @@ impl Consumers for KafkaConsumers {
         observer: Arc<dyn Observer>,
         stop: Stop<'static>,
     ) -> anyhow::Result<Opened> {
+        new_subscription::admit(profile, &self.0.stores.relay, subscription).await?;
         let consumer = consumer(&self.0, profile, subscription, observer).await?;
 
         // This fails if the subscription has unread events in a topic that it read before.

@@ -45,7 +45,7 @@ impl ManagedBroker for LogBroker {
 
     fn status(&self) -> anyhow::Result<BrokerStatus> {
         let routes = self.0.routes().unwrap_or_default();
-        let destinations = routes.destinations.iter().map(ToString::to_string).collect();
+        let destinations = routes.destinations.keys().map(ToString::to_string).collect();
         Ok(BrokerStatus { destinations, ..BrokerStatus::default() })
     }
 

@@ -6,7 +6,7 @@ use crate::runtime::database::Stores;
 use crate::runtime::member::Members;
 use crate::runtime::subscriptions::{Consumers, Opened};
 use crate::runtime::webhook::{Receiver, receiver, unknown};
-use crate::runtime::{RelayOptions, Runtime};
+use crate::runtime::{RelayOptions, Runtime, new_subscription};
 use application_core::BrokerKind;
 use application_core::inbox::consume::Observer;
 use application_core::inbox::replay::Stop;
@@ -119,6 +119,7 @@ impl Consumers for LogConsumers {
         if let Some(error) = unknown(subscription, &published) {
             anyhow::bail!(error);
         }
+        new_subscription::admit(profile, &self.members.stores.relay, subscription).await?;
 
         Ok(self.consumer(profile, subscription, receiver, observer, stop))
     }

@@ -123,6 +123,7 @@ async fn check_destinations(
     // Check that this is the cluster that the database has recorded for the destinations.
     if let Some(routes) = kafka.routes().filter(|_| !bound.is_empty()) {
         super::clusters::check(profile, &routes, findings).await;
+        super::original_topics::check(profile, routes.cluster_id.as_deref(), findings).await;
     }
 
     for destination in &profile.destinations {

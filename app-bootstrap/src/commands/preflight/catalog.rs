@@ -48,15 +48,7 @@ pub(super) async fn check(
     report(&differences, findings);
     check_subscriptions(profile, contracts, &files, findings);
 
-    // A subscription cannot move to another topic while it has unread events in its former one.
-    for subscription in &profile.subscriptions {
-        let name = subscription.consumer.as_str();
-        match store.move_obstacle(name, &subscription.topic).await {
-            Ok(None) => {}
-            Ok(Some(obstacle)) => findings.fail("subscriptions", obstacle),
-            Err(error) => findings.fail("subscriptions", crate::chain(&error)),
-        }
-    }
+    super::subscriptions::check(profile, store, findings).await;
     super::registry::check(profile, store, &files, findings).await;
 
     if files.is_empty() && published.versions.is_empty() && !profile.destinations.is_empty() {

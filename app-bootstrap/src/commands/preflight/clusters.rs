@@ -17,7 +17,7 @@ pub(super) async fn check(profile: &Profile, routes: &Routes, findings: &mut Fin
     for recorded in store.destination_clusters().await.unwrap_or_default() {
         let destination = &recorded.destination;
         let active = &recorded.cluster_id;
-        if active == own || !routes.destinations.iter().any(|entry| entry.as_str() == destination) {
+        if active == own || !routes.destinations.keys().any(|entry| entry.as_str() == destination) {
             continue;
         }
 

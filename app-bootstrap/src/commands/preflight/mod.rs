@@ -13,10 +13,12 @@ mod catalog;
 mod clusters;
 mod findings;
 mod memory;
+mod original_topics;
 mod receivers;
 mod registry;
 mod roles;
 mod streams;
+mod subscriptions;
 
 pub(super) use findings::Stage;
 
@@ -79,7 +81,12 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
 
     match profile.broker() {
         BrokerKind::PostgreSql => {}
-        BrokerKind::JetStream => streams::check(profile, &mut findings).await,
+        BrokerKind::JetStream => {
+            streams::check(profile, &mut findings).await;
+            if !bound.is_empty() {
+                original_topics::check(profile, None, &mut findings).await;
+            }
+        }
         _ => brokers::check(profile, &bound, &mut findings).await,
     }
 

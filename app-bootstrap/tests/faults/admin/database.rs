@@ -144,6 +144,10 @@ impl RestorableServer {
 }
 
 impl Backup {
+    pub(super) fn is_dump(&self) -> bool {
+        self.kind == BackupKind::Dump
+    }
+
     fn empty(kind: BackupKind) -> Self {
         let folder = new_folder("postgres");
         std::fs::create_dir(&folder).unwrap();

@@ -104,14 +104,14 @@ impl JetStreamSystem {
     async fn purge_stream(&mut self) {
         self.shop.stream().call("PURGE", serde_json::json!({}));
         self.wait_for_account("missing", self.committed.len()).await;
-        self.shop.run_audited("reconciliation repair");
+        self.shop.run_audited("reconciliation repair --out-of-order");
     }
 
     async fn recreate_stream(&mut self) {
         self.shop.stream().delete();
         self.shop.create_stream();
         self.wait_for_account("missing", self.committed.len()).await;
-        self.shop.run_audited("reconciliation repair");
+        self.shop.run_audited("reconciliation repair --out-of-order");
     }
 
     /// The stream loses a burst, and gets `later_bursts` more before reconciliation can see that it
@@ -136,7 +136,7 @@ impl JetStreamSystem {
         self.shop.wait_until_delivered().await;
         blocker.close().await.unwrap();
         self.wait_for_account("missing", BURST as usize).await;
-        self.shop.run_audited("reconciliation repair");
+        self.shop.run_audited("reconciliation repair --out-of-order");
     }
 
     /// The restore loses events that are already in the stream.

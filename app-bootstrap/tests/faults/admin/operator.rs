@@ -7,6 +7,7 @@
 //! consumer, and a *held* record is one that it could not deliver and stored for an operator.
 
 use super::application::Ids;
+use super::database::Sql;
 use super::system::SystemUnderTest;
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -124,6 +125,17 @@ impl Status {
     }
 }
 
+/// Ends each pause for a recreated topic, so that the other actions can go on. The subscriptions have
+/// their lost events by then, and a later repair refills the topic.
+pub(super) async fn end_automatic_pauses(sql: Sql) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        // This fails while the database is being replaced.
+        let unpause = sqlx::raw_sql("DELETE FROM countersign.outbox_fence WHERE is_automatic");
+        let _ = unpause.execute(&sql.0).await;
+    }
+}
+
 /// Runs the commands that this status calls for.
 pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
     recover_subscriptions(system, status).await;
@@ -168,7 +180,7 @@ fn resolve_discrepancies(system: &mut SystemUnderTest, status: &Status) {
     let repaired_at = system.oracle_state.repaired_at;
     let is_overdue = repaired_at.is_none_or(|time| time.elapsed() > REPAIR_INTERVAL);
     if missing.iter().any(|discrepancy| is_overdue || discrepancy["resentAt"].is_null()) {
-        attempt(system, "reconciliation repair");
+        attempt(system, "reconciliation repair --out-of-order");
         system.oracle_state.repaired_at = Some(Instant::now());
     }
 }

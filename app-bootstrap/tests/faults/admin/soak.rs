@@ -32,6 +32,7 @@ mod survives {
     scenarios! {
         a_restore_of_unread_events: "stop_consumers, back_up, start_consumers, settle, restore:1";
         a_restored_dump_of_unread_events: "fail_receiver, back_up:1, scale, restore:0";
+        a_dump_that_is_restored_in_place: "back_up:1, restore:0";
         a_promoted_standby: "promote_standby";
         a_read_only_server_and_short_retention: "make_read_only, shorten_retention";
         a_recreated_topic_and_short_retention: "recreate_topic, shorten_retention";

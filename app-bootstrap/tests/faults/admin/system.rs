@@ -118,6 +118,7 @@ impl SystemUnderTest {
         app.run(&["migrate"]);
         let sql = Sql::to(&app.url);
         sql.execute(&format!("{USERS}; {TABLES}; {KEEP_DISCREPANCIES}")).await;
+        tokio::spawn(super::operator::end_automatic_pauses(sql.clone()));
 
         let mut system = Self {
             writers: Writers::default(),

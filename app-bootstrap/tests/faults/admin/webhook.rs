@@ -88,6 +88,7 @@ impl Webhook {
 [subscriptions.{}]
 destination = "shop-events"
 contracts = {:?}
+start = "earliest"
 url = "http://{}/events"
 secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 headers = "secret://file{}"

@@ -8,8 +8,8 @@ use crate::app::{TestApp, within};
 use crate::writers::{Writers, prepare};
 use crate::{Random, RunSettings};
 use fixture::{
-    Billing, await_row_count, await_subscription, grow, missed_events, query_column, recreate,
-    resend_missed,
+    Billing, REASON, await_row_count, await_subscription, grow, missed_events, query_column,
+    recreate, resend_missed,
 };
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -92,6 +92,11 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
                     )
                     .await;
                     await_row_count(&app, "outbox_topic", recreations + 1).await;
+                    // It is rejected unless the subscription was lagging.
+                    app.output(
+                        &[&["outbox", "unpause", "--destination", "shop-events"][..], &REASON]
+                            .concat(),
+                    );
                 }
                 Fault::Kill => {
                     let process = &mut processes[random.below(2)];

@@ -114,12 +114,15 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
     deliver(&app, EVENTS - APPLIED_BEFORE).await;
     recreate(&app, PARTITIONS).await;
 
+    // The destination is paused because the subscriber lags.
+    wait_until(&app, "EXISTS (TABLE countersign.outbox_fence)").await;
     let report = run_json(&app, EXIT_UNHEALTHY, "outbox verify --destination shop-events");
     assert_eq!(report["missing"], EVENTS, "{report}");
     let report = report["reportId"].as_str().unwrap();
     let republish = format!("events republish --report {report} --no-input");
     let done = run_json(&app, 0, &republish);
     assert!(done["state"] == "DONE" && done["applied"] == EVENTS, "{done}");
+    run_json(&app, 0, "outbox unpause --destination shop-events");
 
     consume_until(&app, EVENTS).await;
     // The inbox stores each envelope's hash, so the last count shows that ids and bytes are

@@ -220,7 +220,8 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     assert!(message.contains("is not 0"), "{message}");
     assert!(assert_rejected(&copy, "outbox detach").contains("approval"));
 
-    run_audited(&copy, "outbox detach --approval CHG-1");
+    run_audited(&copy, "outbox detach --approval CHG-1 --keep-topics");
+    run_audited(&copy, "subscriptions unpause revenue");
     let audit = audit_details(&copy, "detach_outbox").await.remove(0);
     let id = audit["storeId"].as_str().unwrap();
     assert_ne!(audit["formerStoreId"], id);
@@ -260,6 +261,7 @@ async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
     // The copy has inherited the lease of production's relay.
     await_row_count(&copy, "outbox_worker WHERE lease_until > now()", 0).await;
     copy.run(&["contracts", "publish"]);
+    run_audited(&copy, "subscriptions unpause billing");
     append(&copy, "shop.order.placed", "staging", "a", ORDER).await;
     let _staging = copy.serve_fast();
 

@@ -25,6 +25,7 @@ const AGE_REPORTS: &str =
 on_both_brokers!(
     a_renamed_subscription_starts_where_the_old_one_has_stopped,
     unread_events_are_abandoned_only_on_request,
+    held_records_are_discarded_only_on_request,
 );
 
 /// Leaves `billing` with five applied events and ten unread ones, and no process running. Returns
@@ -74,6 +75,20 @@ async fn unread_events_are_abandoned_only_on_request(app: TestApp) {
 
     let result = run_audited(&app, &format!("{RETIRE} --abandon-unread"));
     assert!(result.contains("unread events abandoned: 10"), "{result}");
+}
+
+async fn held_records_are_discarded_only_on_request(app: TestApp) {
+    Billing::subscribe(&app, "").await.respond(|_| 422);
+    let serving = app.serve_fast();
+    app.append(repeat_n(1, 3)).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 3", 1).await;
+    serving.stop().await;
+    sql(&app, AGE_REPORTS).await;
+
+    let message = assert_rejected(&app, RETIRE);
+    assert!(message.contains("waiting records that nobody takes over: 3."), "{message}");
+    let result = run_audited(&app, &format!("{RETIRE} --abandon-unread"));
+    assert!(result.contains("discarded: 3"), "{result}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,7 +194,7 @@ pub(crate) async fn reports_a_removed_subscription_and_discards_its_records() {
     // and marks the three records as finished in the inbox (`inbox_consumption`).
     assert!(dump_contains(&app, "billing body"));
 
-    run_audited(&app, RETIRE);
+    run_audited(&app, &format!("{RETIRE} --abandon-unread"));
     assert_eq!(audit_details(&app, "retire_subscription").await[0]["discarded"], 3);
     await_row_count(&app, "inbox_hold", 0).await;
     await_row_count(&app, "inbox_consumption", 3).await;
@@ -213,7 +228,7 @@ async fn transfers_the_records_of_a_renamed_subscription_in_order() {
     let transfer = format!("{RETIRE} --transfer-to invoicing");
     assert!(assert_rejected(&app, &transfer).contains("No subscription named invoicing"));
 
-    app.edit("[subscriptions.billing]", "[subscriptions.invoicing]");
+    app.edit("[subscriptions.billing]", "[subscriptions.invoicing]\nstart = 'earliest'");
     billing.respond(|_| 200);
     let _serving = app.serve_fast();
     let about = await_finding(&app, "SUBSCRIPTION_UNSERVED").await["about"].clone();

@@ -178,7 +178,9 @@ async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
 
     schedule(&app, "now()", &["a2"]).await;
     sql(&app, age).await;
-    run_audited(&app, "outbox detach --approval CHG-1");
+    let store =
+        query_column(&app, "SELECT left(store_id::text, 8) FROM countersign.outbox_gate").await;
+    run_audited(&app, &format!("outbox detach --approval CHG-1 --confirm {}", store[0]));
     schedule(&app, "now()", &["a3"]).await;
     sql(&app, RELEASE).await;
     assert_eq!(outbox_event_ids(&app).await, ["a1", "a3"]);

@@ -24,7 +24,7 @@ impl Worker {
     /// cluster.
     pub(super) fn new(app: &TestApp, number: u8, cluster: &str) -> Self {
         let mut routes = Routes::default();
-        routes.destinations.push("shop-events".parse().unwrap());
+        routes.destinations.insert("shop-events".parse().unwrap(), app.topic.clone());
         routes.cluster_id = Some(cluster.to_owned());
 
         Self {

@@ -26,7 +26,7 @@ const PRIVILEGES: [(&str, &str); 15] = [
     ("append check", "SELECT ON pg_roles"),
     ("delivery check", "EXECUTE ON FUNCTION min(integer)"),
     ("adopted rows", "EXECUTE ON FUNCTION release_adopted_rows"),
-    ("recording topic ids", "INSERT ON outbox_topic"),
+    ("recording topic ids", "EXECUTE ON FUNCTION record_topic"),
     ("adoption check", "SELECT ON outbox_adoption"),
     ("partition handovers", "SELECT ON outbox_handover"),
     ("reconciliation", "EXECUTE ON FUNCTION reconcile"),

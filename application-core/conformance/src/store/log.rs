@@ -57,6 +57,16 @@ impl EventLog for FakeStore {
         Ok(first.map_or(tables.log_end(destination), |(offset, _)| offset))
     }
 
+    async fn offset_until(
+        &self,
+        destination: &str,
+        time: DatabaseInstant,
+    ) -> Result<i64, StoreError> {
+        let tables = self.tables();
+        let earlier = tables.entries(destination).filter(|(_, (_, logged_at))| *logged_at < time);
+        Ok(earlier.map(|(offset, _)| offset + 1).max().unwrap_or(0))
+    }
+
     async fn read(
         &self,
         destination: &str,

@@ -149,6 +149,8 @@ pub async fn finds_the_first_offset_at_a_time(subject: &dyn StoreSubject) {
             let time = DatabaseInstant::from_epoch_micros((millis + shift_millis) * 1_000);
             let found = log(subject).offset_at(DESTINATION, time).await.expect("store call");
             assert_eq!(found, expected);
+            let until = log(subject).offset_until(DESTINATION, time).await.expect("store call");
+            assert_eq!(until, expected);
         }
     }
 }

@@ -29,8 +29,16 @@ pub trait EventLog: Send + Sync {
     async fn ends(&self, destinations: &[String]) -> Result<Vec<i64>, StoreError>;
 
     /// The offset of the first retained event that was published at or after `time`, or else the
-    /// log's end.
+    /// log's end. If the clock has stepped back, it MAY be earlier, and MUST NOT be later.
     async fn offset_at(&self, destination: &str, time: DatabaseInstant) -> Result<i64, StoreError>;
+
+    /// An offset after every event that was published before `time`. Unless the clock has stepped
+    /// back, no other event is below it.
+    async fn offset_until(
+        &self,
+        destination: &str,
+        time: DatabaseInstant,
+    ) -> Result<i64, StoreError>;
 
     /// The checkpoint of the log's subscription with this group, or `None` if there is none.
     async fn position(

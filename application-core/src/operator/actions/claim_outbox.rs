@@ -1,7 +1,7 @@
 //! `outbox claim`: declares a restored or moved database the production one, and gives it
 //! precedence over its copies in all its consumer groups.
 
-use super::Descriptor;
+use super::{Descriptor, Format, Parameter};
 use domain_core::permission::Permission;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
@@ -13,12 +13,22 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     title: "Claim this database",
     summary: "Declare a restored or moved database the production one, so that it sends and consumes, and any other copy in its consumer groups is refused",
     subject: None,
-    options: &[],
+    options: &[Parameter {
+        name: "lostCommits",
+        cli: "--lost-commits",
+        label: "Lost commits",
+        help: "yes if the database has lost commits, as in a restore, or else no; needed if it has command sessions",
+        format: Format::Id,
+        required: false,
+    }],
     success: |_, outcome| {
         let groups = outcome["groups"].as_array().map_or(0, Vec::len);
         let mut message = "claimed: this database now sends and consumes".to_owned();
         if groups > 0 {
             message += &format!(", and has precedence in its consumer groups ({groups})");
+        }
+        if let Some(id) = outcome["hostId"].as_str() {
+            message += &format!(". Its command host is now urn:countersign:host:{id}");
         }
         if outcome["replacesInstance"] == true {
             message += AFTER_A_RESTORE;

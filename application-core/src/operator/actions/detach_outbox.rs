@@ -10,20 +10,30 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     route: "/database/detach",
     command: ["outbox", "detach"],
     title: "Detach this copy",
-    summary: "Make a copy of a database independent: give it a new store ID and its own consumer groups, and hold its pending events",
+    summary: "Make a copy of a database independent: give it a new store ID and its own consumer groups, keep it from the original's topics, hold its pending events, and pause its subscriptions",
     subject: None,
-    options: &[Parameter {
-        name: "confirm",
-        cli: "--confirm",
-        label: "Store ID",
-        help: "Current store ID; needed only if this database is in service, as an original would be",
-        format: Format::Id,
-        required: false,
-    }],
+    options: &[
+        Parameter {
+            name: "confirm",
+            cli: "--confirm",
+            label: "Store ID",
+            help: "Current store ID; needed unless this database shows a sign of a copy",
+            format: Format::Id,
+            required: false,
+        },
+        Parameter {
+            name: "keepTopics",
+            cli: "--keep-topics",
+            label: "Keep the topics",
+            help: "Go on using the original's topics, as a shard that is split off does",
+            format: Format::Flag,
+            required: false,
+        },
+    ],
     success: |_, outcome| {
         format!(
-            "detached: the store ID is now {}, and inherited pending events are on HOLD ({}). New events go to the \
-             published topics, so make sure that those are not the original's",
+            "detached: the store ID is now {}, and inherited pending events are on HOLD ({}). Its subscriptions \
+             are paused; give them their own URLs and dead-letter topics before you unpause them",
             outcome["storeId"].as_str().unwrap_or_default(),
             outcome["heldEvents"]
         )

@@ -14,6 +14,7 @@ mod invocation;
 mod pause_subscription;
 mod reconciliation;
 mod reset_subscription;
+mod restore_scheduled;
 mod retire_contract;
 mod retire_subscription;
 mod retry_now;
@@ -70,4 +71,5 @@ actions! {
     RetireContract => retire_contract,
     UnretireContract => unretire_contract,
     SendScheduledNow => send_scheduled_now,
+    RestoreScheduled => restore_scheduled,
 }

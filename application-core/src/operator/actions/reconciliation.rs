@@ -9,43 +9,51 @@ use serde_json::Value;
 /// The most discrepancies that the store reads for one repair. A count this large is a lower bound.
 const REPAIR_LIMIT: u64 = 5_000;
 
-const FILTER: &[Parameter] = &[
-    Parameter {
-        name: "destination",
-        cli: "--destination",
-        label: "Destination",
-        help: "Only this destination",
-        format: Format::Destination,
-        required: false,
-    },
-    Parameter {
-        name: "subscription",
-        cli: "--subscription",
-        label: "Subscription",
-        help: "Only events that this subscription lacks",
-        format: Format::Id,
-        required: false,
-    },
-    Parameter {
-        name: "kind",
-        cli: "--kind",
-        label: "Kind",
-        help: "Only this kind: NOT_PUBLISHED, NOT_IN_TOPIC, NOT_CONSUMED or UNEXPLAINED",
-        format: Format::Id,
-        required: false,
-    },
-    Parameter {
-        name: "event",
-        cli: "--event",
-        label: "Event id",
-        help: "Only this event",
-        format: Format::Id,
-        required: false,
-    },
-];
+const DESTINATION: Parameter = Parameter {
+    name: "destination",
+    cli: "--destination",
+    label: "Destination",
+    help: "Only this destination",
+    format: Format::Destination,
+    required: false,
+};
+const SUBSCRIPTION: Parameter = Parameter {
+    name: "subscription",
+    cli: "--subscription",
+    label: "Subscription",
+    help: "Only events that this subscription lacks",
+    format: Format::Id,
+    required: false,
+};
+const KIND: Parameter = Parameter {
+    name: "kind",
+    cli: "--kind",
+    label: "Kind",
+    help: "Only this kind: NOT_PUBLISHED, NOT_IN_TOPIC, NOT_CONSUMED or UNEXPLAINED",
+    format: Format::Id,
+    required: false,
+};
+const EVENT: Parameter = Parameter {
+    name: "event",
+    cli: "--event",
+    label: "Event id",
+    help: "Only this event",
+    format: Format::Id,
+    required: false,
+};
+const OUT_OF_ORDER: Parameter = Parameter {
+    name: "outOfOrder",
+    cli: "--out-of-order",
+    label: "Allow out of order",
+    help: "Resend an event even if a later one of its aggregate has overtaken it",
+    format: Format::Flag,
+    required: false,
+};
 
 pub(super) mod repair {
-    use super::{Descriptor, FILTER, Permission, repaired};
+    use super::{
+        DESTINATION, Descriptor, EVENT, KIND, OUT_OF_ORDER, Permission, SUBSCRIPTION, repaired,
+    };
 
     pub(crate) static DESCRIPTOR: Descriptor = Descriptor {
         name: "repair_missing_events",
@@ -56,13 +64,13 @@ pub(super) mod repair {
         title: "Resend missing events",
         summary: "Resend the events that reconciliation found missing, followed by the later events of their aggregates",
         subject: None,
-        options: FILTER,
+        options: &[DESTINATION, SUBSCRIPTION, KIND, EVENT, OUT_OF_ORDER],
         success: |_, outcome| repaired(outcome),
     };
 }
 
 pub(super) mod acknowledge {
-    use super::{Descriptor, FILTER, Permission, acknowledged};
+    use super::{DESTINATION, Descriptor, EVENT, KIND, Permission, SUBSCRIPTION, acknowledged};
 
     pub(crate) static DESCRIPTOR: Descriptor = Descriptor {
         name: "acknowledge_discrepancies",
@@ -73,7 +81,7 @@ pub(super) mod acknowledge {
         title: "Acknowledge discrepancies",
         summary: "Stop reporting missing events, unexplained records or a failing verification without resending anything",
         subject: None,
-        options: FILTER,
+        options: &[DESTINATION, SUBSCRIPTION, KIND, EVENT],
         success: |_, outcome| acknowledged(outcome),
     };
 }

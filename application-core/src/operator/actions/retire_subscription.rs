@@ -26,7 +26,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
             name: "abandonUnread",
             cli: "--abandon-unread",
             label: "Abandon unread events",
-            help: "Retire it even if it has unread events that no successor takes over",
+            help: "Retire it even if it has unread events or stored records that no successor takes over",
             format: Format::Flag,
             required: false,
         },

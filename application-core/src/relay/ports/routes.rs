@@ -5,13 +5,14 @@
 //! destination use one cluster.
 
 use domain_core::identity::LogicalDestinationId;
+use std::collections::BTreeMap;
 
 /// The destinations that a broker client is configured for, and the cluster that it is connected
 /// to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Routes {
-    /// The destinations, whether or not their topics are usable now.
-    pub destinations: Vec<LogicalDestinationId>,
+    /// Each destination with its topic, whether or not that is usable now.
+    pub destinations: BTreeMap<LogicalDestinationId, String>,
     /// The cluster id that the brokers reported last, if they have reported one.
     pub cluster_id: Option<String>,
 }
@@ -42,6 +43,9 @@ pub enum RouteProblemKind {
         /// The cluster that earlier events were sent to.
         previous: String,
     },
+    /// The database is a detached copy, and this worker's topic belongs to its original. The worker
+    /// gets none of the destination's lanes.
+    OriginalTopic,
     /// The destination has pending events, and no worker serves it.
     Unserved,
 }

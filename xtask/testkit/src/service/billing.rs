@@ -225,7 +225,7 @@ pub async fn resend_missed(app: &TestApp) {
         if !query_column(app, unsent).await.is_empty() {
             // It is rejected if the events have arrived meanwhile.
             app.output(
-                &[&["reconciliation", "repair", "--subscription", "billing"][..], &REASON].concat(),
+                &[&["reconciliation", "repair", "--subscription", "billing", "--out-of-order"][..], &REASON].concat(),
             );
         }
         missed_events(app).await.is_empty().then_some(())

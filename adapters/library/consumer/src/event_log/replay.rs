@@ -57,19 +57,20 @@ impl LogSession<'_> {
     }
 
     async fn read_bounds(&self) -> Result<Bounds, StoreError> {
-        let offset_at = |time| self.logs.reader.offset_at(&self.destination, time);
-        let optional_offset = async |time: Option<DatabaseInstant>| match time {
-            Some(time) => offset_at(time).await.map(Some),
-            None => Ok(None),
-        };
-
-        let begin = offset_at(DatabaseInstant::from_epoch_micros(0)).await?;
+        let reader = &self.logs.reader;
+        let begin =
+            reader.offset_at(&self.destination, DatabaseInstant::from_epoch_micros(0)).await?;
         let end = self.logs.current_end(&self.destination).await?;
-        Ok(Bounds {
-            log: OffsetRange { partition: PARTITION, begin, end },
-            since: optional_offset(self.replay.selection.since).await?,
-            until: optional_offset(self.replay.selection.until).await?,
-        })
+
+        let log = OffsetRange { partition: PARTITION, begin, end };
+        let mut bounds = Bounds { log, since: None, until: None };
+        if let Some(time) = self.replay.selection.since {
+            bounds.since = Some(reader.offset_at(&self.destination, time).await?);
+        }
+        if let Some(time) = self.replay.selection.until {
+            bounds.until = Some(reader.offset_until(&self.destination, time).await?.max(begin));
+        }
+        Ok(bounds)
     }
 }
 

@@ -12,6 +12,7 @@ use crate::publish::TIMEOUT;
 use application_core::relay::ports::Routes;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::identity::LogicalDestinationId;
+use domain_core::topic::StreamSubject;
 use domain_core::topic::TopicIdentity;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,8 +139,10 @@ impl Probe {
 
 impl State {
     pub(super) async fn new(connection: Connection, bindings: Bindings) -> Self {
-        let routes =
-            Routes { destinations: bindings.keys().cloned().collect(), ..Routes::default() };
+        let destinations = bindings.iter().map(|(id, Binding { stream, subject, .. })| {
+            (id.clone(), StreamSubject { stream, subject }.to_string())
+        });
+        let routes = Routes { destinations: destinations.collect(), cluster_id: None };
         Self {
             probe: Probe::run(&connection, &bindings).await,
             connection,

@@ -332,7 +332,7 @@ impl Pool {
         let pool = self.pool_for(&hosts, index)?;
         let error = match pool.acquire(self.deadline).await {
             Ok(connection) => {
-                let tx = Tx::new(connection, pool, turn, deadline, hosts.statements.are_reused());
+                let tx = Tx::new(connection, pool, turn, deadline, Arc::clone(&hosts));
                 return Ok((hosts, index, tx));
             }
             Err(error) => error,

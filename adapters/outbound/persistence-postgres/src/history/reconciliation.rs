@@ -149,11 +149,12 @@ pub(crate) async fn repair(
     }
 
     let repair =
-        sqlx::query("SELECT * FROM countersign.repair_discrepancies($1::jsonb, $2, $3, $4)")
+        sqlx::query("SELECT * FROM countersign.repair_discrepancies($1::jsonb, $2, $3, $4, $5)")
             .bind(filter(action))
             .bind(id.as_str())
             .bind(context.approval.is_some())
-            .bind(REPAIR_EVENTS);
+            .bind(REPAIR_EVENTS)
+            .bind(action.option("outOfOrder").is_none());
 
     let row = tx.fetch(repair).await?;
     let row = row.row()?;
@@ -175,6 +176,21 @@ pub(crate) async fn repair(
                     .to_owned(),
             ),
         }));
+    }
+
+    let overtaken = match row.get::<Option<i64>>("overtaken")? {
+        Some(0) => None,
+        Some(aggregates) => Some(format!(
+            "Later events have overtaken missing ones, in this many aggregates: {aggregates}."
+        )),
+        None => Some("There are too many later events to check the order.".to_owned()),
+    };
+    if let Some(fact) = overtaken {
+        return Ok(Err(Rejection::NotAllowed(format!(
+            "{fact} Nothing was resent, because a receiver could end with an old version. If your \
+             receivers accept late events, add --out-of-order. Otherwise correct those aggregates \
+             from their source, and run `countersign reconciliation acknowledge`."
+        ))));
     }
 
     let republishes: bool = row.get("republishes")?;

@@ -67,6 +67,16 @@ impl EventLog for PostgresStore {
         Ok(self.run_query(find).await?.scalar()?)
     }
 
+    async fn offset_until(
+        &self,
+        destination: &str,
+        time: DatabaseInstant,
+    ) -> Result<i64, StoreError> {
+        let find = "SELECT countersign.log_offset_until($1, timestamptz 'epoch' + ($2 || ' us')::interval)";
+        let find = || sqlx::query(find).bind(destination).bind(time.epoch_micros().to_string());
+        Ok(self.run_query(find).await?.scalar()?)
+    }
+
     async fn position(
         &self,
         destination: &str,

@@ -20,6 +20,7 @@ mod handle;
 mod holds;
 mod idle;
 mod log;
+mod new_subscriptions;
 mod replays;
 mod requests;
 mod retries;

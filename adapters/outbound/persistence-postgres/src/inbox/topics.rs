@@ -25,6 +25,7 @@ use super::handle::PostgresInbox;
 use crate::errors::Fault;
 use crate::jobs::topics::identity;
 use crate::store::{Statement, Tx};
+use application_core::copies::ORIGINAL_TOPIC;
 use application_core::inbox::ports::{
     AttachOutcome, MemberReport, PartitionState, PeerContracts, TopicState, TopicStore,
 };
@@ -227,6 +228,11 @@ impl Subscription<'_> {
         observed: &TopicIdentity,
         partitions: i32,
     ) -> Result<AttachOutcome, Fault> {
+        let is_original = sqlx::query("SELECT countersign.is_original_topic($1, $2)");
+        if tx.scalar(is_original.bind(self.topic).bind(&observed.cluster_id)).await? {
+            return Err(Fault::Refused(format!("topic {} {ORIGINAL_TOPIC}", self.topic)));
+        }
+
         let lock = include_str!("sql/lock_subscription.sql");
         let timeout = self.inbox.request_timeout().as_secs_f64();
         let lock = self.query(lock).bind(group).bind(timeout).bind(self.inbox.worker_contracts());
@@ -242,7 +248,13 @@ impl Subscription<'_> {
             Some(TopicChange::Recreated) if replaced.contains(&observed.topic_id) => {
                 return Ok(AttachOutcome::StaleMetadata);
             }
-            Some(TopicChange::Recreated) => Some("topic_recreated"),
+            Some(TopicChange::Recreated) => {
+                // The relay may not have noticed yet, and this needs the former checkpoints.
+                let record = sqlx::query("SELECT countersign.record_recreated_topic($1, $2, $3)");
+                let TopicIdentity { cluster_id, topic_id } = observed;
+                tx.execute(record.bind(self.topic).bind(cluster_id).bind(topic_id)).await?;
+                Some("topic_recreated")
+            }
             Some(TopicChange::ClusterReplaced) if accepted == observed.cluster_id => {
                 Some("cluster_changed")
             }

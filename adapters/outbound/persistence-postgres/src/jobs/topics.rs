@@ -25,7 +25,7 @@ impl HandoverStore for PostgresStore {
         identity: &TopicIdentity,
     ) -> Result<(), StoreError> {
         let record = || {
-            sqlx::query(include_str!("sql/record_topic.sql"))
+            sqlx::query("SELECT countersign.record_topic($1, $2, $3, $4)")
                 .bind(destination)
                 .bind(topic)
                 .bind(&identity.cluster_id)

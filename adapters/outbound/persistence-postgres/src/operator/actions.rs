@@ -43,12 +43,13 @@ impl Effect<Tx> for Invocation {
             ActionKind::UnpauseSubscription => pauses::set(tx, self.subject(), false).await?,
             ActionKind::CancelScheduled => scheduled::cancel(tx, self.subject()).await?,
             ActionKind::SendScheduledNow => scheduled::send_now(tx, self.subject()).await?,
+            ActionKind::RestoreScheduled => scheduled::restore(tx).await?,
             ActionKind::RetireContract => {
                 retired_contracts::set(tx, self, Some(context.reason.as_str())).await?
             }
             ActionKind::UnretireContract => retired_contracts::set(tx, self, None).await?,
-            ActionKind::ClaimOutbox => Ok(copies::claim(tx).await?),
-            ActionKind::DetachOutbox => copies::detach(tx, self.option("confirm")).await?,
+            ActionKind::ClaimOutbox => copies::claim(tx, self).await?,
+            ActionKind::DetachOutbox => copies::detach(tx, self).await?,
         })
     }
 }

@@ -20,7 +20,7 @@ pub(super) async fn retire(tx: &mut Tx, action: &Invocation) -> Result<Result<Va
 }
 
 /// Why the subscription cannot be retired. `successor` takes over its stored records, and
-/// `may_abandon` accepts that nobody delivers its unread events.
+/// `may_abandon` accepts that nobody delivers its unread events and other stored records.
 async fn obstacle(
     tx: &mut Tx,
     name: &str,
@@ -39,6 +39,7 @@ async fn obstacle(
     // A topic of the stored records that the successor does not read.
     let unread_topic: Option<&str> = status.get("unread_topic")?;
     let abandoned: i64 = status.get("abandoned")?;
+    let discarded: i64 = status.get("discarded")?;
     Ok(Some(match (successor, unread_topic) {
         _ if !status.get::<bool>("known")? => not_found(name),
         _ if status.get("served")? => Rejection::NotAllowed(format!(
@@ -57,6 +58,10 @@ async fn obstacle(
         _ if abandoned > 0 && !may_abandon => Rejection::NotAllowed(format!(
             "{name} has unread events that nobody takes over: {abandoned}. Let it deliver them, or give its successor \
              start = \"group:GROUP\" and name that with --transfer-to. To give them up, pass --abandon-unread."
+        )),
+        _ if discarded > 0 && !may_abandon => Rejection::NotAllowed(format!(
+            "{name} has held or waiting records that nobody takes over: {discarded}. Let it deliver them, or name its \
+             successor with --transfer-to. To give them up, pass --abandon-unread."
         )),
         _ => return Ok(None),
     }))

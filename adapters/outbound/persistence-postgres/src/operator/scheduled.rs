@@ -1,4 +1,4 @@
-//! Lists, cancels and releases scheduled events, which enter the outbox when they are due.
+//! Lists, cancels, restores and releases scheduled events, which enter the outbox when they are due.
 //! See `R__01_append_scheduling*.sql`.
 
 use super::audit;
@@ -72,7 +72,8 @@ pub(super) async fn send_now(tx: &mut Tx, event: &str) -> Result<Result<Value, R
     Ok(match (suspended, due) {
         (true, _) => Err(Rejection::NotAllowed(
             "The event is suspended, because this database is a detached copy. \
-             Send it from the original database."
+             Send it from the original database. If this is the original, run \
+             `countersign scheduled restore`."
                 .to_owned(),
         )),
         (false, true) => Err(Rejection::Unchanged(
@@ -80,6 +81,14 @@ pub(super) async fn send_now(tx: &mut Tx, event: &str) -> Result<Result<Value, R
                 .to_owned(),
         )),
         (false, false) => Ok(parse_json(details)?),
+    })
+}
+
+pub(super) async fn restore(tx: &mut Tx) -> Result<Result<Value, Rejection>> {
+    let restored: i64 = tx.scalar(sqlx::query("SELECT countersign.restore_scheduled()")).await?;
+    Ok(match restored {
+        0 => Err(Rejection::Unchanged("No scheduled event is suspended.".to_owned())),
+        _ => Ok(json!({ "restored": restored })),
     })
 }
 

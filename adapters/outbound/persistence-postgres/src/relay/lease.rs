@@ -10,6 +10,7 @@ use application_core::relay::ports::{LeaseRequest, RouteProblem, RouteProblemKin
 use application_core::store::StoreError;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
+use serde_json::Value;
 use std::time::Duration;
 
 /// A row of `share_lanes.sql`.
@@ -62,10 +63,12 @@ async fn renew_and_share(
     let duration =
         if lease.leaving && lease.busy.is_empty() { Duration::ZERO } else { lease.duration };
     let destinations: Option<Vec<_>> =
-        routes.map(|routes| routes.destinations.iter().map(LogicalDestinationId::as_str).collect());
+        routes.map(|routes| routes.destinations.keys().map(LogicalDestinationId::as_str).collect());
+    let topics = routes.iter().flat_map(|routes| &routes.destinations);
+    let topics = Value::from_iter(topics.map(|(id, topic)| (id.as_str(), topic.as_str())));
 
     let renew = "SELECT kind, destination, active_cluster_id, other_cluster_id \
-                   FROM countersign.renew_worker($1, $2, $3, $4 * interval '1 second', $5, $6, $7, $8)";
+                   FROM countersign.renew_worker($1, $2, $3, $4 * interval '1 second', $5, $6, $7, $8, $9::jsonb)";
     let renew = sqlx::query(renew)
         .bind(token)
         .bind(&lease.worker)
@@ -74,7 +77,8 @@ async fn renew_and_share(
         .bind(lease.leaving)
         .bind(destinations)
         .bind(routes.and_then(|routes| routes.cluster_id.as_deref()))
-        .bind(capability_level);
+        .bind(capability_level)
+        .bind(topics.to_string());
     let problems: Vec<ProblemRow> = tx.all(renew).await?;
 
     let share = sqlx::query(include_str!("sql/share_lanes.sql")).bind(token).bind(&lease.busy);
@@ -95,8 +99,7 @@ fn lane(row: LaneRow) -> Result<Lane, Fault> {
     })
 }
 
-/// Decodes a destination's problem: this worker's Kafka cluster is refused for it, its cluster has
-/// changed, or no worker serves it. Returns `None` for a kind that a later release has added, which
+/// Decodes a destination's problem. Returns `None` for a kind that a later release has added, which
 /// must not stop this relay.
 fn problem(row: ProblemRow) -> Result<Option<RouteProblem>, Fault> {
     let kind = match (row.kind.as_str(), row.active_cluster_id.zip(row.other_cluster_id)) {
@@ -104,6 +107,7 @@ fn problem(row: ProblemRow) -> Result<Option<RouteProblem>, Fault> {
         ("CHANGED", Some((active, previous))) => {
             RouteProblemKind::ClusterChanged { active, previous }
         }
+        ("ORIGINAL", _) => RouteProblemKind::OriginalTopic,
         ("UNSERVED", _) => RouteProblemKind::Unserved,
         _ => return Ok(None),
     };

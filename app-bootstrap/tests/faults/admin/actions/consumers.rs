@@ -50,6 +50,7 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
     }
 
     system.former_names.insert(old.clone(), Some(name.clone()));
+    assert_refused_without_start(system);
     system.while_stopped(async |_| {}).await;
     if system.oracle_state.topic_has_changed {
         // The new name cannot find the stored records in the topic, so they wait for their
@@ -64,6 +65,19 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
     system.sql.wait_until(&has_applied).await;
     system.await_delivery().await;
     assert!(retire(system, &old).await);
+}
+
+/// A rename must be refused unless the profile says where the new name starts.
+fn assert_refused_without_start(system: &SystemUnderTest) {
+    let file = "renamed.toml";
+    system.write_profile(file, &system.site());
+    let path = system.app.path().join(file);
+    let profile = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(path, profile.replace(r#"start = "earliest""#, "")).unwrap();
+
+    let preflight = system.app.output(&["--profile", file, "preflight"]);
+    let report = String::from_utf8_lossy(&preflight.stdout);
+    assert!(!preflight.status.success() && report.contains("If you have renamed it"), "{report}");
 }
 
 pub(super) async fn remove_subscription(system: &mut SystemUnderTest, _: usize) {

@@ -14,7 +14,6 @@ use crate::admin::system::SystemUnderTest;
 use crate::app::eventually;
 use crate::pass;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// How far [`step_clock`] sets the database's clock ahead.
 const CLOCK_STEP_SECONDS: u32 = 600;
@@ -58,16 +57,14 @@ pub(super) async fn restore(system: &mut SystemUnderTest, pick: usize) {
 async fn restore_now(system: &mut SystemUnderTest) {
     let (backup, repaired) = system.backup.take().unwrap();
     let before = system.committed().await;
+    let is_dump = backup.is_dump();
     system.database.restore(backup, &system.database_name).await;
 
-    // A restored dump looks like a copy of the database, which no relay serves. A running process
-    // accepts it within seconds, unless the process has started after the backup. Otherwise the
-    // operator must claim it.
-    let is_served = "NOT EXISTS (SELECT FROM countersign.reported_copy())";
-    let patience = Duration::from_secs(if system.processes.is_empty() { 0 } else { 6 });
-    if timeout(patience, system.sql.wait_until(is_served)).await.is_err()
-        && !system.sql.is_true(is_served).await
-    {
+    // A restored dump looks like a copy of the database, even to a process that it has registered.
+    if is_dump {
+        for process in &system.processes {
+            system.await_finding(process, "DATABASE_COPY").await;
+        }
         system.run_audited("outbox claim --approval CHG-1");
     }
 

@@ -64,10 +64,23 @@ pub(super) async fn start_clone(system: &mut SystemUnderTest, _: usize) {
     assert_eq!(staging.process.stop().await, Some(0));
 }
 
-/// Turns a clone into an independent outbox with a topic of its own, as the backup guide says.
+/// Turns a clone into an independent outbox with a topic of its own, as the backup guide says. It
+/// must be refused for as long as it has production's topic.
 pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
     let mut staging = Staging::start(system).await;
     staging.await_refusal(system).await;
+    system.run_audited(&format!("--profile {STAGING} outbox detach --approval CHG-1"));
+    for webhook in &system.webhooks {
+        system.run_audited(&format!("--profile {STAGING} subscriptions unpause {}", webhook.name));
+    }
+
+    eventually("the detached copy is refused production's topic", async || {
+        let reasons = system.readiness(&staging.process)?["reasons"].to_string();
+        reasons.contains("its topic belongs to the database").then_some(())
+    })
+    .await;
+    system.await_delivery().await;
+    assert!(staging.receiver.requests().is_empty());
     assert_eq!(staging.process.stop().await, Some(0));
 
     let topic = system.create_topic(system.partitions).await;
@@ -79,7 +92,6 @@ pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
     };
 
     system.write_profile(STAGING, &site);
-    system.run_audited(&format!("--profile {STAGING} outbox detach --approval CHG-1"));
     system.publish_move(STAGING).await;
     staging.process = system.serve(STAGING);
     staging.append().await;

@@ -1,6 +1,7 @@
 //! With `broker = "postgresql"`, `serve` delivers webhooks from a log in the outbox's database.
 
 mod availability;
+mod clock;
 mod copies;
 mod failover;
 mod moving;

@@ -8,13 +8,14 @@
 //! an operator, and the later records of its key are stored behind it.
 
 mod operation;
+mod order;
 mod recovery;
 
 use crate::EXIT_REJECTED;
 use crate::app::{LIMIT, Serving, TestApp, eventually};
 use fixture::{
     Billing, REASON, RELAY_ONLY, audit_details, await_row_count, await_subscription, grow,
-    query_column, recreate, resend_missed, run_audited,
+    query_column, recreate, run_audited,
 };
 use rdkafka::admin::AdminOptions;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
@@ -136,23 +137,22 @@ async fn keeps_held_records_when_a_recreated_topic_reuses_their_offsets() {
     await_row_count(&app, "inbox_hold", 0).await;
 }
 
-/// Ten unread events are lost with the old topic, and are listed until they are resent. The group's
-/// offset 5 belongs to the old topic, so the subscription must ignore it and deliver all eight
-/// events of the new one.
+/// Ten unread events are lost with the old topic, and the database gives them to the subscription.
+/// The group's offset 5 belongs to the old topic, so the subscription must ignore it and deliver all
+/// eight events of the new one.
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_events_lost_with_a_topic_and_ignores_a_stale_commit() {
+async fn gets_events_lost_with_a_topic_and_ignores_a_stale_commit() {
     let app = app(1).await;
     let billing = Billing::subscribe(&app, "").await;
     let (_relay, group) = fall_behind(&app, &billing).await;
     recreate(&app, 1).await;
+    await_row_count(&app, "outbox_fence", 1).await;
+    run_audited(&app, "outbox unpause --destination shop-events");
     app.append(15..23).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     commit(&app, &group, 5).await;
 
     let _serving = app.serve_fast();
-    billing.receives(13).await;
-    await_row_count(&app, "inbox_consumption", 13).await;
-    await_row_count(&app, "outbox_discrepancy WHERE consumer_id = 'billing'", 10).await;
-    resend_missed(&app).await;
     billing.receives(23).await;
 }
 

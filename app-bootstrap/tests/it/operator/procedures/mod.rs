@@ -292,6 +292,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     staging_relay.stop().await;
     staging.edit(&topic(&staging), &topic(&production));
     staging_terminal.assert_exit(0, block("To detach a staging"));
+    run_audited(&staging, "subscriptions unpause billing");
 
     let _staging_relay = staging.serve_fast();
     append_orders(&staging, &["a-test"]).await;

@@ -397,6 +397,7 @@ fn every_path_declares_its_permission() {
             "post /contracts/{contract}/unretire: outbox:control",
             "post /database/claim: outbox:control",
             "post /database/detach: outbox:control",
+            "post /database/restore-scheduled: outbox:control",
             "post /destinations/{destination}/accept-cluster: outbox:control",
             "post /epoch: outbox:control",
             "post /erasures/{erasureId}/steps: outbox:read outbox:disposition outbox:disposition:destructive",

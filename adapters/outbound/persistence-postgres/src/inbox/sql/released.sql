@@ -4,16 +4,22 @@
 -- arrival, and `trouble` is the failure of a held one, until an operator has `released` it.
 --
 -- $1 to $4: the subscription, its effect generation (0 except in a replay), the topic and the partition
-WITH retryable AS (
-    SELECT h.*, row_number() OVER (PARTITION BY scope ORDER BY came) AS rank
-      FROM countersign.inbox_hold h
-     WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4
-       AND NOT EXISTS (SELECT FROM countersign.inbox_hold held
-                        WHERE held.consumer_id = $1 AND held.effect_generation = $2 AND held.topic = $3
-                          AND held.scope = h.scope
-                          AND held.trouble IS NOT NULL AND NOT held.released
-                          AND held.came <= h.came)
-     ORDER BY rank, came LIMIT 200
+WITH stored AS (
+    -- A window, because with the statistics of an empty table a join would compare every pair of records.
+    SELECT partition, record_offset, scope, came,
+           bool_or(trouble IS NOT NULL AND NOT released) OVER (PARTITION BY scope ORDER BY came) AS is_blocked
+      FROM countersign.inbox_hold
+     WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3
+       AND (partition = $4 OR trouble IS NOT NULL AND NOT released)
+), retryable AS (
+    SELECT h.*, first.rank
+      FROM (SELECT record_offset, row_number() OVER (PARTITION BY scope ORDER BY came) AS rank
+              FROM stored WHERE NOT is_blocked ORDER BY rank, came LIMIT 200) AS first
+     -- BETWEEN with ORDER BY forces the primary key.
+     CROSS JOIN LATERAL (SELECT * FROM countersign.inbox_hold
+                          WHERE (consumer_id, effect_generation, topic, partition) = ($1, $2, $3, $4)
+                            AND record_offset BETWEEN first.record_offset AND first.record_offset
+                          ORDER BY record_offset LIMIT 1) AS h
 )
 SELECT partition, record_offset, record_key, record_value, event_id, contract_id, payload_version, traceparent,
        tracestate

@@ -26,6 +26,7 @@ mod cutover;
 mod cutover_acls;
 mod cutover_guards;
 mod formats_router;
+mod neighbour;
 
 use testkit::debezium::{cdc_fixture, connect, cutover_fixture};
 use testkit::server;

@@ -1,2 +1,7 @@
--- Makes `outbox_aggregate_lock` an ordinary table.
+-- Makes `outbox_aggregate_lock` an ordinary table. While it was unlogged, a crash freed the locks of a prepared
+-- transaction, and a Debezium connector that publishes our tables by name could not create its publication.
 SET LOCAL search_path = countersign, pg_temp;
+
+-- This waits for every transaction that has locked a row, so none is in use. Appends then wait for no copy of the rows.
+TRUNCATE outbox_aggregate_lock;
+ALTER TABLE outbox_aggregate_lock SET LOGGED;

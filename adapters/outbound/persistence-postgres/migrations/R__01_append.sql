@@ -512,21 +512,23 @@ DECLARE
     -- An assignment is cheaper than PERFORM.
     ignored text;
 BEGIN
-    -- This takes the sequence lock as `nextval` does, but draws no position, which must wait for the aggregate's lock.
-    -- PostgreSQL does not document that lock, so the test `aggregate_locks` checks it.
-    ignored := pg_sequence_last_value('countersign.outbox_position');
+    -- The aggregate's lock comes before the sequence lock, so that a freeze does not wait for the writers in its queue.
     -- Selecting the whole row is cheaper than selecting its columns.
     known := r FROM countersign.outbox_route r WHERE contract_id = contract AND payload_version = version;
+    IF known.contract_id IS NULL THEN
+        -- A change that holds appends may be publishing the contract. `nextval` waits for it.
+        ignored := nextval('countersign.outbox_position');
+        known := r FROM countersign.outbox_route r WHERE contract_id = contract AND payload_version = version;
+    END IF;
     IF known.locks_aggregates THEN
         ignored := countersign.lock_aggregate(
             countersign.aggregate_lock_id(known.destination, known.aggregate_type, tenant_id, aggregate_id),
             current_setting('lock_timeout'));
     END IF;
 
-    -- Under other isolation levels, `build_event` has to lock the route.
+    -- The route may have changed during the wait, so `build_event` reads it again, under the sequence lock (rule A6).
     built := countersign.build_event(contract, aggregate_id, payload, sequence, event_index, version, event_id,
-        occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256,
-        CASE current_setting('transaction_isolation') WHEN 'read committed' THEN known END);
+        occurred_at, correlation_id, causation_id, traceparent, tracestate, tenant_id, schema_sha256, known => NULL);
 
     -- Step 5. These INSERTs repeat those of `store_events`, whose call would slow down a single append. The test
     -- `routes` checks that every way of appending stores the same rows.

@@ -16,6 +16,7 @@ DECLARE
     ids            text[];
     malformed      text;
     first_contract text;
+    all_known      boolean;
     lock_ids       bigint[];
 BEGIN
     -- Reject unknown members, which `json_to_recordset` would ignore. An element that is not an object gets one member
@@ -33,20 +34,27 @@ BEGIN
         PERFORM countersign.refuse(malformed);
     END IF;
 
-    -- `nextval` holds a lock until the transaction ends, which makes a change to the routes wait. Take it before the
-    -- next statement reads them. The position (an event's number in the outbox) that this draws stays unused.
-    PERFORM nextval('countersign.outbox_position');
+    -- The second pass is for an unknown contract, which a change that holds appends may have published meanwhile.
+    FOR pass IN 1..2 LOOP
+        -- Lock the aggregates (the entities that the events are about), so that their other writers wait until this
+        -- transaction ends. The order is sorted, so that two batches cannot deadlock.
+        SELECT array_agg(DISTINCT lock_id ORDER BY lock_id) FILTER (WHERE locks_aggregates), min(contract_id),
+               count(contract_id) = count(*)
+          INTO lock_ids, first_contract, all_known
+          FROM (SELECT contract_id, locks_aggregates,
+                       countersign.aggregate_lock_id(destination, aggregate_type, tenant_id, aggregate_id) AS lock_id
+                  FROM json_to_recordset(events) AS (contract text, version integer, tenant_id text, aggregate_id text)
+                  LEFT JOIN countersign.outbox_route
+                         ON contract_id = contract AND payload_version = coalesce(version, 1)
+               ) AS given;
+        PERFORM countersign.lock_aggregates(lock_ids, current_setting('lock_timeout'));
 
-    -- Lock the aggregates (the entities that the events are about), so that their other writers wait until this
-    -- transaction ends. The order is sorted, so that two batches cannot deadlock.
-    SELECT array_agg(DISTINCT lock_id ORDER BY lock_id) FILTER (WHERE locks_aggregates), min(contract_id)
-      INTO lock_ids, first_contract
-      FROM (SELECT contract_id, locks_aggregates,
-                   countersign.aggregate_lock_id(destination, aggregate_type, tenant_id, aggregate_id) AS lock_id
-              FROM json_to_recordset(events) AS (contract text, version integer, tenant_id text, aggregate_id text)
-              JOIN countersign.outbox_route ON contract_id = contract AND payload_version = coalesce(version, 1)
-           ) AS given;
-    PERFORM countersign.lock_aggregates(lock_ids, current_setting('lock_timeout'));
+        -- `nextval` holds a lock until the transaction ends, which makes a change to the routes wait (rule A6). It
+        -- comes after the wait for the aggregates, and before the routes are read again. The position (an event's
+        -- number in the outbox) that this draws stays unused.
+        PERFORM nextval('countersign.outbox_position');
+        EXIT WHEN all_known;
+    END LOOP;
 
     WITH route AS MATERIALIZED (
         -- Most batches have one contract. `build_event` reads the routes of others, and those that it has to lock.

@@ -2,7 +2,7 @@
 --
 -- The lock is the aggregate's row in `outbox_aggregate_lock`, which an append inserts or locks before it draws its
 -- position. Row locks need no shared memory, so a transaction can have any number of them. The row is never updated, so
--- a hot aggregate leaves no dead rows.
+-- a hot aggregate leaves no dead rows. The table is logged, so a prepared transaction keeps its locks through a crash.
 --
 -- Explaining a failed wait takes an exception block, and writing in one takes a subtransaction id. A transaction's
 -- first 16 appends therefore take an advisory lock first, and wait for that. Order does not depend on it: without it,

@@ -2,6 +2,7 @@
 //! event, fails at commit. `migrate` installs a guard that makes the two atomic, and `status`
 //! reports CITUS_UNGUARDED without it. Only `cargo xtask matrix --postgres citus` runs these tests.
 
+use super::lock_table::{PUBLISHED, UNDO_MIGRATION};
 use super::{app_on, assert_fails, assert_numbered_in_order, create_user, execute, value};
 use crate::app::{TestApp, eventually};
 use crate::server::Server;
@@ -171,4 +172,34 @@ async fn refuses_unsupported_setups_by_name_and_guards_the_receipts_and_the_scri
     // `migrate` refuses to run on a worker.
     cluster.app.url = cluster.worker_url.clone();
     assert_fails(&cluster.app, &["migrate"], "connect to the coordinator");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_aggregates_in_a_published_table_beside_distributed_writes() {
+    let cluster = Cluster::start().await;
+    cluster.add_citus().await;
+    let app = &cluster.app;
+    app.prepare();
+    let undo = format!("SET citus.enable_ddl_propagation = off; {UNDO_MIGRATION}");
+    execute(&app.url, &undo).await;
+    execute(&app.url, "CREATE PUBLICATION everything FOR ALL TABLES").await;
+
+    app.run(&["migrate"]);
+    assert_eq!(value(&app.url, PUBLISHED).await, "1");
+    app.run(&["preflight"]);
+    assert!(cluster.is_atomic(APPEND).await);
+
+    // The table stays on the coordinator, where an open transaction keeps other writers waiting.
+    let on_worker = "to_regclass('countersign.outbox_aggregate_lock') IS NOT NULL";
+    assert_eq!(value(&cluster.worker_url, on_worker).await, "false");
+    let (mut first, mut second) = (app.connect().await, app.connect().await);
+    let write = format!("BEGIN; INSERT INTO orders VALUES (2); {APPEND}");
+    first.execute(AssertSqlSafe(write)).await.unwrap();
+    second.execute("SET lock_timeout = '50ms'").await.unwrap();
+    let error = second.execute(APPEND).await.unwrap_err();
+    assert!(error.to_string().contains("lock timeout"), "{error}");
+
+    first.execute("COMMIT").await.unwrap();
+    second.execute(APPEND).await.unwrap();
+    second.execute("DELETE FROM countersign.outbox_aggregate_lock").await.unwrap();
 }

@@ -4,6 +4,7 @@ mod authority;
 mod citus;
 mod exposure;
 mod hardening;
+mod lock_table;
 mod messages;
 mod migrate;
 mod old_relays;

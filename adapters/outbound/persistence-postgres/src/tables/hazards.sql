@@ -13,10 +13,9 @@ WITH relation AS MATERIALIZED (
     SELECT (SELECT mode() WITHIN GROUP (ORDER BY proowner) FROM function)::regrole AS definer,
            (SELECT relowner FROM relation WHERE relname = 'outbox_event') AS of_events
 ), hazard (relation, object, problem, statement) AS MATERIALIZED (
-    -- `outbox_aggregate_lock` is unlogged by design.
     SELECT oid, NULL, 'is unlogged, so a crash or a failover resets it',
            format('ALTER %s %s SET LOGGED', kind, oid::regclass)
-      FROM relation WHERE relpersistence = 'u' AND relkind <> 'p' AND relname <> 'outbox_aggregate_lock'
+      FROM relation WHERE relpersistence = 'u' AND relkind <> 'p'
 
     UNION ALL
     SELECT r.oid, NULL, 'uses columnar storage, which cannot update or delete rows',

@@ -141,10 +141,6 @@ impl<'a> Object<'a> {
             Definition::Sequence { options, start } => {
                 format!("CREATE SEQUENCE countersign.{name} {options} START {start}")
             }
-            // A line does not say whether a table is unlogged, and this one is.
-            Definition::Table { .. } if *name == "outbox_aggregate_lock" => {
-                format!("CREATE UNLOGGED TABLE countersign.{name} ()")
-            }
             Definition::Table { parent: "", .. } => format!("CREATE TABLE countersign.{name} ()"),
             Definition::Table { parent, bound, .. } => {
                 format!("CREATE TABLE countersign.{name} PARTITION OF {parent} {bound}")

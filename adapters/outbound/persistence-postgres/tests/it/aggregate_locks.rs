@@ -5,18 +5,24 @@
 //! `outbox_aggregate_lock`. For its first 16 appends, a transaction also takes an advisory lock,
 //! which lets a waiting writer's error name the cause and the holder.
 
+use crate::connection::server::Server;
+use crate::gate::freeze;
 use crate::routes::adoption_routes;
 use crate::scheduling::{execute, text};
-use crate::test_db::{Login, TestDatabase, run};
+use crate::test_db::{Login, TestDatabase, migrate_and_publish, run};
 use application_core::jobs::ports::{MaintenanceStore as _, TruncatePolicy};
+use outbound_persistence_postgres::PostgresStore;
 use serde_json::{Value, json};
 use sqlx::postgres::PgDatabaseError;
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _, PgConnection};
+use std::time::Duration;
 use testkit::wait::eventually;
+use tokio::task::JoinSet;
 
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const DEADLOCK_DETECTED: &str = "40P01";
 const SERIALIZATION_FAILURE: &str = "40001";
+const FROZEN: &str = "CS002";
 
 /// The explanation that `append` adds to a lock timeout or a deadlock.
 const CAUSE: &str = "another open transaction has appended an event for this aggregate";
@@ -63,19 +69,27 @@ async fn attempt(session: &mut PgConnection, sql: &str) -> Result<(), Box<PgData
     result.map(drop).map_err(|error| error.into_database_error().expect(sql).downcast())
 }
 
-/// `append` relies on this, which PostgreSQL does not document.
-#[test]
-fn reading_a_sequence_locks_it_as_drawing_from_it_does() {
-    run(async |test_db| {
-        let mut owner = connect(test_db, Login::Owner).await;
-        let modes = "SELECT string_agg(mode, ' ') FROM pg_locks \
-                     WHERE pid = pg_backend_pid() AND relation = 'outbox_position'::regclass";
+/// Waits until this many sessions of the database wait for a lock.
+async fn await_waiters(test_db: &TestDatabase, count: usize) {
+    let mut owner = connect(test_db, Login::Owner).await;
+    let waiting = "SELECT count(*) FROM pg_stat_activity \
+                   WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    eventually("the sessions wait", async || {
+        (text(&mut owner, waiting).await == count.to_string()).then_some(())
+    })
+    .await;
+}
 
-        for function in ["pg_sequence_last_value", "nextval", "pg_sequence_last_value"] {
-            let call = format!("SELECT {function}('outbox_position'); {modes}");
-            assert_eq!(text(&mut owner, &call).await, "RowExclusiveLock", "{function}");
-        }
-    });
+/// A migrated server of the test's own, which it may crash and whose WAL no other test writes.
+async fn own_server(name: &str) -> Server {
+    let server = Server::start(name).await;
+    migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
+    server
+}
+
+async fn connect_to(server: &Server) -> PgConnection {
+    let options = server.options().options([("search_path", "countersign")]);
+    options.connect().await.expect("a session")
 }
 
 /// The outer transaction holds the lock, and the inner one waits for it, as with Spring's
@@ -217,17 +231,119 @@ fn batches_in_opposite_orders_do_not_deadlock() {
         let mut second = connect(test_db, Login::Business).await;
 
         let release = async {
-            let mut owner = connect(test_db, Login::Owner).await;
-            let waiting = "SELECT count(*) FROM pg_stat_activity \
-                           WHERE datname = current_database() AND wait_event = 'advisory'";
-            eventually("both batches wait", async || {
-                (text(&mut owner, waiting).await == "2").then_some(())
-            })
-            .await;
+            await_waiters(test_db, 2).await;
             execute(&mut holder, "COMMIT").await;
         };
         tokio::join!(execute(&mut first, &forwards), execute(&mut second, &backwards), release);
     });
+}
+
+/// The holder has only the aggregate's lock, as a writer has between its wait and its append.
+#[test]
+fn a_freeze_does_not_wait_for_30_queued_writers_and_rejects_their_events() {
+    run(async |test_db| {
+        let mut holder = connect(test_db, Login::Owner).await;
+        let lock = "BEGIN; \
+                    SELECT lock_aggregate(aggregate_lock_id(destination, aggregate_type, NULL, 'a'), '0') \
+                      FROM outbox_route WHERE contract_id = 'shop.order.placed'";
+        execute(&mut holder, lock).await;
+
+        let mut writers = JoinSet::new();
+        for sql in [append("a"), append_many(&["a"])].into_iter().cycle().take(30) {
+            let mut writer = connect(test_db, Login::Business).await;
+            writers.spawn(async move { attempt(&mut writer, &sql).await });
+        }
+        await_waiters(test_db, 30).await;
+
+        let operator = test_db.store(Login::Operator);
+        assert_eq!(freeze(&operator, Duration::from_secs(2)).await, Ok(()));
+        execute(&mut holder, "COMMIT").await;
+
+        // Each writer has read the open route before its wait.
+        for result in writers.join_all().await {
+            assert_eq!(result.expect_err("frozen").code(), FROZEN);
+        }
+    });
+}
+
+/// The freeze waits for `first`, which waits for the aggregate of `second`, which waits behind the
+/// freeze. PostgreSQL resolves that by letting `second` pass.
+#[test]
+fn a_waiting_freeze_deadlocks_no_writers() {
+    run(async |test_db| {
+        let mut sessions = Vec::new();
+        for _ in 0..3 {
+            let mut session = connect(test_db, Login::Owner).await;
+            execute(&mut session, "SET deadlock_timeout = '10ms'").await;
+            sessions.push(session);
+        }
+        let [first, second, operator] = &mut sessions[..] else { unreachable!() };
+        execute(first, &format!("BEGIN; {}", append("a"))).await;
+
+        // The statement of `hold_appends`, without the time limit that would end the cycle too.
+        let hold = execute(operator, "ALTER SEQUENCE outbox_position OWNED BY NONE");
+        let queue_behind_it = async {
+            await_waiters(test_db, 1).await;
+            execute(second, &append("b")).await;
+        };
+        let close_the_cycle = async {
+            await_waiters(test_db, 2).await;
+            execute(first, &format!("{}; COMMIT", append("b"))).await;
+        };
+        tokio::join!(hold, queue_behind_it, close_the_cycle);
+
+        assert_eq!(text(first, "SELECT count(*) FROM outbox_event").await, "3");
+    });
+}
+
+/// One transaction can publish a contract and change its destination, which makes appends wait.
+#[test]
+fn locks_the_aggregate_of_a_contract_that_is_published_during_the_append() {
+    run(async |test_db| {
+        let mut owner = connect(test_db, Login::Owner).await;
+        let mut other = impatient(test_db, Login::Business).await;
+
+        for (contract, sql) in [("shop.single", append("a")), ("shop.batch", append_many(&["a"]))] {
+            let sql = sql.replace("shop.order.placed", contract);
+            let publish = format!(
+                "BEGIN; SELECT hold_appends(); \
+                 SELECT publish_contract('{contract}', 1, destination, aggregate_type, ordered, \
+                                         requeue_horizon, sensitivity, schema) \
+                   FROM outbox_contract WHERE (contract_id, payload_version) = ('shop.order.placed', 1)"
+            );
+            execute(&mut owner, &publish).await;
+
+            let commit = async {
+                await_waiters(test_db, 1).await;
+                execute(&mut owner, "COMMIT").await;
+            };
+            let (mut writer, ()) = tokio::join!(open_writer(test_db, &sql), commit);
+
+            let error = attempt(&mut other, &sql).await.expect_err(&sql);
+            assert_eq!(error.code(), LOCK_NOT_AVAILABLE);
+            execute(&mut writer, "COMMIT").await;
+        }
+    });
+}
+
+/// Aggregates 19 and 20 have no advisory lock. The row of 19 is older than the transaction.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prepared_transaction_keeps_its_locks_through_a_crash() {
+    let mut server = own_server("prepared-locks").await;
+    let mut writer = connect_to(&server).await;
+    execute(&mut writer, &append("19")).await;
+    execute(&mut writer, &format!("BEGIN; {}; PREPARE TRANSACTION 'p'", append_to_each(20))).await;
+    server.crash().await;
+
+    let mut writer = connect_to(&server).await;
+    execute(&mut writer, "SET lock_timeout = '50ms'").await;
+    for aggregate in ["1", "19", "20"] {
+        let error = attempt(&mut writer, &append(aggregate)).await.expect_err(aggregate);
+        assert_eq!(error.code(), LOCK_NOT_AVAILABLE);
+    }
+
+    execute(&mut writer, "COMMIT PREPARED 'p'").await;
+    execute(&mut writer, &append("20")).await;
 }
 
 #[test]
@@ -312,6 +428,37 @@ fn maintenance_deletes_the_rows_that_are_neither_locked_nor_hot() {
 /// Slow tests, which run before a release.
 mod release_tier {
     use super::*;
+
+    /// The WAL of an event with a 294-byte payload, in bytes, for each of 2,000 aggregates.
+    async fn wal_per_append(owner: &mut PgConnection, prefix: &str) -> f64 {
+        let start = text(owner, "SELECT pg_current_wal_insert_lsn()").await;
+        let appends = format!(
+            "DO $$ BEGIN FOR n IN 1..2000 LOOP \
+                 PERFORM append('shop.order.placed', '{prefix}' || n, json_build_object('a', repeat('x', 284))::text); \
+                 COMMIT; \
+             END LOOP; END $$"
+        );
+        execute(owner, &appends).await;
+
+        let mean = format!("SELECT (pg_current_wal_insert_lsn() - '{start}') / 2000");
+        text(owner, &mean).await.parse().expect("a number")
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_lock_adds_at_most_15_percent_to_the_wal_of_an_append() {
+        let server = own_server("lock-wal").await;
+        let mut owner = connect_to(&server).await;
+        execute(&mut owner, "SET synchronous_commit = off").await;
+        wal_per_append(&mut owner, "warm-").await;
+
+        let new = wal_per_append(&mut owner, "with-").await;
+        let known = wal_per_append(&mut owner, "with-").await;
+        execute(&mut owner, "SELECT set_aggregate_lock('shop.order.placed', 1, false)").await;
+        let unlocked = wal_per_append(&mut owner, "none-").await;
+
+        println!("bytes of WAL: {unlocked:.0} unlocked, {known:.0} known, {new:.0} new aggregate");
+        assert!(unlocked < known && known < new && new <= unlocked * 1.15);
+    }
 
     #[test]
     fn one_transaction_appends_for_100_000_aggregates() {

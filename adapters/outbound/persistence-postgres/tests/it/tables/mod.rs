@@ -11,6 +11,10 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 /// Each change, and the start of its report.
 const HARMFUL: &[(&str, &str)] = &[
     ("ALTER TABLE outbox_waiting_3 SET UNLOGGED", "table countersign.outbox_waiting_3 is unlogged"),
+    (
+        "ALTER TABLE outbox_aggregate_lock SET UNLOGGED",
+        "table countersign.outbox_aggregate_lock is unlogged",
+    ),
     ("ALTER TABLE inbox_lease SET UNLOGGED", "table countersign.inbox_lease is unlogged"),
     (
         "ALTER SEQUENCE outbox_position SET UNLOGGED",
@@ -211,10 +215,7 @@ impl Administrator {
             .await;
 
         // The superuser owns what it has just created, which would be reported as a change.
-        if ["CREATE TABLE", "CREATE UNLOGGED TABLE", "CREATE VIEW"]
-            .iter()
-            .any(|creation| statements.contains(creation))
-        {
+        if ["CREATE TABLE", "CREATE VIEW"].iter().any(|creation| statements.contains(creation)) {
             self.execute(PLAIN_OWNER).await;
         }
         assert_eq!(self.changes().await, [], "after {statements}");
@@ -233,19 +234,6 @@ fn names_each_harmful_change_with_the_statement_that_undoes_it() {
             assert!(first.starts_with(report), "{sql}: {changes:?}");
             administrator.undo(changes).await;
         }
-    });
-}
-
-#[test]
-fn restores_the_table_of_locks_as_unlogged() {
-    run(async |test_db| {
-        let mut administrator = Administrator::of(test_db).await;
-        administrator.execute("DROP TABLE outbox_aggregate_lock").await;
-
-        let changes = administrator.changes().await;
-        let statement = changes[0].statement.as_deref().unwrap_or_default();
-        assert!(statement.starts_with("CREATE UNLOGGED TABLE"), "{statement}");
-        administrator.undo(changes).await;
     });
 }
 

@@ -1,8 +1,9 @@
 //! One host of a URL, and the sqlx options that reach it.
 //!
-//! Where sqlx cannot honour the URL's address or TLS settings, it connects through a *tunnel*: a
-//! Unix socket in this process, from which this crate forwards the bytes to the *upstream* server.
+//! Where sqlx cannot honour the URL's address or security settings, it connects through a *tunnel*:
+//! a Unix socket in this process, whose bytes this crate forwards to the *upstream* server.
 
+use super::authentication::Requirements;
 use super::tls::{Pem, Tls};
 use super::tunnel::{Tunnel, Upstream};
 use library_input::CERTIFICATES;
@@ -15,7 +16,7 @@ use std::{fmt, io};
 /// A server or pooler, with the credentials and TLS settings for it. Displays as its address.
 pub(crate) struct Endpoint {
     pub(crate) options: PgConnectOptions,
-    /// Present if sqlx cannot dial the host or apply the TLS settings itself.
+    /// Present if sqlx cannot dial the host or apply the settings itself.
     upstream: Option<Arc<Upstream>>,
     /// The cached result of [`Self::route`].
     route: Mutex<Option<Arc<Route>>>,
@@ -29,15 +30,24 @@ pub(super) struct Route {
 
 impl Endpoint {
     /// Dials `hostaddr` if it is given, and otherwise the host of `options`.
-    pub(super) fn new(options: PgConnectOptions, hostaddr: Option<IpAddr>, tls: Tls) -> Self {
+    pub(super) fn new(
+        options: PgConnectOptions,
+        hostaddr: Option<IpAddr>,
+        tls: Tls,
+        login: Requirements,
+    ) -> Self {
         // PgBouncer rejects this startup parameter, and the server's default has been lossless
         // since PostgreSQL 12.
         let options = options.extra_float_digits(None).ssl_mode(tls.mode);
-        if options.get_socket().is_some() || options.get_host().starts_with('/') {
-            return Self { options, upstream: None, route: Mutex::default() };
+        let port = options.get_port();
+        let directory = options.get_socket().and_then(|directory| directory.to_str());
+        let host = directory.unwrap_or(options.get_host().trim_matches(['[', ']'])).to_owned();
+        if options.get_socket().is_some() || host.starts_with('/') {
+            let upstream =
+                login.restrict().then_some(Upstream { host, hostaddr, port, tls, login });
+            return Self { options, upstream: upstream.map(Arc::new), route: Mutex::default() };
         }
 
-        let host = options.get_host().trim_matches(['[', ']']).to_owned();
         let ip = hostaddr.or(host.parse().ok());
 
         // sqlx reads PGHOSTADDR into all options, where only another IP address can replace it.
@@ -53,16 +63,16 @@ impl Endpoint {
         let identity = [&tls.certificate, &tls.key];
         let needs_own_reader = identity.into_iter().flatten().any(Pem::needs_own_reader);
         let needs_tunnel = is_misdirected
+            || login.restrict()
             || (tls.is_required() && needs_own_tls)
             || (tls.is_tried() && needs_own_reader);
 
-        let port = options.get_port();
         Self {
             options: match ip {
                 Some(ip) => options.host(&ip.to_string()).hostaddr(ip),
                 None => options,
             },
-            upstream: needs_tunnel.then(|| Arc::new(Upstream { host, hostaddr, port, tls })),
+            upstream: needs_tunnel.then(|| Arc::new(Upstream { host, hostaddr, port, tls, login })),
             route: Mutex::default(),
         }
     }

@@ -4,6 +4,7 @@
 //! another is neither.
 
 use super::Endpoint;
+use super::authentication::Requirements;
 use super::endpoint::{OversizedFile, setting, with_current_certificates};
 use super::statements::{Statements, has_no_cache};
 use super::tls::Tls;
@@ -37,7 +38,7 @@ impl From<PgConnectOptions> for Hosts {
     fn from(options: PgConnectOptions) -> Self {
         let tls = Tls::from_options(&options);
         let hostaddr = setting(&options, "hostaddr").and_then(|ip| ip.parse().ok());
-        Self::new(vec![Endpoint::new(options, hostaddr, tls)])
+        Self::new(vec![Endpoint::new(options, hostaddr, tls, Requirements::default())])
     }
 }
 

@@ -5,6 +5,7 @@
 //! apply to all of them.
 
 mod application;
+mod authentication;
 mod checkout;
 mod endpoint;
 mod hosts;

@@ -6,10 +6,6 @@
 /// Parameters of libpq that are not implemented, with the consequence or the alternative.
 const UNSUPPORTED: &[(&[&str], &str)] = &[
     (
-        &["channel_binding", "require_auth"],
-        "it is not enforced; use sslmode=verify-full to authenticate the server",
-    ),
-    (
         &[
             "keepalives",
             "keepalives_idle",
@@ -35,7 +31,6 @@ const UNSUPPORTED: &[(&[&str], &str)] = &[
 
 /// Values of unimplemented parameters that ask for the behaviour that applies anyway.
 const SATISFIED: &[(&str, &str)] = &[
-    ("channel_binding", "disable"),
     ("client_encoding", "UTF8"),
     ("gssencmode", "disable"),
     ("load_balance_hosts", "disable"),
@@ -70,12 +65,14 @@ impl Parameters {
             let may_be_secret = after_secret || !is_word || value.is_empty() || value.contains('@');
             after_secret |= name.ends_with("password");
 
-            // The spellings that sqlx accepts besides libpq's.
+            // The spellings that sqlx and JDBC accept besides libpq's.
             let name = match &*name {
                 "ssl-mode" => "sslmode",
                 "ssl-root-cert" | "ssl-ca" => "sslrootcert",
                 "ssl-cert" => "sslcert",
                 "ssl-key" => "sslkey",
+                "channelBinding" => "channel_binding",
+                "requireAuth" => "require_auth",
                 name => name,
             };
             Parameter { name: name.to_owned(), value: value.into_owned(), position, may_be_secret }

@@ -3,6 +3,7 @@
 //! Invariant: no connection is less protected than the [`TlsPolicy`] demands. sqlx is given only
 //! the parameters it knows, because it logs the others with their values.
 
+use super::authentication::Requirements;
 use super::parameters::Parameters;
 use super::tls::{Pem, Tls};
 use super::{Endpoint, Hosts};
@@ -38,6 +39,7 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
         .transpose()
         .map_err(|_| UrlError::Malformed)?;
     let crl = parameters.take("sslcrl").map(PathBuf::from);
+    let requirements = take_requirements(&mut parameters)?;
     let application =
         parameters.take("application_name").or(parameters.take("fallback_application_name"));
 
@@ -69,13 +71,16 @@ pub(crate) fn parse(text: &str, policy: TlsPolicy) -> Result<Hosts, UrlError> {
         if requires_tls && !tls.is_required() && !address.is_local() {
             return Err(UrlError::Unprotected);
         }
+        if requirements.channel_binding && !address.is_local() {
+            tls.replace_channel_binding()?;
+        }
 
         if address.is_socket() && !matches!(mode, None | Some(PgSslMode::Disable)) {
             parameters.warn("sslmode", "is ignored for Unix sockets, which never use TLS");
         }
 
         report_unused_tls(&tls, &mut parameters);
-        endpoints.push(Endpoint::new(options, address.hostaddr, tls));
+        endpoints.push(Endpoint::new(options, address.hostaddr, tls, requirements.clone()));
     }
 
     Ok(hosts_of(endpoints, parameters))
@@ -180,6 +185,15 @@ fn take_ssl_mode(text: &str, parameters: &mut Parameters) -> Option<String> {
         "false" => None,
         _ => Some(mode),
     }
+}
+
+/// Takes `require_auth` and `channel_binding`, which default to libpq's environment variables.
+fn take_requirements(parameters: &mut Parameters) -> Result<Requirements, UrlError> {
+    let mut take = |name, variable| {
+        parameters.take(name).or_else(|| std::env::var(variable).ok()).unwrap_or_default()
+    };
+    let require_auth = take("require_auth", "PGREQUIREAUTH");
+    Requirements::parse(&require_auth, &take("channel_binding", "PGCHANNELBINDING"))
 }
 
 /// Combines the host list with `host`, `hostaddr` and `port`, which override it.

@@ -6,6 +6,7 @@
 //!
 //! Invariant: a `sslrootcert` file is the only source of trust. Files are read for each connection.
 
+use crate::UrlError;
 use application_core::Cause;
 use library_input::pem::{self, Block};
 use openssl::error::ErrorStack;
@@ -32,6 +33,10 @@ pub(super) const UNTRUSTED_REMEDY: &str = "check the host name, and name the ser
     If your provider has no certificate that can be verified, use sslmode=require, \
     and in a production profile also set postgres.server-certificate = \"unverified\"";
 
+const UNBOUND_REMEDY: &str = "it is verified in place of channel_binding=require (or \
+    PGCHANNELBINDING), so check the host name, and name the server's CA or its self-signed \
+    certificate with sslrootcert, or remove that parameter";
+
 /// A connection to the server, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -48,6 +53,8 @@ pub(super) struct Tls {
     pub(super) crl: Option<PathBuf>,
     pub(super) certificate: Option<Pem>,
     pub(super) key: Option<Pem>,
+    /// The advice if the server's certificate is rejected.
+    remedy: &'static str,
 }
 
 /// A source of PEM text.
@@ -78,7 +85,21 @@ impl Tls {
             crl: None,
             certificate: pem("sslcert"),
             key: pem("sslkey"),
+            remedy: UNTRUSTED_REMEDY,
         }
+    }
+
+    /// Raises the mode so that the certificate identifies the server, as channel binding would.
+    pub(super) fn replace_channel_binding(&mut self) -> Result<(), UrlError> {
+        self.remedy = UNBOUND_REMEDY;
+        self.mode = match self.mode {
+            PgSslMode::Disable => return Err(UrlError::Unbound),
+            PgSslMode::VerifyFull => PgSslMode::VerifyFull,
+            _ if self.root.is_some() => PgSslMode::VerifyCa,
+            // A public CA signs for anyone, so only the host name identifies the server.
+            _ => PgSslMode::VerifyFull,
+        };
+        Ok(())
     }
 
     /// The current PEM text of `sslcert`.
@@ -151,7 +172,8 @@ impl Tls {
         let rejected = |reason: &str| {
             let roots = if self.root.is_some() { "sslrootcert" } else { "the system CAs" };
             format!(
-                "the server's certificate failed verification against {roots}: {reason}; {UNTRUSTED_REMEDY}"
+                "the server's certificate failed verification against {roots}: {reason}; {}",
+                self.remedy
             )
         };
 

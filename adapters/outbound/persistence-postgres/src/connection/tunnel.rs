@@ -3,11 +3,13 @@
 //! sqlx 0.9 adds `sslrootcert` to a built-in set of CAs, which depends on the Cargo features of the
 //! whole program, and accepts neither a verifier nor an open stream. Checking the certificate on a
 //! separate connection would prove nothing about the next one. So sqlx connects to a Unix socket in
-//! this process, and the bytes are forwarded from there.
+//! this process, and the bytes are forwarded from there. That also lets this crate refuse a
+//! server's request for the password.
 //!
 //! Invariant: only this process can use the socket, and nothing is forwarded before the server is
 //! verified.
 
+use super::authentication::Requirements;
 use super::tls::{Stream, Tls};
 use application_core::Cause;
 use openssl::error::ErrorStack;
@@ -45,10 +47,12 @@ pub(super) struct Tunnel {
 
 /// The server that a tunnel leads to.
 pub(super) struct Upstream {
+    /// A name, an IP address or a socket directory.
     pub(super) host: String,
     pub(super) hostaddr: Option<IpAddr>,
     pub(super) port: u16,
     pub(super) tls: Tls,
+    pub(super) login: Requirements,
 }
 
 impl Tunnel {
@@ -91,16 +95,23 @@ impl Upstream {
     /// Sends the startup message and waits for a reply, because TLS 1.3 reports a rejected client
     /// certificate only then.
     async fn connect(&self, startup: &[u8]) -> Result<BufReader<Box<dyn Stream>>, Cause> {
+        let mut stream = BufReader::with_capacity(BUFFER_BYTES, self.dial().await?);
+        stream.write_all(startup).await?;
+        stream.fill_buf().await?;
+        Ok(stream)
+    }
+
+    async fn dial(&self) -> Result<Box<dyn Stream>, Cause> {
         let socket = match self.hostaddr {
+            _ if self.host.starts_with('/') => {
+                let path = format!("{}/.s.PGSQL.{}", self.host, self.port);
+                return Ok(Box::new(UnixStream::connect(path).await?));
+            }
             Some(ip) => TcpStream::connect((ip, self.port)).await?,
             None => TcpStream::connect((self.host.as_str(), self.port)).await?,
         };
         socket.set_nodelay(true)?;
-        let stream = self.tls.negotiate(socket, &self.host).await?;
-        let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
-        stream.write_all(startup).await?;
-        stream.fill_buf().await?;
-        Ok(stream)
+        self.tls.negotiate(socket, &self.host).await
     }
 }
 
@@ -153,10 +164,20 @@ async fn forward(mut client: UnixStream, upstream: Arc<Upstream>) -> io::Result<
     };
     let (mut from_client, mut to_client) = client.split();
 
+    let responses = async {
+        if upstream.login.restrict()
+            && let Err(refusal) =
+                upstream.login.forward_login(&mut from_server, &mut to_client).await?
+        {
+            return to_client.write_all(&error_response(&refusal.into())).await;
+        }
+        tokio::io::copy(&mut from_server, &mut to_client).await.map(drop)
+    };
+
     tokio::select! {
         // A server that shuts down sends the reason first.
         biased;
-        copied = tokio::io::copy(&mut from_server, &mut to_client) => copied.map(drop),
+        copied = responses => copied,
         copied = tokio::io::copy(&mut from_client, &mut to_server) => copied.map(drop),
     }
 }

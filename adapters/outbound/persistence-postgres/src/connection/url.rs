@@ -25,6 +25,21 @@ pub enum UrlError {
          remove sslmode to use \"verify-full\""
     )]
     Unprotected,
+    /// `require_auth` is not a valid list of methods.
+    #[error(
+        "require_auth (or PGREQUIREAUTH) is invalid; list methods from password, md5, gss, sspi, \
+         scram-sha-256, oauth and none, separated by commas, with ! before all of them or none"
+    )]
+    RequireAuth,
+    /// `channel_binding` has an unknown value.
+    #[error("channel_binding (or PGCHANNELBINDING) is invalid; use disable, prefer or require")]
+    ChannelBinding,
+    /// The URL requires channel binding of a remote host, and disables TLS.
+    #[error(
+        "channel_binding=require (or PGCHANNELBINDING) needs TLS, except on Unix sockets and \
+         loopback addresses, but sslmode is disable; remove one of the two"
+    )]
+    Unbound,
 }
 
 /// What a connection must ensure, whatever its URL says.
@@ -189,7 +204,7 @@ mod tests {
     #[test]
     fn warns_by_name_without_showing_secrets() {
         for (query, name) in [
-            ("sslmode=require&channel_binding=require", "channel_binding"),
+            ("sslmode=require&gssencmode=require", "gssencmode"),
             ("schema=hunter2&pgbouncer=true", "schema"),
             ("sslpassword=hunter2", "sslpassword"),
             ("password=a&hunter2=b", "number 2"),

@@ -1,5 +1,6 @@
 //! URLs, TLS and failover on real servers.
 
+mod authentication;
 mod environment;
 mod failover;
 mod full_server;

@@ -210,6 +210,49 @@ fn production_verifies_the_server_unless_the_profile_says_otherwise() {
     });
 }
 
+/// The resolver reads `127.1` as 127.0.0.1, but the store takes it for the name of another machine.
+/// No certificate has that name.
+#[test]
+fn verifies_a_remote_server_in_place_of_channel_binding() {
+    const REMEDY: Result<(), &str> = Err("in place of channel_binding=require");
+
+    with_certificates("verifies_a_remote_server_in_place_of_channel_binding", async {
+        let mut server = Server::start("binding").await;
+        restart_with_certificate(&mut server, "self-signed").await;
+
+        for (policy, host, query, expected) in [
+            (TlsPolicy::Optional, "127.1", "", REMEDY),
+            (TlsPolicy::Optional, "127.1", "sslmode=allow", REMEDY),
+            (TlsPolicy::Optional, "127.1", "sslmode=prefer", REMEDY),
+            (TlsPolicy::Optional, "127.1", "sslmode=require", REMEDY),
+            (TlsPolicy::Encrypted, "127.1", "sslmode=require", REMEDY),
+            (TlsPolicy::Optional, "127.1", "sslrootcert=private-ca.crt", REMEDY),
+            (TlsPolicy::Optional, "127.1", "sslrootcert=missing.crt", Err("cannot read")),
+            (TlsPolicy::Optional, "127.1", "sslmode=disable", Err("needs TLS")),
+            (TlsPolicy::Optional, "127.1", "sslrootcert=self-signed.crt", Ok(())),
+            (TlsPolicy::Optional, "127.1", "sslmode=require&sslrootcert=self-signed.crt", Ok(())),
+            (TlsPolicy::Optional, "127.0.0.1", "sslmode=require", Ok(())),
+            (TlsPolicy::Encrypted, "localhost", "sslmode=require", Ok(())),
+        ] {
+            let query = format!("connect_timeout=30&channel_binding=require&{query}");
+            let url = server.url(&format!("{host}:{}", server.port), &query);
+            let error = PostgresStore::try_out(&url, policy).await.err();
+            match (expected, error.map(|error| message(&*error))) {
+                (Ok(()), None) => {}
+                (Err(part), Some(error)) if error.contains(part) => {}
+                (_, error) => panic!("{policy:?}, {host}, {query}: {error:?}"),
+            }
+        }
+
+        // A public CA signs for anyone, so its certificate must also have the host's name.
+        restart_with_certificate(&mut server, "public").await;
+        let query = "connect_timeout=30&channel_binding=require&sslmode=verify-ca";
+        let url = server.url(&format!("127.1:{}", server.port), query);
+        let error = PostgresStore::try_out(&url, TlsPolicy::Optional).await.expect_err(query);
+        assert!(message(&*error).contains("hostname mismatch"), "{error}");
+    });
+}
+
 #[test]
 fn matches_the_same_names_as_psql() {
     const HOSTS: &str = "db db. db.test DB.Test. a.db.test a.db.test. ab.db.test a.b.db.test psc.test. a.psc.test \

@@ -2,6 +2,7 @@
 
 use domain_core::diagnosis::Step;
 use domain_core::failure::{Failure, FailureClass};
+use domain_core::severity::code;
 use domain_core::topic::{LogTopic, StreamSubject};
 
 pub(crate) const QUOTA_ADVICE: &str = "Delivery continues at the rate the quota allows. Raise the principal's quota or set `kafka.compression`.";
@@ -49,6 +50,10 @@ impl BrokerKind {
         let is_diagnosed = Step::named_in(&failure.reason).is_some();
         match failure.class {
             _ if failure.is_throttled() => QUOTA_ADVICE,
+            _ if failure.code() == code::REGISTRY_RULE => {
+                "Disable the rule, and delivery resumes within a minute. If the events may be sent \
+                 without it, list it in `registry.ignored-rules` and restart the relays."
+            }
             // The reason already names the failed connection step and its remedy, so the advice
             // neither repeats that nor promises that delivery resumes by itself.
             FailureClass::AuthenticationFailed | FailureClass::TlsFailed if is_diagnosed => {

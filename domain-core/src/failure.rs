@@ -11,6 +11,8 @@ use std::time::Duration;
 pub const THROTTLED: &str = code::THROTTLED;
 /// The start of such a failure's reason.
 const QUOTA_REASON: &str = "a broker quota delays requests";
+/// The start of the reason of a failure with the code `REGISTRY_RULE`, which is no class either.
+const RULE_REASON: &str = "the relay cannot run a registry rule that changes records";
 
 /// Declares an enum with conversions to and from the stable names that are stored and displayed.
 macro_rules! named {
@@ -160,8 +162,21 @@ impl Failure {
         self.class == FailureClass::BrokerUnavailable && self.reason.starts_with(QUOTA_REASON)
     }
 
-    /// The code for logs, metrics and runbooks: [`THROTTLED`], or else the class.
+    /// A destination's schema registry subject has rules that its records would bypass.
+    #[doc(hidden)]
+    pub fn registry_rule(subject: &str, rules: &str) -> Self {
+        let reason = format!("{RULE_REASON}, and subject {subject} has {rules}");
+        Self::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason)
+    }
+
+    /// The code for logs, metrics and runbooks: [`THROTTLED`], `REGISTRY_RULE`, or else the class.
     pub fn code(&self) -> &'static str {
-        if self.is_throttled() { THROTTLED } else { self.class.as_str() }
+        match self.class {
+            _ if self.is_throttled() => THROTTLED,
+            FailureClass::DestinationChanged if self.reason.starts_with(RULE_REASON) => {
+                code::REGISTRY_RULE
+            }
+            class => class.as_str(),
+        }
     }
 }

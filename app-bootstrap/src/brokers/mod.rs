@@ -6,4 +6,5 @@ pub(crate) mod jetstream;
 pub(crate) mod journal;
 pub(crate) mod kafka;
 pub(crate) mod log;
+pub(crate) mod registry_rules;
 pub(crate) mod verification;

@@ -1,6 +1,6 @@
 //! The schema registry's part in `contracts add`, `contracts publish` and `preflight`. Publishing
 //! *pins* a contract version: it stores the version's schema id in the database, so that the relay
-//! needs no registry. The rules are in `application_core::catalog::registry`.
+//! sends without the registry. The rules are in `application_core::catalog::registry`.
 //!
 //! Invariant: the registry is called before the publishing transaction, and only `--register` looks
 //! a pinned version up.
@@ -51,7 +51,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
             let latest = client(profile)?.latest(subject).await;
             let (schema, rules) = latest.with_context(|| format!("subject {subject}"))?;
             // The relay does not run the registry's data rules, such as field encryption.
-            rules.for_writing().require_none(subject)?;
+            rules.require_none(subject)?;
             schema
         }
         _ if !add.avro.is_empty() => {

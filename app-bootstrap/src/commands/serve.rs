@@ -7,7 +7,7 @@
 use crate::brokers::jetstream::{self, JetStreamBroker};
 use crate::brokers::kafka::{self, KafkaBroker, KafkaConsumers};
 use crate::brokers::log::{LogBroker, LogConsumers};
-use crate::brokers::{copies, verification};
+use crate::brokers::{copies, registry_rules, verification};
 use crate::config::{self, Nats, Profile};
 use crate::release::cards::Tuple;
 use crate::runtime::database::Stores;
@@ -123,7 +123,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
 
     // The relay waits until the consumer groups show that this database is not a copy of one that
     // is in service.
-    relay.start = Some(copies::spawn(&mut runtime, live, &stores));
+    relay.start.push(copies::spawn(&mut runtime, live, &stores));
     exposure::spawn(&mut runtime, profile, &stores);
 
     // The health probe triggers a reload when it finds a destination that was added to the profile
@@ -136,6 +136,8 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
         .iter()
         .map(|destination| (destination.id.clone(), destination.topic.clone()));
     let producer = traces.sending(broker.clone().producer(), topics.collect());
+    let store = stores.relay.clone();
+    let producer = registry_rules::guard(&mut runtime, live, store, producer, &mut relay);
     let contracts = Arc::new(PublishedContracts::from_catalog(stores.relay.clone()));
     tracing::info!(worker = runtime.worker, "relay started");
     runtime.spawn_relay(stores.relay.clone(), producer, contracts, relay);

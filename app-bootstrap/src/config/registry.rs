@@ -20,6 +20,7 @@ pub(crate) struct RegistrySettings {
     key: Option<Secret>,
     basic_auth: Option<Secret>,
     bearer_token: Option<Secret>,
+    ignored_rules: Vec<String>,
 }
 
 impl RegistrySettings {
@@ -32,6 +33,7 @@ impl RegistrySettings {
             key: secret(keys::REGISTRY_KEY),
             basic_auth: secret(keys::REGISTRY_BASIC_AUTH),
             bearer_token: secret(keys::REGISTRY_BEARER_TOKEN),
+            ignored_rules: values.list(keys::REGISTRY_IGNORED_RULES).to_vec(),
         })
     }
 }
@@ -76,6 +78,13 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     let is_plain = |url: &str| url.starts_with("http://");
     if values.is_written(certificate) && values.find(url_key).is_some_and(is_plain) {
         validation.reject(certificate, "needs an https URL in registry.url");
+    }
+
+    if values.list(keys::REGISTRY_IGNORED_RULES).iter().any(|rule| !rule.contains('/')) {
+        validation.reject(
+            keys::REGISTRY_IGNORED_RULES,
+            "each entry must be SUBJECT/RULE, such as \"orders-value/encryptPII\"",
+        );
     }
 
     for name in values.subscriptions() {
@@ -126,6 +135,6 @@ impl RegistrySettings {
                 login.map_err(|error| format!("{}: {error}", keys::REGISTRY_BEARER_TOKEN))
             });
         }
-        Ok(registry)
+        Ok(registry.ignoring_rules(self.ignored_rules))
     }
 }

@@ -51,8 +51,8 @@ pub(crate) struct RelayOptions {
     pub(crate) polling: Polling,
     /// Replaces the health monitor and the metrics as the relay's observer.
     pub(crate) observer: Option<Arc<dyn RelayObserver>>,
-    /// The relay starts only when this receives its value.
-    pub(crate) start: Option<oneshot::Receiver<()>>,
+    /// The relay starts only when each of these has received its value.
+    pub(crate) start: Vec<oneshot::Receiver<()>>,
 }
 
 impl RelayOptions {
@@ -70,7 +70,7 @@ impl RelayOptions {
             },
             polling: profile.relay.polling,
             observer: None,
-            start: None,
+            start: Vec::new(),
         }
     }
 }
@@ -128,7 +128,7 @@ impl Runtime {
 
         self.supervisor.spawn_worker("relay", async move {
             let mut stopped = std::pin::pin!(stopped);
-            if let Some(start) = start {
+            for start in start {
                 tokio::select! {
                     Ok(()) = start => {}
                     () = &mut stopped => return Ok(()),

@@ -1,6 +1,6 @@
 //! The rules for a schema registry: which subject a contract version has, and when it may be
 //! *pinned*. To pin a version is to store the registry's schema id in the database, so that the
-//! relay never calls the registry.
+//! relay can send while the registry is unavailable.
 //!
 //! Invariant: a pin never changes, and no schema with registry rules is pinned.
 
@@ -34,6 +34,10 @@ pub trait SchemaRegistry: Send + Sync {
         &self,
         pin: &SchemaPin,
     ) -> Result<Option<(RegistrySchema, Rules)>, Self::Error>;
+
+    /// The rules of a subject's latest version; none if it has no version. Adding a rule creates a
+    /// version, whose rules the subject's other producers run.
+    async fn latest_rules(&self, subject: &str) -> Result<Rules, Self::Error>;
 }
 
 /// A schema's active rules, which the relay does not run.
@@ -94,7 +98,8 @@ pub struct SharedSubject {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "subject {subject} has {rules}, which the relay cannot run; \
-     use a subject without rules, or serialize the value in the application"
+     use a subject without rules, or serialize the value in the application. \
+     If the events may be sent without a rule, add \"{subject}/RULE\" to registry.ignored-rules"
 )]
 pub struct UnsupportedRules {
     subject: String,
@@ -108,7 +113,7 @@ pub enum PinError<E> {
     LookUp(E),
     /// The registry failed to check its existing pin.
     Check(E),
-    /// Its schema has rules.
+    /// Its schema has rules, or its subject's latest version has one that changes records.
     Rules(UnsupportedRules),
     /// Its pinned id no longer names its schema, which the registry has under another.
     Conflict {
@@ -183,7 +188,10 @@ pub async fn schema_id<R: SchemaRegistry>(
         registry.look_up(subject, schema, register).await.map_err(PinError::LookUp)?;
     let Some(pin) = pin else {
         rules.require_none(subject).map_err(PinError::Rules)?;
-        return Ok(found);
+        let latest = registry.latest_rules(subject).await.map_err(PinError::LookUp)?;
+        return latest.transforming.map_or(Ok(found), |rules| {
+            Err(PinError::Rules(UnsupportedRules { subject: subject.to_owned(), rules }))
+        });
     };
 
     // One schema can have several ids.
@@ -248,6 +256,7 @@ mod tests {
         let rules = Rules { all: rules.map(str::to_owned), transforming: None };
         let mut registry = MockSchemaRegistry::new();
         registry.expect_look_up().returning(move |_, _, _| Ok((REGISTRY_ID, rules.clone())));
+        registry.expect_latest_rules().returning(|_| Ok(Rules::default()));
         registry
     }
 

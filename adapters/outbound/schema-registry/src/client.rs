@@ -7,6 +7,7 @@
 use crate::codec::{MAX_SCHEMA_BYTES, admit};
 use crate::rules::RuleSet;
 use application_core::Cause;
+use application_core::catalog::registry::Rules;
 use application_core::inbox::consume::chain;
 use application_core::wire::{Reference, RegistrySchema, SchemaId, SchemaType};
 use base64::Engine as _;
@@ -38,6 +39,8 @@ pub struct Registry {
     base: String,
     ca: Option<String>,
     login: Option<Arc<dyn Fn() -> Result<RegistryLogin, String> + Send + Sync>>,
+    /// Each is `SUBJECT/RULE`.
+    ignored_rules: Vec<String>,
 }
 
 /// The credentials of a request.
@@ -109,6 +112,7 @@ impl Registry {
             base: url.trim_end_matches('/').to_owned(),
             ca: ca.map(str::to_owned),
             login: None,
+            ignored_rules: Vec::new(),
         })
     }
 
@@ -137,6 +141,18 @@ impl Registry {
     ) -> Self {
         self.login = Some(Arc::new(login));
         self
+    }
+
+    /// Lets records be written without these rules, each of which is `SUBJECT/RULE`.
+    #[must_use]
+    pub fn ignoring_rules(mut self, rules: Vec<String>) -> Self {
+        self.ignored_rules = rules;
+        self
+    }
+
+    /// The rules of a subject's schema that a writer must not bypass.
+    pub(crate) fn for_writing(&self, subject: &str, rules: &RuleSet) -> Rules {
+        rules.for_writing(|name| self.ignored_rules.contains(&format!("{subject}/{name}")))
     }
 
     /// The id and rules of a schema under a subject.
@@ -208,11 +224,15 @@ impl Registry {
 
     /// The latest version of a subject, with its references and rules.
     #[doc(hidden)]
-    pub async fn latest(&self, subject: &str) -> Result<(RegistrySchema, RuleSet), RegistryError> {
-        let path = format!("{}/versions/latest", subject_path(subject));
-        let (mut schema, rules) = self.fetch(&path).await?;
+    pub async fn latest(&self, subject: &str) -> Result<(RegistrySchema, Rules), RegistryError> {
+        let (mut schema, rules) = self.fetch(&latest_path(subject)).await?;
         schema.subject = Some(subject.to_owned());
-        Ok((schema, rules))
+        Ok((schema, self.for_writing(subject, &rules)))
+    }
+
+    /// The rules of a subject's latest version. Unlike [`Self::latest`], this is one request.
+    pub(crate) async fn latest_rule_set(&self, subject: &str) -> Result<RuleSet, RegistryError> {
+        Ok(self.call(&latest_path(subject), None).await?.rule_set.unwrap_or_default())
     }
 
     /// The schema that an id names, with its references and rules. A number is unique only within a
@@ -423,6 +443,10 @@ pub(crate) async fn despite_lag<T, F: Future<Output = Result<T, RegistryError>>>
 
 fn subject_path(subject: &str) -> String {
     format!("/subjects/{}", utf8_percent_encode(subject, ESCAPED))
+}
+
+fn latest_path(subject: &str) -> String {
+    format!("{}/versions/latest", subject_path(subject))
 }
 
 /// A reference's subject belongs to its parent's context, as in `:.payments:orders-value`, unless

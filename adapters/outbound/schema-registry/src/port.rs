@@ -18,7 +18,7 @@ impl SchemaRegistry for Registry {
         register: bool,
     ) -> Result<(u32, Rules), RegistryError> {
         let (id, rules) = self.id_and_rules(subject, schema, register).await?;
-        Ok((id, rules.for_writing()))
+        Ok((id, self.for_writing(subject, &rules)))
     }
 
     async fn find_id(
@@ -35,8 +35,15 @@ impl SchemaRegistry for Registry {
         &self,
         pin: &SchemaPin,
     ) -> Result<Option<(RegistrySchema, Rules)>, RegistryError> {
-        let found = self.by_id(SchemaId::Number(pin.id), pin.schema.subject.as_deref());
-        Ok(none_if_not_found(found.await)?.map(|(schema, rules)| (schema, rules.for_writing())))
+        let subject = pin.schema.subject.as_deref();
+        let found = none_if_not_found(self.by_id(SchemaId::Number(pin.id), subject).await)?;
+        let subject = subject.unwrap_or_default();
+        Ok(found.map(|(schema, rules)| (schema, self.for_writing(subject, &rules))))
+    }
+
+    async fn latest_rules(&self, subject: &str) -> Result<Rules, RegistryError> {
+        let rules = none_if_not_found(self.latest_rule_set(subject).await)?;
+        Ok(self.for_writing(subject, &rules.unwrap_or_default()))
     }
 }
 

@@ -26,12 +26,17 @@ struct Rule {
 
 impl RuleSet {
     /// Names the rules that records written by Countersign would bypass: all of them, and those
-    /// that change data on a write. A `CONDITION` only checks data.
-    pub fn for_writing(&self) -> Rules {
+    /// that change data on a write. A `CONDITION` only checks data. It leaves out the rules whose
+    /// name `is_ignored` accepts.
+    pub(crate) fn for_writing(&self, is_ignored: impl Fn(&str) -> bool) -> Rules {
+        let counts = |rule: &Rule| !rule.name.as_deref().is_some_and(&is_ignored);
         let transforms = |rule: &Rule| {
             rule.kind.as_deref() != Some("CONDITION") && rule.mode.as_deref() != Some("READ")
         };
-        Rules { all: self.describe(|_| true), transforming: self.describe(transforms) }
+        Rules {
+            all: self.describe(counts),
+            transforming: self.describe(|rule| counts(rule) && transforms(rule)),
+        }
     }
 
     /// Names the rules without which a reader gets other values than Confluent's deserializers.

@@ -129,7 +129,7 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
     let observer = Arc::new(IdleObserver::default());
     let options = RelayOptions {
         observer: Some(observer.clone()),
-        start: None,
+        start: Vec::new(),
         polling: Polling::Fixed,
         settings: Settings {
             limits: Limits {

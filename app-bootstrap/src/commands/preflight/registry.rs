@@ -1,11 +1,12 @@
 //! Checks that each *pinned* schema id, which `contracts publish` stored for a contract version,
-//! still names its schema in the registry. The relay sends the stored id without calling the
-//! registry, so an outage only warns.
+//! still names its schema in the registry, and that no rule there changes records. The relay sends
+//! the stored id also while the registry is unavailable, so an outage only warns.
 
 use super::Findings;
+use crate::brokers::registry_rules::subjects_sent_with;
 use crate::commands::registry::registrations;
 use crate::config::Profile;
-use application_core::catalog::registry::{Rules, pinned_rules};
+use application_core::catalog::registry::{Rules, SchemaRegistry as _, pinned_rules};
 use application_core::wire::SchemaId;
 use contracts::Contract;
 use outbound_persistence_postgres::PostgresStore;
@@ -85,6 +86,30 @@ async fn run(
                 ),
             ),
             Some(_) => {}
+        }
+    }
+
+    // A rule that is added later comes as a new version of the subject, which the relay watches.
+    for subject in subjects_sent_with(profile, store).await?.into_keys() {
+        let rules = registry.latest_rules(&subject).await?;
+        let Some(names) = rules.transforming.as_ref().or(rules.all.as_ref()) else {
+            continue;
+        };
+
+        let fact = format!(
+            "the latest version of subject {subject} has {names}, which the relay does not run"
+        );
+        if rules.transforming.is_none() {
+            findings.warn(CHECK, format!("{fact}, so its events are sent unchecked"));
+        } else if pins.iter().any(|pin| pin.schema.subject.as_ref() == Some(&subject)) {
+            problems.push(format!(
+                "{fact}, so it stalls the destination; disable the rule, or add \
+                 \"{subject}/RULE\" to registry.ignored-rules if events may be sent without it"
+            ));
+        } else {
+            // The profile no longer uses the subject, and a failure would prevent its publication.
+            let remedy = "retire the subject's contract versions, or publish another format";
+            findings.warn(CHECK, format!("{fact}, so it stalls the destination; {remedy}"));
         }
     }
 

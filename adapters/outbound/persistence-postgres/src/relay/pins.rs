@@ -40,6 +40,17 @@ impl PostgresStore {
         .await
     }
 
+    /// Each destination with each registry subject that it can still send events under.
+    #[doc(hidden)]
+    pub async fn subjects_in_use(&self) -> Result<Vec<(String, String)>, StoreError> {
+        self.run(async |tx| {
+            let read = sqlx::query(include_str!("subjects_in_use.sql"));
+            let rows = tx.fetch_and_commit(read).await?.0;
+            rows.iter().map(|row| Ok(<(String, String)>::from_row(row)?)).collect()
+        })
+        .await
+    }
+
     /// Which destinations this process can serve. Level 1 covers custom headers, and the highest
     /// level also the schema registry formats, which need encoders.
     pub(super) fn capability_level(&self) -> i32 {

@@ -40,7 +40,7 @@ fn preflight(app: &TestApp) -> String {
 }
 
 /// A rule set with a disabled rule, and the rule `conceal` of this kind.
-fn rules(kind: &str) -> Value {
+pub(super) fn rules(kind: &str) -> Value {
     json!({"domainRules": [
         {"name": "off", "kind": "TRANSFORM", "mode": "WRITEREAD", "type": "ENCRYPT", "disabled": true},
         {"name": "conceal", "kind": kind, "mode": "WRITEREAD", "type": "ENCRYPT"},

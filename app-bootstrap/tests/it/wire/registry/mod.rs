@@ -9,6 +9,7 @@ mod keys;
 pub(crate) mod mutual_tls;
 mod publishing;
 mod release_tier;
+mod rules;
 mod types;
 
 use crate::app::{LIMIT, TestApp, consumer};

@@ -1,4 +1,5 @@
--- Lets a worker's handler postpone or reject its event, and keeps a stored record's time. No table is rewritten.
+-- Lets a worker's handler postpone or reject its event, and keeps a stored record's time and an inbox's retention.
+-- No table is rewritten.
 SET LOCAL search_path = countersign, pg_temp;
 
 -- `postponed_for` and `is_final` qualify the failure in `inbox_request`, which 0.2.0's `serve` reads without them.
@@ -16,6 +17,9 @@ ALTER TABLE inbox_hold
     ADD postponed_until    timestamptz,
     -- The first postponement plus the whole retry schedule. One that ends later is reported.
     ADD postponement_limit timestamptz;
+
+-- The inbox's setting when it stored the receipt. A receipts-only schema already has the column.
+ALTER TABLE inbox_receipt ADD IF NOT EXISTS retention interval NOT NULL DEFAULT '60 days';
 
 -- How many events a subscription has dead-lettered in each minute because their handlers rejected them.
 CREATE TABLE inbox_rejection (

@@ -10,23 +10,25 @@
 -- Terms:
 -- - A receipt (`inbox_receipt`) records that a consumer has applied an event id, with a hash of the event's content.
 --   Ids are unique for each consumer and tenant. An event without a tenant has an empty `tenant_scope`.
+-- - A consumer's retention is the one on its newest receipt. A shared row would make its handlers wait for each other.
 -- - A consumer's horizon (`inbox_receipt_horizon`) is the time before which its receipts have been deleted.
 -- - A subscription is a consumer that Countersign itself runs. It has rows in `inbox_subscription`.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Deletes up to `most` of a consumer's receipts that are older than `retention`, advances its horizon past them, and
--- returns how many. It never waits: while another transaction purges, it deletes nothing.
-CREATE OR REPLACE FUNCTION purge_receipts(consumer text, retention interval DEFAULT '60 days', most integer DEFAULT 10000)
+-- Deletes up to `most` of a consumer's receipts that are older than both its own retention and `retention`, advances
+-- its horizon past them, and returns how many. It never waits: while another transaction purges, it deletes nothing.
+CREATE OR REPLACE FUNCTION purge_receipts(consumer text, retention interval DEFAULT NULL, most integer DEFAULT 10000)
     RETURNS bigint LANGUAGE plpgsql SET search_path FROM CURRENT
 AS $$
 DECLARE
-    cutoff timestamptz := clock_timestamp() - retention;
+    kept   interval := (SELECT r.retention FROM inbox_receipt r WHERE consumer_id = consumer ORDER BY received_at DESC LIMIT 1);
+    cutoff timestamptz := least(clock_timestamp() - kept, clock_timestamp() - retention);
     purged bigint;
     newest timestamptz;
 BEGIN
-    IF retention < '31 days' THEN
-        RAISE WARNING 'purging receipts after % can let an event be applied twice', retention
-            USING HINT = 'An event can be sent again for 30 days. Pass the retention of the inbox, which is at least 31 days.';
+    IF retention < kept THEN
+        RAISE WARNING 'receipts are kept for the inbox''s retention of %, and not for %', kept, retention
+            USING HINT = 'Omit the argument. To keep them for less time, lower the retention in the application.';
     END IF;
     IF NOT pg_try_advisory_xact_lock('inbox_receipt'::regclass::oid::int, hashtext(consumer)) THEN
         RETURN 0;
@@ -81,7 +83,7 @@ BEGIN
     END IF;
     -- It repeats only if the receipt is purged between the two statements.
     LOOP
-        INSERT INTO inbox_receipt VALUES (consumer, scope, event_id, digest, stamp) ON CONFLICT DO NOTHING;
+        INSERT INTO inbox_receipt VALUES (consumer, scope, event_id, digest, stamp, retention) ON CONFLICT DO NOTHING;
         EXIT WHEN FOUND;
         SELECT r.content_sha256 INTO known FROM inbox_receipt r
          WHERE r.consumer_id = consumer AND r.tenant_scope = scope AND r.event_id = event_id;
@@ -99,7 +101,7 @@ BEGIN
     -- About one event in 64 purges, so receipts go faster than they come. At a stricter isolation level, concurrent
     -- purges could fail the caller's transaction.
     IF random() < 1 / 64.0 AND current_setting('transaction_isolation') = 'read committed' THEN
-        PERFORM purge_receipts(consumer, retention, 256);
+        PERFORM purge_receipts(consumer, most => 256);
     END IF;
     RETURN true;
 END $$;

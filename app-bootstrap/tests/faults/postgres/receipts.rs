@@ -117,19 +117,28 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     assert_eq!(value(&app.url, owners).await, "billing");
 }
 
-/// An event can be sent again for up to 30 days, so a receipt that is purged sooner could let a
-/// duplicate through.
+/// The schema starts as release 0.2.0 left it, without the receipts' retention.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_purge_warns_of_a_retention_below_31_days() {
+async fn an_upgraded_schema_keeps_receipts_for_their_retention_and_warns_of_a_shorter_one() {
     let app = TestApp::new().await;
     app.run(&INSTALL_RECEIPTS);
-    for (days, warns) in [(30, true), (31, false)] {
+    let earlier = "ALTER TABLE countersign.inbox_receipt DROP retention;
+                   UPDATE countersign.migration SET checksum = 'receipts 3';
+                   INSERT INTO countersign.inbox_receipt VALUES ('billing', '', 'e-1', sha256('body'), now() - interval '75 days')";
+    execute(&app.url, earlier).await;
+    app.run(&INSTALL_RECEIPTS);
+
+    let newer =
+        "BEGIN; SELECT countersign.receive('billing', 'e-2', '', retention => '90 days'); COMMIT";
+    execute(&app.url, newer).await;
+    for (days, warns) in [(60, true), (90, false)] {
         let purge = format!("SELECT countersign.purge_receipts('billing', '{days} days')");
         let output =
             std::process::Command::new("psql").args([&app.url, "-Xc", &purge]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert_eq!(output.stderr.starts_with(b"WARNING"), warns, "{days}");
     }
+    assert_eq!(receive(&app.url).await, "false");
 }
 
 /// `prepare_test_database` empties a database for an application's tests. It refuses one that is in

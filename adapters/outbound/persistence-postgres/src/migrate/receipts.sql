@@ -1,6 +1,11 @@
 -- The last part of the PL/pgSQL block that `migrate --only receipts` runs (see receipts.rs). That installs no outbox,
 -- but only the tables and functions with which an application deduplicates the events that it receives.
 
+-- As in migration 80. Even with IF NOT EXISTS, every run would wait for the handlers' transactions.
+IF NOT EXISTS (SELECT FROM pg_attribute WHERE (attrelid, attname) = ('inbox_receipt'::regclass, 'retention')) THEN
+    ALTER TABLE inbox_receipt ADD retention interval NOT NULL DEFAULT '60 days';
+END IF;
+
 -- The client libraries' test helpers call this as the schema's owner. Without an outbox, there is nothing to publish.
 CREATE OR REPLACE FUNCTION prepare_test_database(files json) RETURNS integer LANGUAGE sql SET search_path FROM CURRENT
 AS $$

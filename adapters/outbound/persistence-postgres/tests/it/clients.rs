@@ -6,6 +6,7 @@
 //! so old that its receipt may have been purged. 25P01 rejects a *lone receipt*: one that would
 //! commit without the handler's work, as in autocommit mode.
 
+use crate::scheduling::text;
 use crate::test_db::{Login, TestDatabase, run};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
@@ -274,5 +275,37 @@ fn old_receipts_are_purged_and_their_events_are_not_applied_again() {
         assert_eq!(receive(&mut session, again).await, Err("CS021".into()));
         let late = "'billing', 'late', 'a', written_at => now() - interval '59 days'";
         assert_eq!(receive(&mut session, late).await, Ok(true));
+    });
+}
+
+#[test]
+fn a_purge_keeps_receipts_for_the_retention_of_the_consumers_newest_one() {
+    run(async |test_db: &TestDatabase| {
+        let (mut session, mut owner) =
+            (test_db.session(Login::Consumer).await, test_db.session(Login::Owner).await);
+        let old = "INSERT INTO countersign.inbox_receipt
+                   SELECT consumer, '', 'old-' || days, sha256('a'), now() - days * interval '1 day'
+                     FROM unnest('{30,45,75,100}'::int[]) AS days, unnest('{billing,mail}'::text[]) AS consumer";
+        // At this level, `receive` itself never purges.
+        let strict = "SET default_transaction_isolation = 'repeatable read'";
+        session.execute(strict).await.expect("set");
+        owner.execute(old).await.expect("inserted");
+
+        for (retention, arguments, purged) in [
+            (90, "'billing', '120 days'", "0"),
+            (90, "'billing'", "1"),
+            (90, "'billing', '60 days'", "0"),
+            // A shorter retention applies from the next receipt on, also to the earlier ones.
+            (31, "'billing'", "2"),
+            (31, "'billing', '0 days'", "0"),
+            // Receipts of earlier releases have the default.
+            (31, "'mail', '31 days'", "2"),
+        ] {
+            let event =
+                format!("'billing', gen_random_uuid()::text, 'a', retention => '{retention} days'");
+            assert_eq!(receive(&mut session, &event).await, Ok(true));
+            let purge = format!("SELECT countersign.purge_receipts({arguments})");
+            assert_eq!(text(&mut session, &purge).await, purged, "{retention}: {arguments}");
+        }
     });
 }

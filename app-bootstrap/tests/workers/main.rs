@@ -68,6 +68,7 @@ macro_rules! library_rows {
             sizing::claims_no_more_than_blocking_handlers_can_finish,
             outside::keeps_a_claim_while_transactions_have_the_whole_pool,
             outside::runs_again_after_a_kill,
+            outside::claims_no_more_outside_handlers_than_a_blocked_process_can_finish,
             stopping::gives_a_transactions_claim_back_at_the_limit,
             stopping::gives_an_outside_claim_back_once_its_handler_has_ended,
             stopping::cancels_a_handler_at_its_deadline,

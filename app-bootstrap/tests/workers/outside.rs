@@ -62,3 +62,16 @@ pub(crate) async fn runs_again_after_a_kill(program: &Program) {
     await_row_count(&shop.app, "inbox_consumption", 2).await;
     assert_eq!(survivor.attempts_of("mail-1"), ["2", "1"]);
 }
+
+/// Each handler waits briefly, during which the worker could claim the others. On one event loop,
+/// they then take longer than the default `timeout`.
+pub(crate) async fn claims_no_more_outside_handlers_than_a_blocked_process_can_finish(
+    program: &Program,
+) {
+    let shop = Shop::open("retry-schedule = ['1h']").await;
+    let worker = program.start(shop.url(), &OUTSIDE);
+
+    shop.append("mail", 8, json!({"sleep": 0.04, "block": 3})).await;
+    await_row_count(&shop.app, "inbox_consumption", 8).await;
+    assert_eq!(worker.count("started mail"), 8);
+}

@@ -3,7 +3,8 @@
 A claim's time limit also runs while it waits for a connection or for a blocked event loop, and a worker knows neither
 its pool's size nor its handlers. So it holds only as many requests as it has had connections at one time: its window.
 It claims one beyond that only when no request is waiting, because that one can take the claim's own connection.
-A request whose handler runs outside a transaction takes a slot, but no place in the window.
+A request whose handler runs outside a transaction takes a slot, but no place in the window. Such handlers may
+still block an event loop, so their number grows over a moment: the worker pauses after each, ever more briefly.
 """
 
 import time
@@ -45,6 +46,7 @@ class Pace:
         self._window = 1
         self._is_cautious = True
         self._reset_at = self._started_at = time.monotonic()
+        self._outside_starts, self._paused_until = 0, self._reset_at + _SETTLING_SECONDS
 
     def tick(self) -> None:
         """Call it ten times a second or more. A longer gap shows that the process was blocked."""
@@ -58,7 +60,7 @@ class Pace:
     def room(self) -> int:
         """The number of requests to claim now."""
         slots = self._concurrency - len(self._held) - len(self.outside)
-        if slots <= 0:
+        if slots <= 0 or (self.outside and time.monotonic() < self._paused_until):
             return 0
         if len(self._held) < self._window:
             return min(self._window - len(self._held), slots)
@@ -70,8 +72,10 @@ class Pace:
     def borrow(self, job: object, connection: object) -> None:
         """Two jobs with the same connection count once, because the earlier one has given it back."""
         self._connections[job] = id(connection)
-        if self._window < self._concurrency:
-            self._window = max(self._window, min(len(set(self._connections.copy().values())), self._concurrency))
+        # The calls that renew claims and record outcomes must not undo a reset.
+        most = min(len(self._held) + self._outside_starts + 1, self._concurrency)
+        if self._window < most:
+            self._window = max(self._window, min(len(set(self._connections.copy().values())), most))
 
     def give_back(self, job: object) -> None:
         self._connections.pop(job, None)
@@ -89,6 +93,8 @@ class Pace:
         self._waiting.discard(token)
         del self._held[token]
         self.outside.add(token)
+        self._outside_starts += 1
+        self._paused_until = time.monotonic() + _SETTLING_SECONDS / self._outside_starts
 
     def free(self, token: str) -> None:
         self.active_at = time.monotonic()

@@ -18,7 +18,7 @@ const [SHORTEST_WAIT_MILLIS, LONGEST_WAIT_MILLIS] = [1000, 10_000];
 const DEADLINE_MARGIN_MILLIS = 100;
 /** The time that a cancelled handler outside a transaction has to end. */
 const GRACE_MILLIS = 2000;
-const COMPLETION_RETRY_MILLIS = 250;
+const RECORDING_RETRY_MILLIS = 250;
 /** `setTimeout` fires at once for a longer delay. */
 const LONGEST_TIMER_MILLIS = 2 ** 31 - 1;
 
@@ -104,6 +104,21 @@ export class Request {
     this.#abort.abort(reason);
   }
 
+  /** Evaluates an expression of the token and `values`. Outside a transaction it retries, so that a short outage does not run the handler again. */
+  async record(database: WorkerDatabase, expression: string, ...values: unknown[]): Promise<void> {
+    for (;;) {
+      try {
+        await database.evaluate(expression, [this.token, ...values]);
+        return;
+      } catch (error) {
+        if (!this.isOutside || performance.now() > this.#deadline || database.isClosed || sqlstate(error) === WITHDRAWN) {
+          throw error;
+        }
+      }
+      await sleep(RECORDING_RETRY_MILLIS);
+    }
+  }
+
   async #needsNoTransaction(database: WorkerDatabase): Promise<boolean> {
     const content = this.#content ?? this.#keep(await Promise.race([this.#abandoned.promise, database.evaluate(READ, [this.token])]));
     this.event = attempt(() => parseContent(content, this.applier)); // a failure repeats in the transaction, where it counts
@@ -127,23 +142,11 @@ export class Request {
   async #runOutside(database: WorkerDatabase): Promise<void> {
     this.#start();
     this.isOutside = true;
-    this.pace.forget(this);
+    this.pace.startOutside(this);
 
     await Promise.race([this.#abandoned.promise, this.applier.apply(undefined, this.event!, this.#abort.signal)]);
     this.hasReturned = true;
-
-    // A short outage must not run the handler again.
-    for (;;) {
-      try {
-        await database.evaluate(COMPLETE, [this.token]);
-        return;
-      } catch (error) {
-        if (this.isOverdue || sqlstate(error) === WITHDRAWN) {
-          throw error;
-        }
-      }
-      await sleep(COMPLETION_RETRY_MILLIS);
-    }
+    await this.record(database, COMPLETE);
   }
 
   #start(): void {
@@ -172,6 +175,6 @@ export class Request {
   }
 }
 
-function parseContent([headers, body]: Content, applier: Applier): ReceivedEvent {
+export function parseContent([headers, body]: Content, applier: Pick<Applier, "parse">): ReceivedEvent {
   return applier.parse(Buffer.from(body, "base64"), JSON.parse(headers) as Record<string, string>);
 }

@@ -40,6 +40,10 @@ export class WorkerDatabase {
     private readonly warn: (message: string) => void,
   ) {}
 
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
   /** Returns an SQL expression's value as text, with "" for null, from a transaction of its own. It may throw `Overdue`. */
   async evaluate(expression: string, values: unknown[], { isPoll, connected }: CallOptions = {}): Promise<string> {
     const guarded = `${LOAN_MARK} (CASE WHEN pg_catalog.current_setting('transaction_isolation') = 'read committed'

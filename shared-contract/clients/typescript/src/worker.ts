@@ -272,7 +272,7 @@ export class Worker {
 
   /** Logs no message of the application's errors, which may quote the payload. */
   async #end(request: Request, failure: Failure | undefined): Promise<void> {
-    const { token, hasStarted, isOverdue, isCancelled } = request;
+    const { hasStarted, isOverdue, isCancelled } = request;
     if (hasStarted) {
       this.#failures = 0;
     }
@@ -284,36 +284,36 @@ export class Worker {
     if (request.hasReturned) {
       this.#log(`${subject} may run again, because its success could not be recorded: ${failure.text}`);
     } else if (failure.decision instanceof RetryLater) {
-      await this.#report(subject, POSTPONE, [token, failure.decision.seconds]);
+      await this.#report(request, POSTPONE, failure.decision.seconds);
     } else if (failure.decision instanceof Reject) {
       this.#log(`${subject} was rejected with ${failure.summary}${failure.frames}`);
-      await this.#report(subject, REJECT, [token, failure.text]);
+      await this.#report(request, REJECT, failure.text);
     } else if (isCancelled && isOverdue) {
       this.#log(`${subject} is still running after its cancellation, and will be retried once its claim has expired; pass the handler's signal to its calls`);
     } else if (isCancelled) {
       this.#log(`giving back ${subject}, because its handler did not end within the limit of the stop`);
-      await this.#report(subject, RELEASE, [token]);
+      await this.#report(request, RELEASE);
     } else if (failure.state === WITHDRAWN) {
       this.#log(`${subject} was rolled back, because its request expired or was withdrawn`);
     } else if (!hasStarted) {
       this.#log(`giving back an event whose handler could not start: ${failure.text}`);
       this.#pace.reset();
       this.#backOff();
-      await this.#report(subject, RELEASE, [token]);
+      await this.#report(request, RELEASE);
     } else if (isOverdue) { // `serve` counts the timeout
       this.#log(`${subject} exceeded the subscription's timeout; ${request.isOutside ? "aborting its signal" : "ending its transaction"}`);
     } else {
       this.#log(`${subject} failed with ${failure.summary}${failure.frames}`);
       const isPermanent = attempt(() => this.consumer.isPermanentFailure(failure.error)) ?? false;
-      await this.#report(subject, REPORT, [token, String(isPermanent), failure.text, failure.state]);
+      await this.#report(request, REPORT, String(isPermanent), failure.text, failure.state);
     }
   }
 
-  async #report(subject: string, expression: string, values: unknown[]): Promise<void> {
+  async #report(request: Request, expression: string, ...values: unknown[]): Promise<void> {
     try {
-      await this.#database.evaluate(expression, values);
+      await request.record(this.#database, expression, ...values);
     } catch (error) {
-      this.#log(`${subject} will be retried once its claim has expired, because recording its outcome threw ${new Failure(error).summary}`);
+      this.#log(`${subjectOf(request.event)} will be retried once its claim has expired, because recording its outcome threw ${new Failure(error).summary}`);
     }
   }
 

@@ -109,19 +109,20 @@ test("a worker runs no more handlers than its concurrency", async (t) => {
   assert.equal(most, 3);
 });
 
-test("an outage after the handler has returned does not run it again", async (t) => {
-  let runs = 0;
-  const { pool, log } = start(t, outsideTransaction(() => {
-    runs++;
-    const failing = t.mock.method(pool, "connect", () => Promise.reject(new Error("an outage")));
-    void setTimeout(300).then(() => failing.mock.restore());
-  }), { concurrency: 1 });
+for (const [outcome, error] of [["applied"], ["00:10:00", new RetryLater({ seconds: 600 })], ["rejected Reject: no", new Reject("no")]] as const) {
+  test(`an outage after the handler has ended does not lose its outcome: ${outcome}`, async (t) => {
+    const { pool, log } = start(t, outsideTransaction(() => {
+      const failing = t.mock.method(pool, "connect", () => Promise.reject(new Error("an outage")));
+      void setTimeout(300).then(() => failing.mock.restore());
+      return error && Promise.reject(error);
+    }), { concurrency: 1 });
 
-  await offerRequest(database, "e");
-  await waitUntil(async () => (await column(APPLIED)).length > 0);
-  assert.equal(runs, 1);
-  assert.doesNotMatch(log(), /may run again/);
-});
+    await offerRequest(database, "e");
+    const recorded = (): Promise<unknown[]> => column(error ? OUTCOMES : `SELECT event_id || ' applied' FROM (${APPLIED})`);
+    await waitUntil(async () => (await recorded()).length > 0 || /may run again|will be retried/.test(log()));
+    assert.deepEqual(await recorded(), [`e ${outcome}`]);
+  });
+}
 
 test("the signal is aborted at the subscription's timeout, which the worker does not report", async (t) => {
   const { promise: aborted, resolve } = Promise.withResolvers<unknown>();

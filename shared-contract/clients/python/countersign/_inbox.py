@@ -5,6 +5,7 @@ import re
 import threading
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -91,7 +92,7 @@ class Inbox:
         and `TypeError` for invalid handlers or a body that is already parsed.
         """
         invoker, event = Invoker(self._consumer, handler), None
-        if response := refusal(secret, headers, body):
+        if response := refusal(self._consumer, secret, headers, body):
             return response
 
         try:
@@ -106,7 +107,7 @@ class Inbox:
     ) -> WebhookResponse:
         """`handle_webhook` on the connections of `handle_async`."""
         invoker, event = Invoker(self._consumer, handler), None
-        if response := refusal(secret, headers, body):
+        if response := refusal(self._consumer, secret, headers, body):
             return response
 
         try:
@@ -177,7 +178,7 @@ class Inbox:
             return run_guarded(connection, apply)
 
         invoker.outside(event)
-        run_guarded(connection, lambda: self.receive(connection, event))
+        run_guarded(connection, lambda: self.receive(connection, _never_too_old(event)))
         return True
 
     async def _handle_async(self, connection: Any, event: Event, invoker: Invoker) -> bool:
@@ -196,7 +197,7 @@ class Inbox:
             return await run_guarded_async(connection, apply)
 
         await invoker.outside_async(event)
-        await run_guarded_async(connection, lambda: self.receive_async(connection, event))
+        await run_guarded_async(connection, lambda: self.receive_async(connection, _never_too_old(event)))
         return True
 
     def _statement(self, event: Event) -> tuple[str, list[Any]]:
@@ -206,6 +207,11 @@ class Inbox:
             _RECEIVE,
             [self._consumer, event.id, event.content, event.tenant_id, event.written_at, self._retention],
         )
+
+
+def _never_too_old(event: Event) -> Event:
+    """The event of a handler that has already run, which must get its receipt despite a purge in the meantime."""
+    return replace(event, written_at=None)
 
 
 def _translate(error: BaseException, event: Event) -> Exception | None:

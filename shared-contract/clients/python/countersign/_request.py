@@ -15,6 +15,11 @@ _SHORTEST_WAIT, _LONGEST_WAIT = 1.0, 10.0
 LOST = "CS022"  # the SQLSTATE of a request that has expired or was withdrawn
 
 
+def parse_content(headers: str, body: str) -> Event:
+    """The event of a request in the database. `headers` is a JSON object, and `body` is in Base64."""
+    return Event.from_webhook(b64decode(body), json.loads(headers))
+
+
 class Request:
     """One claimed attempt to apply an event. Call `parse` before any method that runs its handler."""
 
@@ -32,8 +37,8 @@ class Request:
         return self._claimed_at + min(max(self._seconds / 4, _SHORTEST_WAIT) * (1 + failures), _LONGEST_WAIT)
 
     def parse(self, headers: str, body: str) -> Event:
-        """`headers` is a JSON object, and `body` is in Base64. Raises `MalformedEvent`."""
-        self.event = Event.from_webhook(b64decode(body), json.loads(headers))
+        """Raises `MalformedEvent`."""
+        self.event = parse_content(headers, body)
         self.is_outside = self._invoker.handlers.is_outside(self.event)
         return self.event
 

@@ -1,13 +1,13 @@
 """Runs the events that a test has appended through its handlers, without `countersign serve`."""
 
 import json
-from base64 import b64decode
 from typing import Any
 
 from ._contracts import read_value, read_value_async
 from ._event import Event
 from ._handlers import AsyncHandler, AsyncHandlers, Handler, Handlers, HandlerSet
 from ._inbox import Inbox
+from ._request import parse_content
 from ._transactions import AsyncHandle, Handle
 
 _NEXT = (
@@ -38,7 +38,7 @@ def run_handlers[H: Handle](
     for count in range(limit + 1):
         if (row := read_value(connection, _NEXT, parameters)) is None:
             return applied
-        if count < limit and inbox.handle(connection, event := _parse(row), handlers):
+        if count < limit and inbox.handle(connection, event := parse_content(*json.loads(row)), handlers):
             applied.append(event)
     raise TooManyEvents(limit)
 
@@ -53,15 +53,10 @@ async def run_handlers_async[H: AsyncHandle](
     for count in range(limit + 1):
         if (row := await read_value_async(connection, _NEXT, parameters)) is None:
             return applied
-        if count < limit and await inbox.handle_async(connection, event := _parse(row), handlers):
+        if count < limit and await inbox.handle_async(connection, event := parse_content(*json.loads(row)), handlers):
             applied.append(event)
     raise TooManyEvents(limit)
 
 
 def _parameters(inbox: Inbox, handlers: object, scheduled: bool) -> list[Any]:
     return [inbox._consumer, sorted(HandlerSet(handlers).contracts) or ["*"], scheduled]
-
-
-def _parse(row: str) -> Event:
-    headers, body = json.loads(row)
-    return Event.from_webhook(b64decode(body), json.loads(headers))

@@ -1,6 +1,7 @@
 """Verifies a webhook request's Standard Webhooks signature, and chooses the response to it."""
 
 import hmac
+import logging
 import re
 import time
 from base64 import b64decode, b64encode
@@ -13,6 +14,8 @@ from ._verdicts import RetryLater
 
 _TOLERANCE_SECONDS = 300
 _MALFORMED_SECRET = "each line of the secret must be 24 to 64 bytes in base64, with or without the prefix whsec_"
+
+_log = logging.getLogger("countersign")
 
 
 class WebhookResponse(NamedTuple):
@@ -41,20 +44,26 @@ def signature(key: bytes, message_id: str, timestamp: str, body: bytes) -> bytes
     return b"v1," + b64encode(hmac.digest(key, signed, "sha256"))
 
 
-def refusal(secret: str, headers: HttpHeaders, body: bytes | str) -> WebhookResponse | None:
-    """The response to a request that is not authentic. It raises for the caller's own mistakes."""
-    keys, content = signing_keys(secret), raw_body(body)
+def refusal(consumer: str, secret: str, headers: HttpHeaders, body: bytes | str) -> WebhookResponse | None:
+    """The response to a request that is not authentic, which it logs. It raises for the caller's own mistakes."""
+    if problem := _signature_problem(signing_keys(secret), headers, raw_body(body)):
+        _log.warning("webhook %s: refused a request: %s", consumer, problem)
+        return WebhookResponse(401, problem)
+    return None
+
+
+def _signature_problem(keys: list[bytes], headers: HttpHeaders, content: bytes) -> str | None:
     named = {name.lower(): value for name, value in headers.items()}
     message_id, timestamp, given = (named.get(f"webhook-{name}", "") for name in ("id", "timestamp", "signature"))
 
     if not (message_id and given and re.fullmatch("[0-9]{1,12}", timestamp)):
-        return WebhookResponse(401, "the request needs the headers webhook-id, webhook-timestamp and webhook-signature")
+        return "the request needs the headers webhook-id, webhook-timestamp and webhook-signature"
     if abs(time.time() - int(timestamp)) > _TOLERANCE_SECONDS:
-        return WebhookResponse(401, "webhook-timestamp is over 5 minutes from the receiver's time; check the clocks")
+        return "webhook-timestamp is over 5 minutes from the receiver's time; check the clocks"
 
     expected = [signature(key, message_id, timestamp, content) for key in keys]
     if not any(hmac.compare_digest(one, other) for one in given.encode(errors="replace").split() for other in expected):
-        return WebhookResponse(401, "the signature does not match; pass the subscription's secret and the raw body")
+        return "the signature does not match; pass the subscription's secret and the raw body"
     return None
 
 

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from typing import Any
 
 import psycopg
 import pytest
 
-from countersign import Event, EventType, IdentityCollision, Inbox, external, outside_transaction, unchecked
+from countersign import Event, EventType, IdentityCollision, Inbox, TooOld, external, outside_transaction, unchecked
 
 from frameworks import FRAMEWORKS, Django, SqlAlchemyCore
 
@@ -49,6 +50,21 @@ def test_runs_without_a_transaction_until_it_has_succeeded(name: str, url: str, 
             framework.wait(method(connection, replace(EVENT, content=b"other"), handlers))
 
     assert seen == [(Placed(1), [], [])] * 2 and query(RECEIPTS) == ["e-1"]
+
+
+@pytest.mark.parametrize("name", ["psycopg", "asyncpg"])
+def test_an_event_is_too_old_only_before_its_handler_has_run(name: str, url: str, query: Query) -> None:
+    @outside_transaction
+    def purge(_: Event) -> None:
+        query("INSERT INTO countersign.inbox_receipt_horizon VALUES ('billing', now()) RETURNING 1")
+
+    old = replace(EVENT, written_at=datetime(2020, 1, 1, tzinfo=UTC))
+    with FRAMEWORKS[name](url) as framework:
+        method = inbox.handle_async if framework.is_async else inbox.handle
+        assert framework.wait(method(framework.connection, old, purge))
+        with pytest.raises(TooOld):
+            framework.wait(method(framework.connection, replace(old, id="e-2"), purge))
+    assert query(RECEIPTS) == ["e-1"]
 
 
 def test_the_mark_combines_with_the_others_and_with_methods(url: str, query: Query) -> None:

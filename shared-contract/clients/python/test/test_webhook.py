@@ -41,14 +41,16 @@ def test_accepts_any_signature_of_any_secret(post: Post) -> None:
     assert post(headers, secret=f"{OTHER_SECRET}\r\n{SECRET}\n") == (200, "duplicate")
 
 
-def test_refuses_a_request_that_is_not_authentic(post: Post) -> None:
+def test_refuses_a_request_that_is_not_authentic(post: Post, caplog: pytest.LogCaptureFixture) -> None:
     ran = []
     for headers in (
         {}, signed(OTHER_SECRET), signed(minutes_ago=6), signed(minutes_ago=-6), signed(body=b"{}"),
         signed() | {"Webhook-Id": "e-2"}, signed() | {"WEBHOOK-TIMESTAMP": "now"},
         signed() | {"webhook-signature": " "},
     ):
-        assert post(headers, lambda *_: ran.append(1)).status == 401, headers
+        caplog.clear()
+        status, text = post(headers, lambda *_: ran.append(1))
+        assert (status, caplog.messages) == (401, [f"webhook billing: refused a request: {text}"]), headers
     assert not ran
 
 
@@ -89,3 +91,12 @@ def test_passes_the_attempt_the_trace_and_the_records_time(post: Post, query: Ca
 
     assert post(headers | {"countersign-record-time": "9" * 18}, lambda _, event: events.append(event)).status == 200
     assert [(e.attempt, e.traceparent, e.tracestate, e.written_at) for e in events] == [(3, "parent", "a=1", None)]
+
+
+def test_a_purge_keeps_the_receipts_for_the_inboxs_retention(url: str, query: Callable[..., list[Any]]) -> None:
+    inbox = Inbox("billing", retention=timedelta(days=90))
+    with psycopg.connect(url) as connection:
+        assert inbox.handle_webhook(SECRET, signed(), BODY, connection, lambda *_: None).text == "applied"
+        query("UPDATE countersign.inbox_receipt SET received_at = now() - interval '89 days' RETURNING 1")
+        query("SELECT countersign.purge_receipts('billing')")
+        assert inbox.handle_webhook(SECRET, signed(), BODY, connection, lambda *_: None).text == "duplicate"

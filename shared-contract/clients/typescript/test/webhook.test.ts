@@ -50,7 +50,8 @@ test("accepts only a recent signature by any line of the secret", async () => {
     { headers: signedAt(-400), body }, { headers: signedAt(400), body }, { headers: {}, body }, { headers: {} },
   ];
   for (const one of refused) {
-    assert.equal((await post(one, () => assert.fail())).status, 401);
+    const { status, text } = await post(one, () => assert.fail());
+    assert.deepEqual([status, warnings.splice(0)], [401, [`countersign inbox billing: refused a request: ${text}`]]);
   }
   assert.equal((await post({ headers: signedAt(-200), body }, undefined, `${OTHER_SECRET}\r\n${SECRET}\n`)).status, 200);
 });

@@ -50,7 +50,6 @@ final class WorkerSlots {
     /** The number of requests that were given back since one was last applied. */
     private final AtomicInteger givenBack = new AtomicInteger();
     private volatile boolean isCancelled;
-    private volatile boolean hasStopped;
 
     WorkerSlots(
             int concurrency, Inbox inbox, Handlers handlers, Worker.Transaction transaction, WorkerDatabase database, ExecutorService threads,
@@ -103,7 +102,7 @@ final class WorkerSlots {
 
     /** Ends the retries of outcomes that could not be recorded. */
     void stop() {
-        hasStopped = true;
+        reports.stop();
     }
 
     void start(WorkerRequest request) {
@@ -210,7 +209,7 @@ final class WorkerSlots {
         } else if (!Worker.endsWithin(ended, OUTSIDE_GRACE_NANOS)) {
             reports.warn("leaves " + Failure.subject(event) + " to be retried once its claim has expired, because its handler ignored the interrupt");
         } else if (!(ended.join() instanceof Throwable error)) {
-            reports.complete(request, event, () -> hasStopped);
+            reports.complete(request, event);
         } else if (isInterrupted && Failure.decisionIn(error) == null) {
             reports.releaseCancelled(request, event);
         } else {

@@ -159,7 +159,9 @@ class WebhookTest {
     @Test
     void acceptsOnlyARecentSignatureByAnyLineOfTheSecret() throws Exception {
         for (Map<String, ?> headers : List.of(request.headers(OTHER_SECRET), signedAt(-400), signedAt(400), Map.<String, String>of())) {
-            assertEquals(401, post(SECRET, headers, request.body(), (_, _) -> { }).status());
+            WebhookResponse response = post(SECRET, headers, request.body(), (_, _) -> { });
+            assertEquals(401, response.status());
+            assertEquals("the inbox of billing refused a request: " + response.text(), log.removeLast());
         }
         assertEquals(401, post(SECRET, signedAt(0), new byte[1], (_, _) -> { }).status());
         assertEquals(List.of(), column(RECEIPTS));

@@ -38,6 +38,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
@@ -283,8 +284,9 @@ class WorkerTest {
         assertEquals(List.of(), log);
     }
 
-    @Test
-    void anOutageAfterAHandlerOutsideATransactionDoesNotRunItAgain() throws Exception {
+    @ParameterizedTest
+    @ValueSource(strings = {"applied", "00:10:00", "rejected countersign.Reject: no"})
+    void anOutageAfterAHandlerOutsideATransactionDoesNotLoseItsOutcome(String outcome) throws Exception {
         var refusals = new AtomicInteger();
         var faulty = new DelegatingDataSource(pool) {
             @Override
@@ -298,14 +300,17 @@ class WorkerTest {
         offer("a");
         start(() -> {
             INBOX.run(faulty, outsideTransaction(_ -> {
-                entered.release();
                 refusals.set(2);
+                if (!outcome.equals("applied")) {
+                    throw outcome.startsWith("rejected") ? new Reject("no") : new RetryLater(Duration.ofMinutes(10));
+                }
             }), 1);
             return Thread.interrupted();
         });
 
-        Database.waitUntil(() -> column(INBOX_ROWS).size() == 1);
-        assertEquals(1, entered.availablePermits());
+        String recorded = outcome.equals("applied") ? "SELECT event_id || ' applied' FROM countersign.inbox_consumption" : OUTCOMES;
+        Database.waitUntil(() -> !column(recorded).isEmpty() || log.toString().contains("cannot record"));
+        assertEquals(List.of("a " + outcome), column(recorded));
     }
 
     @Test

@@ -22,7 +22,6 @@ AS $$
        AND EXISTS (SELECT FROM unnest(contracts) AS contract
                     WHERE contract = '*' OR accepts_now(s.consumer_id, topic_name, contract))
        -- A Rust consumer was never in a profile. Only a subscription's group ends with its name and the store id.
-       AND (is_log(s.topic)
-            OR starts_with(reverse(s.group_id), reverse(format('.%s.%s', s.consumer_id, left(g.store_id::text, 8)))))
+       AND (is_log(s.topic) OR s.group_id LIKE '%.' || s.consumer_id || '.' || left(g.store_id::text, 8))
      ORDER BY 1 LIMIT 1
 $$;

@@ -3,12 +3,13 @@
 -- Entry point: `overtaken_keys`, which `repair_discrepancies` calls.
 SET LOCAL search_path = countersign, pg_temp;
 
--- Returns the delivered events that follow the `missing` ones in their keys. An unordered event has none.
-CREATE OR REPLACE FUNCTION delivered_successors(missing bigint[]) RETURNS bigint[]
-    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT SET plan_cache_mode = force_custom_plan
+-- Returns the delivered events that follow the `missing` ones in their keys. An unordered event has none. It may scan
+-- much of the outbox, so it joins by hash.
+CREATE OR REPLACE FUNCTION delivered_successors(missing bigint[], candidates bigint[]) RETURNS bigint[]
+    LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+    SET plan_cache_mode = force_custom_plan SET enable_nestloop = off SET enable_hashjoin = on
 AS $$
 DECLARE
-    candidates  bigint[] := key_successors(missing);
     first_event bigint := (SELECT min(position) FROM unnest(missing) AS position);
 BEGIN
     RETURN ARRAY(
@@ -22,43 +23,53 @@ BEGIN
         SELECT undelivered_positions());
 END $$;
 
+-- Returns the ordering keys in which a reader lacks one of the `missing` events, and has one of their `successors` or
+-- will find that in the topic. The reader is the subscription `consumer` of the destination `name`, or else its topic.
+CREATE OR REPLACE FUNCTION keys_overtaken_at(name text, consumer text, missing bigint[], successors bigint[])
+    RETURNS SETOF text LANGUAGE plpgsql STABLE SET search_path FROM CURRENT
+    SET plan_cache_mode = force_custom_plan SET enable_seqscan = off
+AS $$
+DECLARE
+    -- A reader without a filter accepts every contract.
+    accepted text[] := ARRAY(
+        SELECT c.contract_id FROM outbox_contract c
+         WHERE c.destination = name AND c.ordered
+           AND (SELECT bool_or(filter_accepts(f.contracts, c.contract_id)) FROM inbox_filter f
+                 WHERE f.consumer_id = consumer AND f.until_offsets IS NULL) IS NOT FALSE);
+    events   bigint[] := missing || successors;
+    lacked   bigint[] := events;
+    -- Those that it lacks, and that reconciliation lists as missing for it or from the topic.
+    lost     bigint[];
+BEGIN
+    IF consumer IS NOT NULL THEN
+        lacked := positions_except(unconsumed_events(consumer, events), stored_events(consumer, events));
+    END IF;
+    lost := ARRAY(SELECT position FROM outbox_discrepancy
+                   WHERE position = ANY (lacked) AND consumer_id IN ('', consumer));
+
+    RETURN QUERY
+    SELECT e.partition_key_text::text COLLATE "default" FROM outbox_event e
+     WHERE e.position = ANY (events) AND e.contract_id = ANY (accepted)
+     GROUP BY 1
+    HAVING min(e.position) FILTER (WHERE e.position = ANY (missing) AND e.position = ANY (lacked))
+         < max(e.position) FILTER (WHERE e.position <> ALL (lost));
+END $$;
+
 -- Returns the number of keys in which one of the `missing` events has been overtaken, or null if the statement timed
--- out. The reader is each subscription of the destination, or its topic if the database has none. A reader lacks the
--- event, and has a later one or will find that in the topic.
+-- out. It asks each subscription of their destinations, and the topic of a destination that has none.
 CREATE OR REPLACE FUNCTION overtaken_keys(missing bigint[]) RETURNS bigint
     LANGUAGE plpgsql SET search_path FROM CURRENT SET jit = off
 AS $$
 DECLARE
-    events bigint[];
+    successors bigint[];
 BEGIN
-    events := missing || delivered_successors(missing);
-    RETURN (
-        WITH event AS MATERIALIZED (
-            SELECT e.position, e.partition_key_text, e.contract_id, c.destination,
-                   e.position IN (SELECT unnest(missing)) AS is_missing
-              FROM outbox_event e JOIN outbox_contract c USING (contract_id, payload_version)
-             WHERE e.position = ANY (events) AND c.ordered
-        ), reader AS MATERIALIZED (
-            SELECT d.destination, s.consumer_id
-              FROM (SELECT DISTINCT destination FROM event) AS d LEFT JOIN outbox_subscriber s USING (destination)
-        ), lacked AS MATERIALIZED (
-            SELECT consumer_id, unnest(positions_except(unconsumed_events(consumer_id, events),
-                                                        stored_events(consumer_id, events))) AS position
-              FROM reader WHERE consumer_id IS NOT NULL
-        ), seen AS (
-            -- `is_listed`: the event is missing from the topic, or for this reader.
-            SELECT r.consumer_id, e.*, r.consumer_id IS NULL OR l.position IS NOT NULL AS is_lacked,
-                   EXISTS (SELECT FROM outbox_discrepancy d
-                            WHERE d.position = e.position AND d.consumer_id IN ('', r.consumer_id)
-                           OFFSET 0) AS is_listed
-              FROM event e JOIN reader r USING (destination) LEFT JOIN lacked l USING (consumer_id, position)
-             WHERE (SELECT bool_or(filter_accepts(f.contracts, e.contract_id)) FROM inbox_filter f
-                     WHERE f.consumer_id = r.consumer_id AND f.until_offsets IS NULL) IS NOT FALSE
-        )
-        SELECT count(DISTINCT partition_key_text)
-          FROM (SELECT partition_key_text FROM seen GROUP BY consumer_id, partition_key_text
-                HAVING min(position) FILTER (WHERE is_missing AND is_lacked)
-                     < max(position) FILTER (WHERE NOT (is_lacked AND is_listed))) AS overtaken);
+    successors := delivered_successors(missing, candidates => key_successors(missing));
+    RETURN (SELECT count(DISTINCT key)
+              FROM (SELECT DISTINCT destination FROM outbox_contract
+                     WHERE contract_id = ANY (ARRAY(SELECT DISTINCT contract_id FROM outbox_event
+                                                     WHERE position = ANY (missing)))) AS affected
+              LEFT JOIN outbox_subscriber s USING (destination),
+                   keys_overtaken_at(destination, s.consumer_id, missing, successors) AS key);
 EXCEPTION WHEN query_canceled THEN
     RETURN NULL;
 END $$;

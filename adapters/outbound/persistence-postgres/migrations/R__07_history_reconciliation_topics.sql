@@ -87,24 +87,38 @@ AS $$
                            ELSE head(e.envelope_bytes)::json #>> '{aggregate,id}' END, 'UTF8') AS key
 $$;
 
--- Protects the subscriptions of a destination whose topic, the incarnation `replaced`, was recreated.
-CREATE OR REPLACE FUNCTION keep_order_after_recreation(replaced outbox_topic) RETURNS void
+-- Stores the unread events of the subscriptions that may have lost some with the incarnation `replaced`, and returns
+-- their names. If the statement times out, it stores nothing and returns every subscription of the topic.
+CREATE OR REPLACE FUNCTION catch_up_subscriptions(replaced outbox_topic) RETURNS text[]
     LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off SET jit = off
 AS $$
 DECLARE
-    consumer text;
-    backlog  record;
-    lagging  text[] := '{}';
-BEGIN
     -- A subscription with an id rule reads the topic as another producer's, and does not know these events' ids.
-    FOR consumer IN SELECT consumer_id FROM inbox_subscription
-                     WHERE topic = replaced.topic AND moved_to IS NULL AND id_rule IS NULL ORDER BY 1 LOOP
+    consumers text[] := ARRAY(SELECT consumer_id FROM inbox_subscription
+                               WHERE topic = replaced.topic AND moved_to IS NULL AND id_rule IS NULL ORDER BY 1);
+    consumer  text;
+    backlog   record;
+    lagging   text[] := '{}';
+BEGIN
+    FOREACH consumer IN ARRAY consumers LOOP
         backlog := unread_positions(replaced.destination, consumer);
         IF backlog.is_partial OR may_be_lost(backlog.unread, replaced) THEN
             PERFORM store_unread_events(consumer, backlog.unread, replaced);
             lagging := lagging || consumer;
         END IF;
     END LOOP;
+    RETURN lagging;
+EXCEPTION WHEN query_canceled THEN
+    RETURN consumers;
+END $$;
+
+-- Pauses a destination whose topic, the incarnation `replaced`, was recreated before its subscriptions had read it.
+CREATE OR REPLACE FUNCTION keep_order_after_recreation(replaced outbox_topic) RETURNS void
+    LANGUAGE plpgsql SET search_path FROM CURRENT
+AS $$
+DECLARE
+    lagging text[] := catch_up_subscriptions(replaced);
+BEGIN
     IF lagging = '{}' THEN
         RETURN;
     END IF;
@@ -132,7 +146,8 @@ AS $$
          WHERE (kind, name) = ('DESTINATION', destination_name) AND is_automatic
            AND NOT EXISTS (SELECT FROM outbox_delivery d
                             WHERE d.destination = f.name
-                              AND d.resent_at > (SELECT max(first_seen_at) FROM outbox_topic WHERE destination = f.name))
+                              AND d.resent_at > (SELECT max(first_seen_at) FROM outbox_topic
+                                                  WHERE destination = f.name))
         RETURNING name
     )
     INSERT INTO outbox_audit (operator, act, subject, reason, details)

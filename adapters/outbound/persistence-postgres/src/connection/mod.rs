@@ -18,6 +18,7 @@ mod tls;
 mod tunnel;
 mod turns;
 pub(crate) mod url;
+pub(crate) mod url_error;
 
 pub(crate) use application::Application;
 pub(crate) use checkout::Checkout;

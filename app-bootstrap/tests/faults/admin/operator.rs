@@ -129,7 +129,7 @@ impl Status {
 /// their lost events by then, and a later repair refills the topic.
 pub(super) async fn end_automatic_pauses(sql: Sql) {
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        crate::pass(Duration::from_secs(1)).await;
         // This fails while the database is being replaced.
         let unpause = sqlx::raw_sql("DELETE FROM countersign.outbox_fence WHERE is_automatic");
         let _ = unpause.execute(&sql.0).await;

@@ -8,6 +8,7 @@ import (
 	"database/sql"
 	"encoding/base64"
 	"fmt"
+	"log/slog"
 	"strconv"
 	"strings"
 	"time"
@@ -71,6 +72,7 @@ func (h Handlers[Tx]) webhook(
 		return 500, err.Error(), err
 	}
 	if problem := verify(keys, byPlainName(header), body); problem != "" {
+		slog.WarnContext(ctx, "countersign: refused a request", "subscription", inbox.Consumer, "problem", problem)
 		return 401, problem, nil
 	}
 

@@ -83,6 +83,22 @@ func TestAnOutsideHandlerRunsWithoutATransactionUntilItHasSucceeded(t *testing.T
 	_, err := inbox.DispatchSQL(ctx, d.DB, event, handlers)
 	equal(t, errors.Is(err, countersign.ErrIdentityCollision), "true")
 	equal(t, seen, "[e{}{} e{}{} e{}{} e{}{}]")
+
+	t.Run("an event is too old only before its handler has run", func(t *testing.T) {
+		purge := countersign.Handlers[*sql.Tx]{countersign.OnContractOutsideTransaction[*sql.Tx]("shop.order.placed",
+			func(context.Context, countersign.Event) error {
+				_, err := d.Exec("INSERT INTO countersign.inbox_receipt_horizon VALUES ('billing', now())")
+				return err
+			})}
+
+		event.ID, event.WrittenAt = "old", time.Unix(1, 0)
+		isNew, err := inbox.DispatchSQL(ctx, d.DB, event, purge)
+		equal(t, []any{isNew, err}, "[true <nil>]")
+
+		event.ID = "other"
+		_, err = inbox.DispatchSQL(ctx, d.DB, event, purge)
+		equal(t, errors.Is(err, countersign.ErrTooOld), "true")
+	})
 }
 
 func TestRunHandlers(t *testing.T) {

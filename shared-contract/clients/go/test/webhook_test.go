@@ -1,6 +1,7 @@
 package test
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -16,6 +17,7 @@ import (
 	"countersign"
 
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
+	"gorm.io/gorm"
 )
 
 const parent = "00-11111111111111111111111111111111-2222222222222222-01"
@@ -94,10 +96,44 @@ func TestHandleWebhook(t *testing.T) {
 			nil, w.signed(otherSecret, 0), w.signed(secret, 6*time.Minute), w.signed(secret, -6*time.Minute),
 			w.signed(secret, 0, "webhook-id", "other"), webhookTest{body: "{}"}.signed(secret, 0),
 		} {
-			equal(t, w.post(header, returning(nil))[:4], "401 ")
+			text, isRefused := strings.CutPrefix(w.post(header, returning(nil)), "401 ")
+			isLogged := output.has(fmt.Sprintf("WARN countersign: refused a request subscription=billing problem=%q", text))
+			equal(t, []bool{isRefused, isLogged}, "[true true]")
 		}
 		equal(t, d.column("SELECT event_id FROM countersign.inbox_receipt"), "{}")
 	})
+
+	// Each writes an order in the transaction that it is given, and then fails or not.
+	for name, post := range map[string]func(webhookTest, http.Header, error) (int, string, error){
+		"GORM": func(w webhookTest, header http.Header, result error) (int, string, error) {
+			return countersign.HandleWebhookGORM(ctx, inbox, secret, header, []byte(w.body), openGORM(d, false), countersign.Handlers[*gorm.DB]{
+				countersign.OnContract("shop.order.placed", func(_ context.Context, tx *gorm.DB, event countersign.Event) error {
+					return cmp.Or(tx.Create(&Order{ID: event.ID, Total: 7}).Error, result)
+				})})
+		},
+		"Tx": func(w webhookTest, header http.Header, result error) (int, string, error) {
+			begin := func(ctx context.Context) (*sql.Tx, error) { return d.BeginTx(ctx, nil) }
+			return countersign.HandleWebhookTx(ctx, inbox, secret, header, []byte(w.body), begin, countersign.Handlers[*sql.Tx]{
+				countersign.OnContract("shop.order.placed", func(_ context.Context, tx *sql.Tx, event countersign.Event) error {
+					must(tx.Exec("INSERT INTO orders VALUES ($1, 7)", event.ID))
+					return result
+				})})
+		},
+	} {
+		run("HandleWebhook"+name+" applies an event once", func(t *testing.T, w webhookTest) {
+			must(d.Exec("DELETE FROM orders"))
+			answer := func(secret string, result error) string {
+				status, text, err := post(w, w.signed(secret, 0), result)
+				check(err)
+				return fmt.Sprint(status, " ", text, " ", d.column("SELECT id FROM orders"))
+			}
+
+			equal(t, answer(otherSecret, nil)[:3], "401")
+			equal(t, answer(secret, countersign.Reject("no")), "422 rejected: no {}")
+			equal(t, answer(secret, nil), "200 applied {e}")
+			equal(t, answer(secret, nil), "200 duplicate {e}")
+		})
+	}
 
 	run("returns an error for a malformed secret", func(t *testing.T, w webhookTest) {
 		for _, w.secret = range []string{"", "hunter2", secret + "\nAAAA"} {

@@ -210,7 +210,7 @@ fn generate_calls(random: &mut Random, number: usize, id: &str) -> Vec<String> {
         calls.push(if random.one_in(3) {
             format!(
                 "INSERT INTO call (action, name, cancelled) \
-                 SELECT 'cancel', '{name}', countersign.cancel_by_key('{key}', {tenant})"
+                 SELECT 'cancel', '{name}', countersign.cancel_by_key('{key}', coalesce({tenant}, 'system'))"
             )
         } else {
             schedule(

@@ -71,6 +71,10 @@ func (r *RecordingOutbox) record(arguments map[string]any) string {
 }
 
 func (r *RecordingOutbox) remove(tenant any, matches func(RecordedEvent) bool) bool {
+	if tenant == "system" {
+		tenant = nil
+	}
+
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	before := len(r.events)

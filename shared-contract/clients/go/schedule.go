@@ -60,7 +60,7 @@ func dueAt(deliverAt time.Time, options []Option) []Option {
 }
 
 // CancelScheduled cancels a scheduled event in the transaction. It returns false if the event is unknown or has entered
-// the outbox. Pass the event's [TenantID], if it has one; other options are ignored.
+// the outbox. The options are those of [Outbox.CancelByKey].
 func (o *Outbox) CancelScheduled(ctx context.Context, tx pgx.Tx, eventID string, options ...Option) (bool, error) {
 	return o.cancel(ctx, pgxTransaction{tx}, cancelByID, eventID, options)
 }
@@ -71,7 +71,9 @@ func (o *Outbox) CancelScheduledSQL(ctx context.Context, tx SQLTx, eventID strin
 }
 
 // CancelByKey cancels the event that is pending under a key, in the transaction. It returns false if there is none.
-// Pass the event's [TenantID], if it has one; other options are ignored.
+//
+// It takes the event's tenant from [TenantID] or [CausedBy], and ignores other options. Without a tenant, it fails with
+// SQLSTATE CS001 if tenants are required, or if only a tenant has such an event. The tenant "system" means none.
 func (o *Outbox) CancelByKey(ctx context.Context, tx pgx.Tx, key string, options ...Option) (bool, error) {
 	return o.cancel(ctx, pgxTransaction{tx}, cancelByKey, key, options)
 }

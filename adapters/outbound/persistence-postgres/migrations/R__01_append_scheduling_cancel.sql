@@ -52,35 +52,68 @@ BEGIN
     END IF;
 END $$;
 
--- Deletes a tenant's pending event, by its key or else by its id, and returns whether there was one.
+-- Raises CS001 if a cancel that named no tenant, and found no event, has probably forgotten the tenant. `holder` is the
+-- tenant of the event that has the id, if there is one. Under SERIALIZABLE it does not look for the key, because that
+-- query's predicate lock would make transactions that cancel and schedule different keys abort each other.
+CREATE OR REPLACE FUNCTION refuse_forgotten_tenant(key text, holder text) RETURNS void LANGUAGE plpgsql
+AS $$
+DECLARE
+    cause text;
+BEGIN
+    IF key IS NOT NULL AND current_setting('transaction_isolation') <> 'serializable' THEN
+        SELECT tenant_scope INTO holder FROM outbox_scheduled
+         WHERE schedule_key = key AND tenant_scope <> 'system' LIMIT 1;
+    END IF;
+
+    IF (SELECT bool_and(tenants = 'required') FROM outbox_destination) THEN
+        cause := 'this outbox requires a tenant on every event';
+    ELSIF holder IS NOT NULL THEN
+        cause := 'only a tenant has such a scheduled event';
+    ELSE
+        RETURN;
+    END IF;
+    RAISE EXCEPTION 'cannot cancel without a tenant, because %', cause USING ERRCODE = 'CS001',
+        DETAIL = format('tenant_id: missing; %s. Pass the event''s tenant, or "system" for an event without one', cause);
+END $$;
+
+-- Deletes a tenant's pending event, by its key or else by its id, and returns whether there was one. Both null and
+-- 'system' mean no tenant, but only null can be a mistake. `enable_seqscan` would make the scan of the few
+-- destinations look costly enough to compile, hence `jit`.
 CREATE OR REPLACE FUNCTION delete_schedule(id text, key text, tenant text) RETURNS boolean
-    LANGUAGE plpgsql SET enable_seqscan = off
+    LANGUAGE plpgsql SET enable_seqscan = off SET jit = off
 AS $$
 DECLARE
     max_id_bytes CONSTANT integer := 96;
+    scope        CONSTANT text := coalesce(tenant, 'system');
     locked       record;
 BEGIN
     -- No event has such an id or tenant, and it might not fit into an index.
-    IF (is_token(tenant, max_id_bytes) AND (key IS NOT NULL OR is_token(id, max_id_bytes))) IS NOT TRUE THEN
+    IF (is_token(scope, max_id_bytes) AND (key IS NOT NULL OR is_token(id, max_id_bytes))) IS NOT TRUE THEN
         RETURN false;
     END IF;
 
-    locked := lock_schedule(id, key, tenant);
+    locked := lock_schedule(id, key, scope);
     -- An id is unique across tenants, so the locked row may be another tenant's.
-    DELETE FROM outbox_scheduled WHERE ctid = locked.place AND locked.tenant = tenant;
-    RETURN FOUND;
+    DELETE FROM outbox_scheduled WHERE ctid = locked.place AND locked.tenant = scope;
+    IF FOUND THEN
+        RETURN true;
+    ELSIF tenant IS NULL THEN
+        PERFORM refuse_forgotten_tenant(key, locked.tenant);
+    END IF;
+    RETURN false;
 END $$;
 
 -- Cancels a tenant's scheduled event. Returns true if this database will not send it, once the caller commits, and
--- false if it is not scheduled: it never was, or it has been cancelled or moved to the outbox.
+-- false if it is not scheduled: it never was, or it has been cancelled or moved to the outbox. Without a tenant, it
+-- raises CS001 if tenants are required, or if the event is a tenant's. The tenant 'system' says that there is none.
 CREATE OR REPLACE FUNCTION cancel_scheduled(event_id text, tenant_id text DEFAULT NULL) RETURNS boolean
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$ SELECT delete_schedule(id => event_id, key => NULL, tenant => coalesce(tenant_id, 'system')) $$;
+AS $$ SELECT delete_schedule(id => event_id, key => NULL, tenant => tenant_id) $$;
 
--- `cancel_scheduled` for the pending event of a key. It raises CS001 for an invalid key.
+-- `cancel_scheduled` for the pending event of a key. It also raises CS001 for an invalid key.
 CREATE OR REPLACE FUNCTION cancel_by_key(key text, tenant_id text DEFAULT NULL) RETURNS boolean
     LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT
-AS $$ SELECT delete_schedule(id => NULL, key => checked_schedule_key(key), tenant => coalesce(tenant_id, 'system')) $$;
+AS $$ SELECT delete_schedule(id => NULL, key => checked_schedule_key(key), tenant => tenant_id) $$;
 
 -- Returns whether an event with this id is scheduled. Under SERIALIZABLE it locks instead of reading, because a query's
 -- predicate lock would make transactions that both append and schedule abort each other. `enable_seqscan` keeps a plan

@@ -28,7 +28,7 @@ from ._payload_writer import _plain as _plain, _pydantic_json as _pydantic_json,
 from ._record_metadata import RecordMetadata
 from ._side_writes import WriteOutsideTransaction, side_writes
 from ._tracing import context_to_continue
-from ._transactions import AsyncHandle, Handle, detail, run, run_async, server_hint, sqlstate, to_boolean
+from ._transactions import AsyncHandle, Handle, Prepare, detail, run, run_async, server_hint, sqlstate, to_boolean
 from ._unawaited import AppendNotAwaited, must_be_awaited
 from ._verdicts import Reject, RetryLater
 from ._webhook import WebhookResponse
@@ -216,9 +216,14 @@ class Outbox:
             lambda: self._schedule_call(deliver_at, NewEvent(contract, aggregate_id, None, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
-    def cancel_scheduled(self, connection: Handle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
-        """Cancels a scheduled event in the transaction. Returns False if it is unknown or has entered the outbox."""
-        return to_boolean(run(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
+    def cancel_scheduled(
+        self, connection: Handle, event_id: Id, *, tenant_id: Id | None = None, caused_by: Event | None = None,
+    ) -> bool:
+        """Cancels a scheduled event in the transaction. Returns False if it is unknown or has entered the outbox.
+
+        The options are those of `cancel_by_key`.
+        """
+        return to_boolean(run(connection, _cancel_call(_CANCEL, event_id, tenant_id, caused_by), lambda _: None))
 
     @must_be_awaited
     async def schedule_async[P: Payload](
@@ -231,9 +236,11 @@ class Outbox:
             lambda: self._schedule_call(deliver_at, NewEvent(contract, aggregate_id, None, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
-    async def cancel_scheduled_async(self, connection: AsyncHandle, event_id: Id, *, tenant_id: Id | None = None) -> bool:
+    async def cancel_scheduled_async(
+        self, connection: AsyncHandle, event_id: Id, *, tenant_id: Id | None = None, caused_by: Event | None = None,
+    ) -> bool:
         """`cancel_scheduled` on the handles of `append_async`."""
-        return to_boolean(await run_async(connection, lambda: (_CANCEL, [_text(event_id), _text(tenant_id)]), lambda _: None))
+        return to_boolean(await run_async(connection, _cancel_call(_CANCEL, event_id, tenant_id, caused_by), lambda _: None))
 
     def schedule_by_key[P: Payload](
         self, connection: Handle, key: Id, deliver_at: datetime, contract: str | EventType[P],
@@ -248,9 +255,15 @@ class Outbox:
             lambda: self._keyed_call(key, deliver_at, NewEvent(contract, aggregate_id, None, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
-    def cancel_by_key(self, connection: Handle, key: Id, *, tenant_id: Id | None = None) -> bool:
-        """Cancels the event that is pending under the tenant's `key`. Returns False if there is none."""
-        return to_boolean(run(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
+    def cancel_by_key(
+        self, connection: Handle, key: Id, *, tenant_id: Id | None = None, caused_by: Event | None = None,
+    ) -> bool:
+        """Cancels the event that is pending under the tenant's `key`. Returns False if there is none.
+
+        The tenant defaults to that of `caused_by`. Without one, it fails with SQLSTATE CS001 if tenants are required,
+        or if only a tenant has such an event. `tenant_id="system"` means an event that has no tenant.
+        """
+        return to_boolean(run(connection, _cancel_call(_CANCEL_BY_KEY, key, tenant_id, caused_by), lambda _: None))
 
     @must_be_awaited
     async def schedule_by_key_async[P: Payload](
@@ -263,9 +276,11 @@ class Outbox:
             lambda: self._keyed_call(key, deliver_at, NewEvent(contract, aggregate_id, None, payload, **options)),
             lambda error: _told(error, contract), appends=True))
 
-    async def cancel_by_key_async(self, connection: AsyncHandle, key: Id, *, tenant_id: Id | None = None) -> bool:
+    async def cancel_by_key_async(
+        self, connection: AsyncHandle, key: Id, *, tenant_id: Id | None = None, caused_by: Event | None = None,
+    ) -> bool:
         """`cancel_by_key` on the handles of `append_async`."""
-        return to_boolean(await run_async(connection, lambda: (_CANCEL_BY_KEY, [_text(key), _text(tenant_id)]), lambda _: None))
+        return to_boolean(await run_async(connection, _cancel_call(_CANCEL_BY_KEY, key, tenant_id, caused_by), lambda _: None))
 
     def _keyed_call(self, key: Id, deliver_at: datetime, event: NewEvent) -> tuple[str, list[Any]]:
         if event.options.get("event_id") is not None:
@@ -368,6 +383,17 @@ def _resolved(contract: str | EventType[Any], options: Options) -> Options:
             defaults |= context_to_continue(cause)
 
     return cast(Options, given | {name: value for name, value in defaults.items() if given.get(name) is None})
+
+
+def _cancel_call(sql: str, name: Id, tenant_id: Id | None, cause: Event | None) -> Prepare:
+    """`name` is the event's id or key."""
+    return lambda: (sql, [_text(name), _tenant_to_cancel(tenant_id, cause)])
+
+
+def _tenant_to_cancel(tenant_id: Id | None, cause: Event | None) -> Id | None:
+    if cause is not None and not isinstance(cause, Event):
+        raise TypeError("caused_by must be a received Event")
+    return (cause.tenant_id or None) if tenant_id is None and cause else _text(tenant_id)
 
 
 def _text(value: Id | None) -> Id | None:

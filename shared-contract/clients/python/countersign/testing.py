@@ -16,6 +16,7 @@ from . import (
     _REQUIRED,
     _SCHEDULE_ARGUMENTS,
     AsyncHandle,
+    Event,
     EventType,
     Handle,
     Id,
@@ -25,6 +26,7 @@ from . import (
     Payload,
     _by_name,
     _pydantic_json,
+    _tenant_to_cancel,
     _text,
     _to_json,
 )
@@ -113,14 +115,18 @@ class RecordingOutbox(Outbox):
         """The same as `schedule`."""
         return self.schedule(connection, deliver_at, contract, aggregate_id, payload, **options)
 
-    def cancel_scheduled(self, connection: object, event_id: Id, *, tenant_id: Id | None = None) -> bool:
+    def cancel_scheduled(
+        self, connection: object, event_id: Id, *, tenant_id: Id | None = None, caused_by: Event | None = None,
+    ) -> bool:
         """Removes a scheduled event from `events`, and returns whether it was there."""
         self._check_handle(connection)
-        return self._remove(tenant_id, lambda event: event.id == str(event_id))
+        return self._remove(_tenant_to_cancel(tenant_id, caused_by), lambda event: event.id == str(event_id))
 
-    async def cancel_scheduled_async(self, connection: object, event_id: Id, *, tenant_id: Id | None = None) -> bool:
+    async def cancel_scheduled_async(
+        self, connection: object, event_id: Id, *, tenant_id: Id | None = None, caused_by: Event | None = None,
+    ) -> bool:
         """The same as `cancel_scheduled`."""
-        return self.cancel_scheduled(connection, event_id, tenant_id=tenant_id)
+        return self.cancel_scheduled(connection, event_id, tenant_id=tenant_id, caused_by=caused_by)
 
     def schedule_by_key[P: Payload](
         self, connection: object, key: Id, deliver_at: datetime, contract: str | EventType[P],
@@ -140,21 +146,25 @@ class RecordingOutbox(Outbox):
         """The same as `schedule_by_key`."""
         return self.schedule_by_key(connection, key, deliver_at, contract, aggregate_id, payload, **options)
 
-    def cancel_by_key(self, connection: object, key: Id, *, tenant_id: Id | None = None) -> bool:
+    def cancel_by_key(
+        self, connection: object, key: Id, *, tenant_id: Id | None = None, caused_by: Event | None = None,
+    ) -> bool:
         """Removes the event with this tenant and `key` from `events`, and returns whether it was there."""
         self._check_handle(connection)
-        return self._remove(tenant_id, lambda event: event.key == str(key))
+        return self._remove(_tenant_to_cancel(tenant_id, caused_by), lambda event: event.key == str(key))
 
-    async def cancel_by_key_async(self, connection: object, key: Id, *, tenant_id: Id | None = None) -> bool:
+    async def cancel_by_key_async(
+        self, connection: object, key: Id, *, tenant_id: Id | None = None, caused_by: Event | None = None,
+    ) -> bool:
         """The same as `cancel_by_key`."""
-        return self.cancel_by_key(connection, key, tenant_id=tenant_id)
+        return self.cancel_by_key(connection, key, tenant_id=tenant_id, caused_by=caused_by)
 
     def _check_handle(self, connection: object) -> None:
         pass
 
     def _remove(self, tenant_id: Id | None, matches: Callable[[RecordedEvent], bool]) -> bool:
         for event in self.events:
-            if event.deliver_at and _text(event.options.get("tenant_id")) == _text(tenant_id) and matches(event):
+            if event.deliver_at and _scope(event.options.get("tenant_id")) == _scope(tenant_id) and matches(event):
                 self.events.remove(event)
                 return True
         return False
@@ -165,6 +175,10 @@ class RecordingOutbox(Outbox):
             event_id, event.contract, str(event.aggregate_id), event.sequence, json.loads(payload), event.options,
             deliver_at, key))
         return event_id
+
+
+def _scope(tenant_id: Id | None) -> str:
+    return "system" if tenant_id is None else str(tenant_id)
 
 
 class _Recorder(RecordingOutbox):

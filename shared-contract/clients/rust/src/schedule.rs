@@ -32,6 +32,7 @@ pub trait ScheduleWriter: Writer {
     ) -> impl Future<Output = Result<String, Error>> + Send;
 
     /// Removes the event that is pending under a tenant's `key`, and returns whether there was one.
+    /// The tenant `system` means an event that has none.
     fn cancel_by_key(
         &mut self,
         key: &str,
@@ -80,10 +81,12 @@ impl Outbox {
     }
 
     /// Cancels the event that is pending under `key` for this outbox's tenant. Returns false if
-    /// there is none, as after it has entered the outbox.
+    /// there is none, as after it has entered the outbox. The tenant `system` means an event that
+    /// has no tenant.
     ///
     /// # Errors
-    /// [`Error::Refused`] for an invalid key, or [`Error::Database`].
+    /// [`Error::Refused`] for an invalid key, and without a tenant if tenants are required or only
+    /// a tenant has such an event. Otherwise [`Error::Database`].
     pub async fn cancel_by_key(
         &self,
         transaction: &mut impl ScheduleWriter,
@@ -112,18 +115,16 @@ impl Outbox {
 
     /// Cancels a scheduled event of this outbox's tenant.
     /// Returns false if it is unknown or has entered the outbox.
+    ///
+    /// # Errors
+    /// Those of [`Outbox::cancel_by_key`].
     pub async fn cancel_scheduled(
         &self,
         transaction: &mut PgConnection,
         event_id: &str,
     ) -> Result<bool, Error> {
         let cancel = sqlx::query_scalar("SELECT countersign.cancel_scheduled($1, $2)");
-        cancel
-            .bind(event_id)
-            .bind(&self.tenant_id)
-            .fetch_one(transaction)
-            .await
-            .map_err(Error::Database)
+        cancel.bind(event_id).bind(&self.tenant_id).fetch_one(transaction).await.map_err(refusal)
     }
 }
 

@@ -145,6 +145,7 @@ impl ScheduleWriter for RecordingWriter {
 
     async fn cancel_by_key(&mut self, key: &str, tenant_id: Option<&str>) -> Result<bool, Error> {
         self.require_open()?;
+        let tenant_id = tenant_id.filter(|id| *id != "system");
         let before = self.events.len();
         self.events.retain(|event| {
             (event.key.as_deref(), event.tenant_id.as_deref()) != (Some(key), tenant_id)

@@ -31,6 +31,8 @@ async fn the_writer_replaces_by_tenant_and_key_and_aborts_on_a_rejection() {
         outbox.schedule_by_key(&mut writer, "k", UNIX_EPOCH, "o", &paid(total)).await.unwrap();
     }
     assert!(!outbox.cancel_by_key(&mut writer, "k").await.unwrap());
+    outbox.schedule_by_key(&mut writer, "k", UNIX_EPOCH, "o", &paid("0")).await.unwrap();
+    assert!(outbox.tenant_id("system").cancel_by_key(&mut writer, "k").await.unwrap());
     assert_eq!(writer.payloads::<Paid>(), [paid("2"), paid("3")]);
 
     // The invalid event aborts the writer, so the valid one after it fails too.

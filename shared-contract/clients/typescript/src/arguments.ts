@@ -65,3 +65,14 @@ export function optionsFinding(contract: string | EventType, { version, causedBy
   }
   return undefined;
 }
+
+/** The options of a cancel. The tenant "system" means an event that has no tenant. */
+export type CancelOptions = Pick<Options, "tenantId" | "causedBy">;
+
+export function tenantToCancel({ tenantId, causedBy }: CancelOptions): string | undefined {
+  const finding = optionsFinding("", { causedBy });
+  if (finding) {
+    throw new TypeError(finding);
+  }
+  return tenantId ?? (causedBy?.tenantId || undefined);
+}

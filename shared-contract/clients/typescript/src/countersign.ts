@@ -8,7 +8,9 @@ import { join } from "node:path";
 import { types } from "node:util";
 import { checkPublished, contractsDirectory, SCHEMA, schemaTexts } from "./contracts.js";
 import { recognizeAcrossCopies } from "./copies.js";
-import { type AppendArguments, OPTIONS, type Options, optionsFinding, resolveOptions, type Sequence, withSequence } from "./arguments.js";
+import {
+  type AppendArguments, type CancelOptions, OPTIONS, type Options, optionsFinding, resolveOptions, type Sequence, tenantToCancel, withSequence,
+} from "./arguments.js";
 import { contractName, type EventType, type NoInfer } from "./event-type.js";
 import { addToStack, NOT_JSON, OTHER_RULE, payloadHint, unknownContractHint, unknownOptionFinding, withHint } from "./hints.js";
 import { requestId, traceContext } from "./metadata.js";
@@ -16,7 +18,7 @@ import { writePayload } from "./payload-writer.js";
 import { Schema } from "./schema.js";
 import { type Call, diagnostics, type Handle, invoke, parameter, preventCommit, toBoolean, transactionOf } from "./transactions.js";
 
-export type { Options } from "./arguments.js";
+export type { CancelOptions, Options } from "./arguments.js";
 export { ContractMismatch, ContractsNotFound } from "./contracts.js";
 export { Reject, RetryLater } from "./decisions.js";
 export { EventType, type StandardSchema } from "./event-type.js";
@@ -188,8 +190,8 @@ export class Outbox {
   }
 
   /** Cancels a scheduled event in the handle's transaction. Returns false if it is unknown or has entered the outbox. */
-  async cancelScheduled(handle: Handle, eventId: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
-    return toBoolean(await invoke(transactionOf(handle), CANCEL, [requestId(eventId), requestId(tenantId)]));
+  async cancelScheduled(handle: Handle, eventId: string, options: CancelOptions = {}): Promise<boolean> {
+    return toBoolean(await invoke(transactionOf(handle), CANCEL, [requestId(eventId), requestId(tenantToCancel(options))]));
   }
 
   /**
@@ -215,9 +217,13 @@ export class Outbox {
     return store(handle, SCHEDULE_BY_KEY, contract, call);
   }
 
-  /** Cancels the event that is pending under the tenant's `key`, in the handle's transaction. Returns false if there is none. */
-  async cancelByKey(handle: Handle, key: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
-    return toBoolean(await invoke(transactionOf(handle), CANCEL_BY_KEY, [scheduleKey(key), requestId(tenantId)]));
+  /**
+   * Cancels the event that is pending under the tenant's `key`, in the handle's transaction. Returns false if there is none.
+   *
+   * Without a tenant, both cancels fail with SQLSTATE CS001 if tenants are required, or if only a tenant has such an event.
+   */
+  async cancelByKey(handle: Handle, key: string, options: CancelOptions = {}): Promise<boolean> {
+    return toBoolean(await invoke(transactionOf(handle), CANCEL_BY_KEY, [scheduleKey(key), requestId(tenantToCancel(options))]));
   }
 
   /**

@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { readdirSync } from "node:fs";
 import { join } from "node:path";
-import { type AppendArguments, resolveOptions, type Sequence, withSequence } from "./arguments.js";
+import { type AppendArguments, type CancelOptions, resolveOptions, type Sequence, tenantToCancel, withSequence } from "./arguments.js";
 import { contractsDirectory, contractText, readValue } from "./contracts.js";
 import { type NewEvent, type NewEvents, type NewTypedEvent, type Options, Outbox } from "./countersign.js";
 import { contractName, type EventType, type NoInfer } from "./event-type.js";
@@ -12,7 +12,7 @@ import { type Handler, type Handlers, HandlerSet } from "./handlers.js";
 import { fromWebhook, type Inbox, type ReceivedEvent } from "./inbox.js";
 import { parseExact } from "./json.js";
 import { writePayload } from "./payload-writer.js";
-import type { Content } from "./request.js";
+import { type Content, parseContent } from "./request.js";
 import { sign, signingKeys } from "./signature.js";
 import { evaluate, type Handle, REFUSE, transactionOf } from "./transactions.js";
 
@@ -83,8 +83,8 @@ export class RecordingOutbox extends Outbox {
   }
 
   /** Removes a scheduled event from `events`, and returns whether it was there. */
-  override cancelScheduled(_handle: unknown, eventId: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
-    return Promise.resolve(this.#remove(tenantId, ({ id }) => id === eventId));
+  override cancelScheduled(_handle: unknown, eventId: string, options: CancelOptions = {}): Promise<boolean> {
+    return Promise.resolve(this.#remove(tenantToCancel(options), ({ id }) => id === eventId));
   }
 
   /** Records the event in place of the one with the same tenant and `key`, and returns its id. Throws `Refused`. */
@@ -105,12 +105,13 @@ export class RecordingOutbox extends Outbox {
   }
 
   /** Removes the event with this tenant and `key` from `events`, and returns whether it was there. */
-  override cancelByKey(_handle: unknown, key: string, { tenantId }: Pick<Options, "tenantId"> = {}): Promise<boolean> {
-    return Promise.resolve(this.#remove(tenantId, (event) => event.key === key));
+  override cancelByKey(_handle: unknown, key: string, options: CancelOptions = {}): Promise<boolean> {
+    return Promise.resolve(this.#remove(tenantToCancel(options), (event) => event.key === key));
   }
 
   #remove(tenantId: string | undefined, matches: (event: RecordedEvent) => boolean): boolean {
-    const index = this.events.findIndex((event) => event.deliverAt && event.options.tenantId === tenantId && matches(event));
+    const scope = tenantId ?? "system";
+    const index = this.events.findIndex((event) => event.deliverAt && (event.options.tenantId ?? "system") === scope && matches(event));
     return index >= 0 && this.events.splice(index, 1).length > 0;
   }
 
@@ -171,8 +172,7 @@ export async function runHandlers<Database extends object>(
       throw new TooManyEvents(limit);
     }
 
-    const [headers, body] = JSON.parse(next) as Content;
-    const event = fromWebhook(Buffer.from(body, "base64"), JSON.parse(headers) as Record<string, string>);
+    const event = parseContent(JSON.parse(next) as Content, { parse: fromWebhook });
     if (await inbox.handle(database, event, handler)) {
       applied.push(event);
     }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { after, test } from "node:test";
-import { type Handle, Outbox } from "../src/countersign.js";
+import { type Handle, Outbox, sqlstate } from "../src/countersign.js";
 import { prepareDatabase, RecordingOutbox } from "../src/testing.js";
 import { CONTRACTS, emptyDatabase } from "./database.js";
 import { FRAMEWORKS } from "./frameworks.js";
@@ -16,7 +16,7 @@ execFileSync("countersign", ["migrate", "--database", "secret://env/URL"], { env
 after(drop);
 
 async function assertCancelsOnce(outbox: Outbox, handle: Handle): Promise<void> {
-  assert.equal(await outbox.cancelScheduled(handle, "e-1"), false);
+  assert.equal(await outbox.cancelScheduled(handle, "e-1", { tenantId: "system" }), false);
   assert.equal(await outbox.cancelScheduled(handle, "e-1", { tenantId: "acme" }), true);
   assert.equal(await outbox.cancelScheduled(handle, "e-1", { tenantId: "acme" }), false);
 }
@@ -82,4 +82,41 @@ test("a RecordingOutbox keeps one event per tenant and key", async () => {
   const id = await replaceAndCancel(outbox, null as never);
   await assert.rejects(outbox.scheduleByKey(null, "k", DUE, ...EVENT), /event_id: not allowed/);
   assert.deepEqual(outbox.events.map((event) => [event.id, event.key, event.deliverAt, event.payload]), [[id, "k", DUE, { total: 1 }]]);
+});
+
+const causedBy = { id: "cause", content: Buffer.from(""), tenantId: "acme" };
+const CAUSED = [DUE, "shop.order.placed", "a", { total: 1 }, { version: 2, causedBy }] as const;
+
+for (const name of ["pg", "Knex"]) {
+  test(`${name}: a cancel needs the event's tenant or its cause`, async (t) => {
+    const [framework, outbox] = [FRAMEWORKS[name]!(url), new Outbox(CONTRACTS)];
+    t.after(framework.close);
+    await framework.transaction(async ({ handle }) => {
+      await prepareDatabase(handle, CONTRACTS);
+      await outbox.scheduleByKey(handle, "k", ...CAUSED);
+      await outbox.schedule(handle, DUE, ...EVENT);
+    });
+
+    for (const [method, target] of [["cancelByKey", "k"], ["cancelScheduled", "e-1"]] as const) {
+      const results: boolean[] = [];
+      const cancel = async (options?: object): Promise<unknown> =>
+        framework.transaction(async ({ handle }) => void results.push(await outbox[method](handle, target, options)));
+
+      await assert.rejects(cancel(), (error) => sqlstate(error) === "CS001" && /without a tenant/.test(String(error)));
+      await assert.rejects(cancel({ causedBy: "cause" }), /^TypeError: causedBy/);
+      await cancel({ tenantId: "system", causedBy });
+      await cancel({ causedBy });
+      assert.deepEqual(results, [false, true]);
+    }
+  });
+}
+
+test("a RecordingOutbox's cancel takes a cause, or no tenant", async () => {
+  const outbox = new RecordingOutbox(CONTRACTS);
+  const ofAcme = await outbox.scheduleByKey(null, "k", ...CAUSED);
+  await outbox.scheduleByKey(null, "k", DUE, "shop.order.placed", "a", { total: 1 }, { version: 2 });
+
+  assert.equal(await outbox.cancelByKey(null, "k", { tenantId: "system", causedBy }), true);
+  assert.deepEqual(outbox.events.map(({ id }) => id), [ofAcme]);
+  assert.equal(await outbox.cancelScheduled(null, ofAcme, { causedBy }), true);
 });

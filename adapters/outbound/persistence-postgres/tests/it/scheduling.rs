@@ -124,6 +124,46 @@ fn a_key_has_one_pending_event_per_tenant_and_is_free_once_that_is_gone() {
 }
 
 #[test]
+fn a_cancel_without_a_tenant_fails_if_it_probably_needs_one() {
+    run(async |test_db| {
+        let mut app = test_db.session(Login::Business).await;
+        let mut owner = test_db.session(Login::Owner).await;
+        let id = text(&mut app, &schedule_by_key("'k'", ", tenant_id => 'acme'")).await;
+        let cancel = |call: &str| format!("SELECT countersign.cancel_{call}");
+
+        for call in ["by_key('k')", &format!("scheduled('{id}')")] {
+            assert_fails(&mut app, &cancel(call), "CS001 tenant_id: missing; only a tenant").await;
+        }
+
+        // These calls are correct, and find nothing.
+        let of_no_tenant = format!("scheduled('{id}', 'system')");
+        for call in [
+            "by_key('k', 'system')",
+            "by_key('k', 'other')",
+            "by_key('other')",
+            "scheduled('other')",
+            "scheduled(NULL)",
+            &of_no_tenant,
+        ] {
+            assert_eq!(text(&mut app, &cancel(call)).await, "f", "{call}");
+        }
+
+        // The same key without a tenant is another event.
+        for call in ["by_key('k')", "by_key('k', 'system')"] {
+            execute(&mut app, &schedule_by_key("'k'", "")).await;
+            assert_eq!(text(&mut app, &cancel(call)).await, "t", "{call}");
+        }
+
+        execute(&mut owner, "UPDATE countersign.outbox_destination SET tenants = 'required'").await;
+        for call in ["by_key('other')", "scheduled('other')"] {
+            assert_fails(&mut app, &cancel(call), "CS001 tenant_id: missing; this outbox").await;
+        }
+        assert_eq!(text(&mut app, &cancel("by_key('k', 'system')")).await, "f");
+        assert_eq!(text(&mut app, &cancel("by_key('k', 'acme')")).await, "t");
+    });
+}
+
+#[test]
 fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;

@@ -94,6 +94,22 @@ fn replaces_and_cancels_by_key_with_and_without_a_database() {
             );
         }
 
+        // Neither cancel overlooks the event of a tenant.
+        for by_key in [true, false] {
+            let (outbox, mut tx) = (Outbox::new(), pool.begin().await.expect("begun"));
+            let acme = outbox.tenant_id("acme");
+            let id = acme.schedule_by_key(&mut tx, "t", SystemTime::UNIX_EPOCH, "a", &EVENT).await;
+            let result = if by_key {
+                outbox.cancel_by_key(&mut tx, "t").await
+            } else {
+                outbox.cancel_scheduled(&mut tx, &id.expect("scheduled")).await
+            };
+            assert!(
+                matches!(&result, Err(Error::Refused(findings)) if findings.0[0].starts_with("tenant_id")),
+                "{result:?}"
+            );
+        }
+
         let pending = sqlx::query_as(
             "SELECT event_id, extract(epoch FROM due_at)::bigint FROM countersign.outbox_scheduled",
         );

@@ -406,7 +406,11 @@ public final class Outbox {
         return version(type.version()).scheduleByKey(dataSource, key, deliverAt, type.contract(), aggregateId, payload);
     }
 
-    /** Cancels the event that is pending under {@code key} for this outbox's tenant. Returns false if there is none. */
+    /**
+     * Cancels the event that is pending under {@code key} for this outbox's tenant, which {@link #causedBy} can supply. Returns false
+     * if there is none. Without a tenant, both cancels fail with SQLSTATE CS001 if tenants are required, or if only a tenant has such an
+     * event. The tenant {@code system} means none.
+     */
     public boolean cancelByKey(Connection connection, String key) throws SQLException {
         if (recorded != null) {
             return removeRecorded(event -> scheduleKey(key).equals(event.key()));
@@ -428,7 +432,7 @@ public final class Outbox {
 
     private boolean removeRecorded(Predicate<RecordingOutbox.RecordedEvent> matches) {
         return recorded.removeIf(event -> event.deliverAt() != null && matches.test(event)
-                && Objects.equals(event.options().get("tenant_id"), option("tenant_id")));
+                && Objects.toString(event.options().get("tenant_id"), "system").equals(Objects.toString(option("tenant_id"), "system")));
     }
 
     /** Turns an append into a schedule, if there is a delivery time. */

@@ -14,6 +14,7 @@ import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.dao.DataAccessException;
 import org.springframework.dao.DataIntegrityViolationException;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.transaction.support.TransactionTemplate;
@@ -36,7 +37,7 @@ class SchedulingTest {
                         status -> acme.schedule(database.pool, DUE, "shop.order.placed", "a", "{}"));
                 assertEquals(List.of(DUE), times.get());
                 transactions.executeWithoutResult(status -> {
-                    assertFalse(outbox.cancelScheduled(database.pool, id));
+                    assertFalse(outbox.tenantId("system").cancelScheduled(database.pool, id));
                     assertTrue(acme.cancelScheduled(database.pool, id));
                     assertFalse(acme.cancelScheduled(database.pool, id));
                 });
@@ -72,6 +73,29 @@ class SchedulingTest {
                 assertThrows(DataIntegrityViolationException.class, () -> transactions.execute(
                         status -> outbox.scheduleByKey(database.pool, key, DUE, "shop.order.placed", "a", "{}")));
             }
+        }
+    }
+
+    @Test
+    void aCancelNeedsTheEventsTenantOrItsCause(@TempDir Path directory) throws Exception {
+        try (var database = Database.withContract(directory)) {
+            var transactions = new TransactionTemplate(new DataSourceTransactionManager(database.pool));
+            var cause = ReceivedEvent.fromWebhook(new TestWebhook("shop.order.placed", "a", "{}").tenantId("acme").body());
+            var stored = new Outbox(database.contracts);
+
+            for (Outbox outbox : List.of(stored, new RecordingOutbox(database.contracts).outbox())) {
+                Outbox caused = outbox.causedBy(cause);
+                transactions.executeWithoutResult(_ -> {
+                    String ofAcme = caused.scheduleByKey(database.pool, "k", DUE, "shop.order.placed", "a", "{}");
+                    outbox.scheduleByKey(database.pool, "k", DUE, "shop.order.placed", "a", "{}");
+                    assertTrue(caused.tenantId("system").cancelByKey(database.pool, "k"));
+                    assertTrue(caused.cancelScheduled(database.pool, ofAcme));
+                    caused.scheduleByKey(database.pool, "k", DUE, "shop.order.placed", "a", "{}");
+                });
+            }
+
+            var error = assertThrows(DataAccessException.class, () -> transactions.execute(_ -> stored.cancelByKey(database.pool, "k")));
+            assertEquals("CS001", Inbox.sqlState(error));
         }
     }
 }

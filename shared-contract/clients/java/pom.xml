@@ -11,6 +11,7 @@
     <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <spring.version>7.1.1</spring.version>
+    <spring-boot.version>4.2.0</spring-boot.version>
     <micronaut-data.version>4.14.4</micronaut-data.version>
     <opentelemetry.version>1.69.1</opentelemetry.version>
     <!-- test-extended.sh runs the long scenarios. -->
@@ -99,8 +100,14 @@
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot</artifactId>
-      <version>4.2.0</version>
+      <artifactId>spring-boot-autoconfigure</artifactId>
+      <version>${spring-boot.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-opentelemetry</artifactId>
+      <version>${spring-boot.version}</version>
       <scope>test</scope>
     </dependency>
     <dependency>

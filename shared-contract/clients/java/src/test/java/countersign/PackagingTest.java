@@ -158,7 +158,7 @@ class PackagingTest {
     }
 
     @ParameterizedTest
-    @CsvSource({"java.md, src/test, 29", "quarkus.md, test-quarkus/src, 8"})
+    @CsvSource({"java.md, src/test, 30", "quarkus.md, test-quarkus/src, 8"})
     void guideExamplesAreShortAndComeFromTheTests(String guide, String directory, int count) throws Exception {
         var sources = new StringBuilder();
         try (var files = Files.walk(Path.of("clients/java", directory))) {

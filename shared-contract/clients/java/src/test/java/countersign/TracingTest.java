@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.opentelemetry.api.GlobalOpenTelemetry;
+import io.opentelemetry.api.OpenTelemetry;
 import io.opentelemetry.api.common.AttributeKey;
 import io.opentelemetry.api.trace.Span;
 import io.opentelemetry.api.trace.SpanContext;
@@ -15,6 +16,7 @@ import io.opentelemetry.api.trace.SpanKind;
 import io.opentelemetry.api.trace.TraceFlags;
 import io.opentelemetry.api.trace.TraceState;
 import io.opentelemetry.context.Context;
+import io.opentelemetry.sdk.trace.SdkTracerProvider;
 import io.opentelemetry.sdk.trace.data.SpanData;
 import io.opentelemetry.sdk.trace.data.StatusData;
 import java.io.IOException;
@@ -32,8 +34,14 @@ import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.springframework.beans.factory.InitializingBean;
+import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
+import org.springframework.boot.opentelemetry.autoconfigure.OpenTelemetrySdkAutoConfiguration;
+import org.springframework.context.annotation.AnnotationConfigApplicationContext;
+import org.springframework.context.annotation.Bean;
 import tools.jackson.databind.JsonNode;
 
 /** A handler's span, and the trace of the events that it causes. */
@@ -154,5 +162,36 @@ class TracingTest {
 
         new EndedSpans(span -> { throw new IllegalStateException(); }).register(); // it would throw if an instance were set
         assertTrue(handle(received(PARENT), (_, _) -> { }));
+    }
+
+    /** The guide's bean, beside the instance that Spring Boot builds from a tracer provider. */
+    @ImportAutoConfiguration(OpenTelemetrySdkAutoConfiguration.class)
+    static class Application {
+        @Bean
+        InitializingBean globalOpenTelemetry(OpenTelemetry openTelemetry) {
+            return () -> {
+                if (!GlobalOpenTelemetry.isSet()) { // a test suite can start several contexts
+                    GlobalOpenTelemetry.set(openTelemetry);
+                }
+            };
+        }
+    }
+
+    @Test
+    @Tag("extended")
+    void springBootsInstanceGetsTheSpansOnceItIsRegistered() throws Exception {
+        GlobalOpenTelemetry.resetForTest();
+        List<Integer> counts = new ArrayList<>();
+
+        for (Class<?> source : List.of(OpenTelemetrySdkAutoConfiguration.class, Application.class, Application.class)) {
+            try (var context = new AnnotationConfigApplicationContext()) {
+                context.registerBean(SdkTracerProvider.class, () -> SdkTracerProvider.builder().addSpanProcessor(new EndedSpans(spans::add)).build());
+                context.register(source);
+                context.refresh();
+                handle(received(PARENT), (_, _) -> { });
+                counts.add(spans.size());
+            }
+        }
+        assertEquals(List.of(0, 1), counts.subList(0, 2)); // the third context only has to start
     }
 }

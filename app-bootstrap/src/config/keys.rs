@@ -160,7 +160,7 @@ keys! {
     SUBSCRIPTION_TOPIC = ("subscriptions.*.topic", Kind::Name(249), Default::Nothing,
         "[Another service's topic](../guides/external-topics.md), instead of a `destination`."),
     SUBSCRIPTION_START = ("subscriptions.*.start", Kind::Name(512), Default::Nothing,
-        "[Where a new subscription begins](../guides/external-topics.md#where-to-start): `earliest`, `latest`, a time with a zone or `group:NAME`. Defaults to `earliest`, unless the subscription may have been renamed."),
+        "[Where a new subscription begins](../guides/external-topics.md#where-to-start): `earliest`, `latest`, a time with a zone or `group:NAME`. A subscription that may have been renamed must set it. Defaults to `earliest`."),
     SUBSCRIPTION_SHARDS = ("subscriptions.*.shards", Kind::Word(&["all"]), Default::Nothing,
         "Asks for the events of [every shard](../guides/sharding.md#share-a-topic). A subscription needs it if its destination has `shared-topic = true`."),
     SUBSCRIPTION_ID = ("subscriptions.*.id", Kind::Name(512), Default::Nothing,

@@ -17,12 +17,13 @@ const RULES: &str = include_str!("../../../config/deploy/prometheus/alerts.yml")
 const DASHBOARD: &str = include_str!("../../../config/deploy/grafana/countersign.json");
 /// Metrics without a value here: there is no consumer, CDC connector, client certificate or NATS
 /// executor, and the whole backlog is counted.
-const METRICS_WITHOUT_VALUES: [&str; 6] = [
+const METRICS_WITHOUT_VALUES: [&str; 7] = [
     "countersign_cdc_",
     "countersign_client_certificate_",
     "countersign_nats_",
     "countersign_consumer_",
     "messaging_client_consumed_",
+    "messaging_process_duration_",
     "countersign_outbox_uncounted_",
 ];
 /// Replacements that make the rules fire within seconds.

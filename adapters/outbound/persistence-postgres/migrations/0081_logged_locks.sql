@@ -2,6 +2,5 @@
 -- transaction, and a Debezium connector that publishes our tables by name could not create its publication.
 SET LOCAL search_path = countersign, pg_temp;
 
--- This waits for every transaction that has locked a row, so none is in use. Appends then wait for no copy of the rows.
-TRUNCATE outbox_aggregate_lock;
+-- This rewrites the table, which the relay keeps small.
 ALTER TABLE outbox_aggregate_lock SET LOGGED;

@@ -55,9 +55,12 @@ async fn a_detached_copy_neither_writes_nor_reads_its_originals_topic() {
     }
 
     // The running relay still has production's topic after another one is published.
-    copy.edit(&format!("\"{}\"", original.topic), &format!("\"{}\"", copy.topic));
+    let profile = std::fs::read_to_string(copy.path().join("countersign.toml")).unwrap();
+    let quoted = |app: &TestApp| format!("\"{}\"", app.topic);
+    let profile = profile.replace(&quoted(&original), &quoted(&copy));
+    std::fs::write(copy.path().join("own.toml"), profile).unwrap();
     sql(&copy, "DELETE FROM countersign.outbox_waiting").await;
-    copy.run(&["contracts", "publish"]);
+    copy.run(&["--profile", "own.toml", "contracts", "publish"]);
     append(&copy, "test", 1, 1).await;
     let now = query_column(&copy, "SELECT clock_timestamp()::text").await.remove(0);
     await_row_count(
@@ -76,7 +79,7 @@ async fn a_detached_copy_neither_writes_nor_reads_its_originals_topic() {
     assert_eq!(sent(&copy).await.len(), 1);
     assert!(staging.ids().is_empty());
 
-    let _serving = copy.serve_fast();
+    let _serving = copy.serve_profile("own.toml");
     staging.receives(1).await;
 }
 

@@ -98,6 +98,8 @@ async fn a_refused_locked_version_can_be_withdrawn_as_advised() {
     let app = TestApp::migrated().await;
     // The registry rejects version 2, the only one with the field `count`, as incompatible.
     let _registry = use_mock_with(&app, |_, body| {
+        // It has no version to read.
+        body.get("schema")?;
         Some(if body.to_string().contains("count") {
             json!({"error_code": 409, "message": "no"})
         } else {

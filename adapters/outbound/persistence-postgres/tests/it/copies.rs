@@ -183,7 +183,8 @@ fn a_running_process_takes_its_database_along() {
         let running = process(test_db, FIRST);
         enter_service(&running).await;
 
-        for moved in [RESTORE, RESTART] {
+        // A logical replica has other object ids, and another system identifier.
+        for moved in [&format!("{RESTORE}, system_identifier = 1"), RESTART] {
             execute(test_db, &format!("{moved}, addresses = '{{elsewhere}}'")).await;
             assert_eq!(enter_service(&running).await, "served");
             execute(test_db, RESTART).await;

@@ -49,6 +49,8 @@ impl Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
     Kafka,
+    /// A KRaft controller's listener, which was mistaken for a broker's.
+    KafkaController,
     Nats,
     Registry,
     KafkaConnect,
@@ -59,7 +61,7 @@ pub enum Service {
 impl Service {
     fn name(self) -> &'static str {
         match self {
-            Self::Kafka => "Kafka",
+            Self::Kafka | Self::KafkaController => "Kafka",
             Self::Nats => "NATS",
             Self::Registry => "the schema registry",
             Self::KafkaConnect => "Kafka Connect",
@@ -93,6 +95,10 @@ impl Diagnosis {
         Self { is_advertised, ..self }
     }
 
+    pub fn service(&self) -> Service {
+        self.service
+    }
+
     pub fn step(&self) -> Step {
         self.step
     }
@@ -102,10 +108,14 @@ impl Diagnosis {
     }
 
     fn remedy(&self) -> &'static str {
-        use Service::{Kafka, KafkaConnect, Nats, Registry, TokenIssuer, Webhook};
+        use Service::{Kafka, KafkaConnect, KafkaController, Nats, Registry, TokenIssuer, Webhook};
         use Step::{Connection, Login, NameLookup, Protocol, Tls};
 
         match (self.step, self.service) {
+            (_, KafkaController) => {
+                "The port is probably a KRaft controller's, which serves no clients. Use a broker's \
+                 listener: in Kafka's sample configuration that is 9092, and the controller's is 9093"
+            }
             (NameLookup | Connection | Protocol, Kafka) if self.is_advertised => {
                 "A broker advertised this address. Check that the broker is running, and that its \
                  `advertised.listeners` has an address that this host can reach"

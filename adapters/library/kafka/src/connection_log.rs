@@ -89,6 +89,19 @@ impl ConnectionLog {
             "STATE" if text.ends_with("-> UP") => state
                 .failures
                 .retain(|(other, _), failure| other != address || failure.step() == Step::Login),
+            // A controller accepts the connection, but its API versions do not include Metadata.
+            "UNSUPPORTED" if text.starts_with("Failing Metadata") => {
+                let cause = "the listener does not support Metadata requests";
+                let diagnosis =
+                    Diagnosis::new(Service::KafkaController, Step::Protocol, address, cause);
+                let ip = state.dialled.get(address).cloned().unwrap_or_default();
+                state.failures.insert((address.to_owned(), ip), diagnosis);
+
+                // The connection stays open, but it cannot explain a timeout as a slow answer.
+                if let Some((thread, _)) = line.split_once("]: ") {
+                    state.established.remove(thread);
+                }
+            }
             "FAIL" => {
                 // An established connection has ended, so the earlier failures are outdated.
                 if phase(text) == "UP" {
@@ -122,7 +135,10 @@ impl ConnectionLog {
         let is_unconnected =
             is_one_of(&UNCONNECTED) || (is_one_of(&TIMED_OUT) && !self.has_lasting_connection());
 
-        let reason = self.failure().filter(|_| is_unconnected)?.to_string();
+        let failure = self.failure()?;
+        let is_unsupported =
+            failure.service() == Service::KafkaController && is_one_of(&[Code::UnsupportedFeature]);
+        let reason = (is_unconnected || is_unsupported).then(|| failure.to_string())?;
         Some(Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason))
     }
 

@@ -64,6 +64,9 @@ async fn preflight_tells_wrong_kafka_addresses_apart() {
     let app = &TestApp::ready().await;
     app.edit("[kafka]", "[kafka]\ntimeout = '3s'");
 
+    let controller = Gateway::to(&app.brokers).await;
+    controller.imitate_controller();
+
     // Each case is a broker address, with the expected step, cause and remedy.
     let cases = [
         (UNKNOWN_HOST.to_owned(), "name lookup for", "", "Check the configured host name"),
@@ -79,6 +82,12 @@ async fn preflight_tells_wrong_kafka_addresses_apart() {
             "protocol exchange with",
             "the server closed the connection",
             "turns TLS on",
+        ),
+        (
+            controller.address.to_string(),
+            "protocol exchange with",
+            "the listener does not support Metadata requests",
+            "a KRaft controller's",
         ),
     ];
 

@@ -103,6 +103,25 @@ impl Gateway {
         });
     }
 
+    /// Removes Metadata from the supported APIs, as on a KRaft controller's listener, until the next
+    /// edit.
+    pub fn imitate_controller(&self) {
+        // The list follows a correlation id (4 bytes), an error (2) and a count (1). Each entry has
+        // the API's key (2), two versions (2 each) and a tag count (1).
+        const LIST_OFFSET: usize = 7;
+        const ENTRY_BYTES: usize = 7;
+        const UNASSIGNED_API: i16 = 999;
+
+        self.edit(|key, response| {
+            let mut apis = response[LIST_OFFSET..].chunks_mut(ENTRY_BYTES);
+            if key == API_VERSIONS
+                && let Some(api) = apis.find(|api| api.starts_with(&METADATA.to_be_bytes()))
+            {
+                api[..2].copy_from_slice(&UNASSIGNED_API.to_be_bytes());
+            }
+        });
+    }
+
     /// Answers Metadata with `REBOOTSTRAP_REQUIRED`, until the next edit.
     /// It needs version 13, which came with Kafka 4.0.
     ///

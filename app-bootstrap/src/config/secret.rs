@@ -5,11 +5,8 @@
 use library_input::{NotText, SECRET};
 use secrecy::{ExposeSecret as _, SecretString};
 use std::fmt;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
-
-/// The size limit of a secret. CA bundles are the largest.
-const MAXIMUM_BYTES: usize = SECRET.bytes();
 
 /// The source of a secret.
 #[derive(Debug, Clone)]
@@ -44,9 +41,17 @@ pub enum SecretError {
     /// The variable is not set.
     #[error("the environment variable {0} is not set{hint}", hint = variable_hint(.0))]
     NotSet(String),
-    /// The secret is empty or too large.
-    #[error("the secret {0} is empty or larger than {MAXIMUM_BYTES} bytes")]
-    NoText(String),
+    /// The secret is empty, or only a line break.
+    #[error("the secret {0} is empty; check the command that writes or sets it")]
+    Empty(String),
+    /// The secret is too large.
+    #[error("the secret {reference} {excess}")]
+    TooLarge {
+        /// The `secret://` reference.
+        reference: String,
+        /// The limit and the remedy.
+        excess: io::Error,
+    },
 }
 
 fn variable_hint(name: &str) -> String {
@@ -102,13 +107,13 @@ impl Secret {
     /// Reads the secret's current value.
     pub fn read(&self) -> Result<SecretString, SecretError> {
         let encoding = |problem| SecretError::Encoding { reference: self.to_string(), problem };
+        let too_large = |excess| SecretError::TooLarge { reference: self.to_string(), excess };
+
         let text = match self {
             Self::File(path) => {
                 SECRET.read_to_string(path).map_err(|error| match error.downcast::<NotText>() {
                     Ok(problem) => encoding(problem),
-                    Err(error) if error.kind() == ErrorKind::FileTooLarge => {
-                        SecretError::NoText(self.to_string())
-                    }
+                    Err(error) if error.kind() == ErrorKind::FileTooLarge => too_large(error),
                     Err(error) => {
                         SecretError::Unreadable { path: path.clone(), kind: error.kind() }
                     }
@@ -124,11 +129,11 @@ impl Secret {
         };
 
         let text = SecretString::from(text.trim_end_matches(['\r', '\n']));
-        if (1..=MAXIMUM_BYTES).contains(&text.expose_secret().len()) {
-            Ok(text)
-        } else {
-            Err(SecretError::NoText(self.to_string()))
+        SECRET.admit(text.expose_secret().len()).map_err(too_large)?;
+        if text.expose_secret().is_empty() {
+            return Err(SecretError::Empty(self.to_string()));
         }
+        Ok(text)
     }
 }
 
@@ -189,7 +194,7 @@ mod tests {
     fn a_secret_is_the_files_text_without_its_last_line_break() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let secret = Secret::File(file.path().to_owned());
-        assert!(matches!(secret.read(), Err(SecretError::NoText(_))));
+        assert!(matches!(secret.read(), Err(SecretError::Empty(_))));
         std::fs::write(file.path(), " hunter2 \r\n").unwrap();
         assert_eq!(secret.read().unwrap().expose_secret(), " hunter2 ");
         std::fs::write(file.path(), "\u{feff}hunter2\r\n").unwrap();

@@ -47,7 +47,10 @@ fn refuses_every_endless_file_at_its_limit() {
         ),
         ("cs contracts lock --profile <(yes)", "2 MiB for a profile"),
         ("cs config convert /dev/zero", "2 MiB for a profile"),
-        ("cs migrate --database secret://file/dev/zero", "larger than 1048576 bytes"),
+        (
+            "cs migrate --database secret://file/dev/zero",
+            "1 MiB for a secret; check that this is the right file",
+        ),
         ("cs contracts add --name a.b.c --sample /dev/zero", "8 MiB for the samples"),
         ("cs contracts add --name a.b.c --schema /dev/zero", "8 MiB for a schema"),
         ("cs contracts add --name a.b.c --proto /dev/zero", "1 MiB for a registry schema"),

@@ -4,7 +4,7 @@
 use crate::code::{READ_ASYNCAPI, READ_PROFILE};
 use crate::finding::Findings;
 use crate::profile::Profile;
-use crate::validate;
+use crate::{strict, validate};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -59,7 +59,10 @@ pub(crate) fn read(document: &Value, path: &str, findings: &mut Findings) -> Opt
 }
 
 fn read_profile(extension: &Value, path: &str, findings: &mut Findings) -> Option<Profile> {
-    let errors = validate::errors_by_member(&validate::CONTRACT, extension, &PROFILE_MAPS);
+    let mut errors = oversized_members(extension);
+    if errors.is_empty() {
+        errors = validate::errors_by_member(&validate::CONTRACT, extension, &PROFILE_MAPS);
+    }
     for (pointer, reason) in &errors {
         findings.add(READ_PROFILE, (path, format!("/x-nats-contract{pointer}")), reason);
     }
@@ -80,6 +83,22 @@ fn read_profile(extension: &Value, path: &str, findings: &mut Findings) -> Optio
             None
         }
     }
+}
+
+/// An error for each of a profile's maps and lists that has too many entries. The schema has the
+/// same limit, but it cannot locate that error in a large profile.
+fn oversized_members(extension: &Value) -> Vec<(String, String)> {
+    let entries = |member: &Value| match member {
+        Value::Object(map) => map.len(),
+        Value::Array(list) => list.len(),
+        _ => 0,
+    };
+
+    let members = extension.as_object().into_iter().flatten();
+    members
+        .filter(|(_, member)| entries(member) > validate::MAX_ENTRIES)
+        .map(|(name, _)| (format!("/{}", strict::escaped(name)), validate::too_many_entries()))
+        .collect()
 }
 
 /// The numbers of the oldest server version that a profile allows.

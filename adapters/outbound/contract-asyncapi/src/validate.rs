@@ -23,7 +23,7 @@ pub(crate) static WORKFLOW: LazyLock<Validator> =
     LazyLock::new(|| compiled(&parsed(include_str!("../schemas/open-workflow-1.0.3.json"))));
 
 /// The contract schema's limit on the entries of a map, such as `channels`.
-const MAX_ENTRIES: u64 = 1000;
+pub(crate) const MAX_ENTRIES: usize = 1000;
 
 /// The maximum number of errors reported for one value.
 const MAX_ERRORS: usize = 100;
@@ -181,12 +181,17 @@ fn sentence(error: &ValidationError<'_>) -> String {
         ValidationErrorKind::Pattern { pattern } => {
             format!("The value must match the pattern {pattern}.")
         }
-        ValidationErrorKind::MaxProperties { limit } if *limit == MAX_ENTRIES => {
-            format!("The limit is {limit} entries; split the application into several documents.")
+        ValidationErrorKind::MaxProperties { limit } if *limit == MAX_ENTRIES as u64 => {
+            too_many_entries()
         }
         // Omit the value, which may be long. The finding already points to it.
         _ => format!("Invalid value: {}.", error.masked_with("the value")),
     }
+}
+
+/// The message for a map or list with more than [`MAX_ENTRIES`].
+pub(crate) fn too_many_entries() -> String {
+    format!("The limit is {MAX_ENTRIES} entries; split the application into several documents.")
 }
 
 /// A validator for one of the contract schema's `$defs`. The root's own constraints are replaced by

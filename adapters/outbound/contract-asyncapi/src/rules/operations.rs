@@ -6,10 +6,17 @@ use crate::code::{OPERATION_COVERAGE, OPERATION_QUEUE, OPERATION_REPLY, OPERATIO
 use crate::finding::Findings;
 use crate::model::{Model, OperationRef};
 use crate::rules::native;
+use crate::validate::{MAX_ENTRIES, too_many_entries};
 use std::collections::BTreeSet;
 
 pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     for contract in &model.contracts {
+        // Each operation needs an entry in the profile, which cannot have this many.
+        if contract.operations.len() > MAX_ENTRIES {
+            findings.add(OPERATION_COVERAGE, (contract.file, "/operations"), too_many_entries());
+            continue;
+        }
+
         let in_document = contract.operations.keys().copied();
         let in_profile = contract.profile.operations.keys().map(String::as_str);
 

@@ -11,6 +11,7 @@ use crate::code::{
 };
 use crate::finding::Findings;
 use crate::model::{Channel, Contract, Link, Model};
+use crate::validate::{MAX_ENTRIES, too_many_entries};
 use domain_core::subject::{Index, Pattern, PatternError};
 use std::collections::{BTreeSet, HashMap};
 
@@ -27,6 +28,12 @@ pub(crate) fn tokens(model: &Model<'_>, findings: &mut Findings) {
 
 pub(crate) fn channels(model: &Model<'_>, findings: &mut Findings) {
     for contract in &model.contracts {
+        // Each channel needs an entry in the profile, which cannot have this many.
+        if contract.channels.len() > MAX_ENTRIES {
+            findings.add(CHANNEL_PARAMETERS, (contract.file, "/channels"), too_many_entries());
+            continue;
+        }
+
         for (name, channel) in &contract.channels {
             check_address(contract, name, channel, findings);
             check_filters(contract, name, channel, findings);

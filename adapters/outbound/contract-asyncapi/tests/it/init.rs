@@ -276,4 +276,28 @@ fn names_the_limit_on_channels() {
     let found = library(&[["channels:\n", &format!("channels:\n{channels}")]]).init();
     assert!(found.contains("at /x-nats-contract/channels"), "{found}");
     assert!(found.contains("The limit is 1000 entries; split"), "{found}");
+
+    // Channels and operations that are added later are not in the profile, which has no room for
+    // them.
+    let operation = |n| format!("  o{n}: {{action: send, channel: {{$ref: '#/channels/c0'}}}}\n");
+    let operations: String = (0..1000).map(operation).collect();
+    for (section, added) in [("channels", &channels), ("operations", &operations)] {
+        let folder = library(&[["channels:\n", "channels:\n  c0: {address: c0}\n"]]);
+        folder.init();
+        let added = added.replace("  c0: {address: c0}\n", "");
+        folder.edit([FILE, &format!("\n{section}:\n"), &format!("\n{section}:\n{added}")]);
+        folder.lock();
+
+        let found = folder.check();
+        assert!(found.contains(&format!("at /{section}\n  The limit is 1000 entries")), "{found}");
+    }
+
+    // The schema's validator cannot list the errors of a profile as heavy as this. Nesting adds
+    // that weight faster than more channels would.
+    let nested = "[".repeat(20) + &"]".repeat(20);
+    let entries: String = (0..=1000).map(|n| format!("n{n}: {nested}, ")).collect();
+    let profile = format!("x-nats-contract: {{channels: {{{entries}}}}}\ninfo:");
+    let folder = library(&[["asyncapi: 3.0.0", "asyncapi: 3.1.0"], ["info:", &profile]]);
+    let found = folder.check();
+    assert!(found.contains("at /x-nats-contract/channels\n  The limit is 1000"), "{found}");
 }

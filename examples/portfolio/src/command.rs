@@ -125,6 +125,18 @@ fn parse_action(kind: Option<&str>, payload: Map<String, Value>) -> Result<Actio
 fn parse_event<E: Event + DeserializeOwned>(members: Map<String, Value>) -> Result<E, Findings> {
     let payload = Value::Object(members);
     E::contract().check(&payload)?;
+
+    // JSON Schema counts `90.0` as an integer, but serde does not. The events have only integers,
+    // and only at the top level.
+    let members = payload.as_object().into_iter().flatten();
+    let errors = members.filter(|(_, value)| value.is_f64()).map(|(name, _)| {
+        format!("/{name}: must be an integer; write it without a decimal point or an exponent")
+    });
+    let errors = Vec::from_iter(errors);
+    if !errors.is_empty() {
+        return Err(Findings(errors));
+    }
+
     serde_json::from_value(payload)
-        .map_err(|_| Findings::from("a number does not fit in 64 bits".to_owned()))
+        .map_err(|_| Findings::from("the payload does not fit the event's Rust type".to_owned()))
 }

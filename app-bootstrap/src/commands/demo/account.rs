@@ -28,7 +28,7 @@ pub(super) struct Account {
     /// Events that the consumer's read model has counted.
     applied: u64,
     /// Input lines that were rejected in this run.
-    refused: u64,
+    pub(super) refused: u64,
     /// Their validation errors, each with its line number.
     refusals: Vec<String>,
     /// Events that are recorded as acknowledged and not at the broker.

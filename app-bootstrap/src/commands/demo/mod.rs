@@ -52,7 +52,7 @@ pub(crate) struct Demo {
 }
 
 /// Runs the demo on the profile's PostgreSQL and Kafka, or else on SQLite and a journal. It
-/// succeeds if every committed event is accounted for.
+/// succeeds if every committed event is accounted for, unless every line of the input is rejected.
 pub(crate) async fn run(
     demo: Demo,
     profile: Option<Profile>,
@@ -90,6 +90,12 @@ pub(crate) async fn run(
     } else {
         write!(io::stdout(), "{account}")?;
     }
+
+    let lines = input.lines().filter(|line| !line.trim().is_empty()).count();
+    anyhow::ensure!(
+        lines == 0 || account.refused < lines as u64,
+        "every line of --input was rejected; correct the errors that the report lists"
+    );
     Ok(if account.accounted { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

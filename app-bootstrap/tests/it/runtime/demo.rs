@@ -82,6 +82,27 @@ fn delivers_twelve_events_and_stores_no_rejected_input() {
 }
 
 #[test]
+fn fails_if_every_line_is_rejected() {
+    let folder = tempfile::tempdir().unwrap();
+    let input = folder.path().join("input.ndjson");
+    let line = |minutes| {
+        format!(
+            r#"{{"kind":"reserve-work-log","workLogId":"w","title":"T","minutes":{minutes},"occurredAt":"2026-07-28T05:10:30Z","correlationId":"c"}}"#
+        )
+    };
+    std::fs::write(&input, [line("90.0"), String::new(), line("9e1")].join("\n")).unwrap();
+
+    let output = demo(folder.path(), Some(&input)).output().unwrap();
+
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("every line of --input was rejected"));
+    let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let cause = "/minutes: must be an integer; write it without a decimal point or an exponent";
+    let expected = [1, 3].map(|number| format!("line {number}: {cause}"));
+    assert_eq!(summary["refusals"], Value::from_iter(expected));
+}
+
+#[test]
 fn resumes_in_the_same_folder_after_a_kill() {
     const LINES: usize = 100;
     let folder = tempfile::tempdir().unwrap();

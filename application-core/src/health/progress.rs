@@ -60,6 +60,9 @@ struct JobProgress {
     /// The time of the first failure since the last success or outage. It is logged unless it turns
     /// out to be part of an outage.
     first_failed_at: Option<MonotonicInstant>,
+    /// Whether an outage has ended since its last result. Its next failure may then be that of a
+    /// request from the time of the outage.
+    spans_outage: bool,
 }
 
 impl Attempts {
@@ -95,6 +98,7 @@ impl Progress {
             attempts: Attempts::since(now),
             logged: false,
             first_failed_at: None,
+            spans_outage: false,
         };
         self.jobs.insert(self.started_jobs, job);
         self.started_jobs
@@ -109,13 +113,16 @@ impl Progress {
             job.attempts = Attempts::since(now);
             job.logged = false;
             job.first_failed_at = None;
+            job.spans_outage = false;
         }
     }
 
     pub(super) fn job_failed(&mut self, id: u64, error: String, now: MonotonicInstant) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.attempts.error = Some(error);
-            job.first_failed_at.get_or_insert(now);
+            if !std::mem::take(&mut job.spans_outage) {
+                job.first_failed_at.get_or_insert(now);
+            }
         }
     }
 
@@ -131,6 +138,7 @@ impl Progress {
         for job in self.jobs.values_mut() {
             job.attempts.discount(start, now);
             job.first_failed_at = None;
+            job.spans_outage = true;
         }
         for (_, attempts) in self.lanes.values_mut() {
             attempts.discount(start, now);

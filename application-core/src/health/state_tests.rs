@@ -320,6 +320,23 @@ fn an_outage_is_one_finding_and_its_time_is_no_stall() {
 }
 
 #[test]
+fn a_request_that_fails_just_after_an_outage_is_not_logged_as_a_jobs_failure() {
+    let mut state = with_lanes(0);
+    let [late, working] =
+        ["backlog check", "erasure"].map(|name| state.progress.start_job(name, at(0)));
+    state.observe(Observation::StoreAway("closed".to_owned()), at(10));
+    state.observe(Observation::StoreBack, at(11));
+
+    let mut fail_at = |second| {
+        state.progress.job_failed(late, "closed".to_owned(), at(second));
+        state.progress.job_succeeded(working, at(second + 5));
+        logged(&mut state, second + 5)
+    };
+    assert_eq!(fail_at(12), []);
+    assert_eq!(fail_at(30), [(Level::Warn, "STORE_REFUSED")]);
+}
+
+#[test]
 fn a_quota_does_not_hide_stalled_delivery() {
     let mut state = HealthState::default();
     state.start();
